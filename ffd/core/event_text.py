@@ -65,6 +65,10 @@ def quota_text(resource: str, quota: Quota | None) -> str:
     return f"{resource} quota set to {amount_text(resource, quota.nominal)}" + (f" ({limits})" if limits else "")
 
 
+def _hardware(event: ev.NodeQuarantined | ev.NodeOnProbation | ev.NodeProven) -> str:
+    return event.node + (f" GPU {', '.join(map(str, event.gpus))}" if event.gpus else "")
+
+
 def _by(by: str) -> str:
     return f" by {by}" if by else ""
 
@@ -133,9 +137,9 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ),
     ev.NodeUncordoned: lambda e: f"{e.node} uncordoned{_by(e.by)}",
     ev.NodeFailed: lambda e: f"{e.node} failed: {e.kind}",
-    ev.NodeQuarantined: lambda e: f"{e.node} quarantined: {e.why}",
-    ev.NodeOnProbation: lambda e: f"{e.node} left quarantine and is on probation",
-    ev.NodeProven: lambda e: f"{e.node} passed probation",
+    ev.NodeQuarantined: lambda e: f"{_hardware(e)} quarantined: {e.why}",
+    ev.NodeOnProbation: lambda e: f"{_hardware(e)} left quarantine and is on probation",
+    ev.NodeProven: lambda e: f"{_hardware(e)} passed probation",
     ev.TenantChanged: lambda e: (
         f"tenant {e.tenant or '/'} {'enabled' if e.enabled else 'disabled'}, "
         f"weight {e.weight_millis / 1000:g}{_by(e.by)}"

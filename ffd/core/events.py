@@ -397,6 +397,8 @@ class NodeQuarantined(Event, frozen=True, gc=False):
     node: str
     until_at_ms: int
     why: str
+    gpus: tuple[int, ...] = ()  # if set, only these GPUs are quarantined
+    evidence: str = ""  # a summary of the failures
 
 
 class NodeOnProbation(Event, frozen=True, gc=False):
@@ -406,6 +408,7 @@ class NodeOnProbation(Event, frozen=True, gc=False):
     """
 
     node: str
+    gpus: tuple[int, ...] = ()  # if set, the event concerns only these GPUs
 
 
 class NodeProven(Event, frozen=True, gc=False):
@@ -413,6 +416,7 @@ class NodeProven(Event, frozen=True, gc=False):
 
     node: str
     evidence: AttemptId
+    gpus: tuple[int, ...] = ()  # if set, the event concerns only these GPUs
 
 
 # ------------------------------------------------------------------------------------------------------- tenants

@@ -148,6 +148,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
             expiry is known.
         conditions: The taints that mark the node as currently unavailable. Each maps to a description that starts with
             `cordoned` or `lost`.
+        assigns_gpus: Whether the node chooses each replica's GPUs itself, so that ffd cannot avoid a single GPU.
     """
 
     name: str
@@ -166,6 +167,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     others: Use = NOTHING_USED
     ends_at_ms: int = 0
     conditions: dict[str, str] = {}
+    assigns_gpus: bool = False
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -358,7 +360,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
 
 # ------------------------------------------------------------------------------------------------------------ timers
 
-TimerKind = Literal["run", "queue", "wait", "start", "idle", "backoff", "workflow", "quarantine"]
+TimerKind = Literal["run", "queue", "wait", "start", "idle", "backoff", "workflow", "quarantine", "node"]
 
 
 class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):

@@ -34,9 +34,15 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     placement: str = "default"  # node scoring policy: default, fgd or bestfit
     # Maps the topology levels in workflow files to node labels. An unlisted level is used as the label name.
     levels: dict[str, str] = msgspec.field(default_factory=LEVELS.copy)
-    quarantine_failures_count: int = 3  # infrastructure failures that quarantine a node; at most 100
+    quarantine_failures_count: int = 3  # distinct items whose failures quarantine a node or GPU; at most 100
     quarantine_window_ms: int = 3_600_000  # time window in which these failures are counted
     quarantine_ms: int = 600_000  # length of the first quarantine; doubles after each failure during probation
     quarantine_max_ms: int = 86_400_000  # maximum length of a quarantine
-    # The maximum percentage of nodes in quarantine. If more nodes fail, the cause is probably not the nodes.
+    # The maximum percentage of nodes or GPUs in quarantine. If more nodes fail, the cause is probably not the nodes.
     quarantine_nodes_percent: int = 50
+    # A GPU task that fails with one of these texts at the end of its log gets the cause `gpu-error`. Case is ignored.
+    gpu_error_patterns: tuple[str, ...] = (
+        "uncorrectable ECC error",
+        "uncorrectable NVLink error",
+        "fallen off the bus",
+    )

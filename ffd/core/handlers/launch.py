@@ -11,6 +11,7 @@ from ffd.core import events as ev
 from ffd.core.cache.cache_key import render_task
 from ffd.core.cluster.node_health import longest_ms, quarantine_timer
 from ffd.core.expr import ExprError
+from ffd.core.handlers.quarantine import set_node_timer
 from ffd.core.handlers.queue_timeouts import check_workflow_feasibility, recheck_feasibility, watch_all
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause, Item, Timer
@@ -196,6 +197,8 @@ def recovered(work: StepContext, report: Recovered) -> None:
         until_at_ms = work.state.health.mark(node).until_at_ms
         latest_at_ms = work.now_ms + longest_ms(work.state.policy)
         work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))
+    for node in {**work.state.health.marks, **work.state.failures.nodes}:
+        set_node_timer(work, node)
     for attempt, rank in report.living:
         if not work.state.is_live(attempt):
             work.effect(effects.Stop(attempt, rank + 1, 0, "cancelled"))

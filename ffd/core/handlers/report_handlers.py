@@ -18,7 +18,8 @@ from msgspec.structs import replace
 from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core.cluster.gpu_assignment import place_on
-from ffd.core.cluster.node_health import blamed_node, end_at_ms, proven_nodes
+from ffd.core.cluster.node_health import blamed_node, end_at_ms, gpu_error_line, proven_nodes
+from ffd.core.handlers.quarantine import node_timer_fired, review_hardware
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
     CANCELLATION_CAUSES,
@@ -107,6 +108,9 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     outputs: dict[str, Any] = {}
     warnings: dict[str, str] = {}
     cause = _cause_of(report, attempt, work.state.limits.tail_bytes)
+    if cause is not None and cause.kind == "error" and task.vertex.spec.resources.gpu_count:
+        line = gpu_error_line(cause.tail, work.state.policy)
+        cause = replace(cause, kind="gpu-error", message=f"{cause.message}: {line}") if line else cause
     if cause is None and report.outputs:
         spec, limits, is_text = task.vertex.spec, work.state.limits, not report.outputs_are_json
         outputs, errors = read_outputs(spec, report.outputs, attempt.outputs, limits, is_text=is_text)
@@ -199,6 +203,8 @@ def _update_node_health(
         node = blamed_node(health, attempt, cause)
         if node:
             work.emit(ev.NodeFailed(node, cause.kind, attempt_id))
+    if work.state.failures.nodes or health.marks:
+        review_hardware(work, attempt_id, attempt, outcome)
 
 
 def _stop_rest(
@@ -432,6 +438,7 @@ TIMERS = {
     "backoff": _backoff_timer,
     "workflow": _workflow_timer,
     "quarantine": _quarantine_timer,
+    "node": node_timer_fired,
 }
 
 

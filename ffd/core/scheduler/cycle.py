@@ -32,6 +32,7 @@ from typing import Final
 
 from ffd.core.model import AttemptId, Place
 from ffd.core.queue.groups import (
+    ENTRY_ATTEMPT,
     ENTRY_ITEM,
     ENTRY_TASK,
     ENTRY_WORKFLOW,
@@ -61,6 +62,7 @@ from ffd.core.scheduler.preemption import choose_victims, defer_preemption_until
 from ffd.core.scheduler.preemption_budget import VictimSearchBudget
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.scheduler.queue_order import Candidate, Heads, close, head_of
+from ffd.core.scheduler.retry_placement import exclude_suspect, move_retry
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
@@ -321,22 +323,28 @@ class Cycle:
 
     def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
         """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue."""
-        with self._without_expiring_nodes(candidate) if self._state.capacity.expiring else ANYWHERE:
+        state, is_retry = self._state, candidate.entry[ENTRY_ATTEMPT] > 0
+        with self._without_expiring_nodes(candidate) if state.capacity.expiring or is_retry else ANYWHERE:
             proposal, block, lacks_capacity = self._try_admit(candidate)
+            if proposal is not None and is_retry:
+                proposal = move_retry(state, proposal, self._reservations_ahead_of(candidate))
             return (proposal, True) if proposal is not None else self._handle_blocked(candidate, block, lacks_capacity)
 
     @contextmanager
     def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
-        """Temporarily exclude the nodes that would expire before this gang finishes.
+        """Temporarily exclude the nodes that would expire before this gang finishes, and hardware that a retry avoids.
 
         While nodes are excluded, a placement result holds only for this gang's duration. Do not cache it for all gangs
         with the same resource request, because a shorter gang could still use the excluded nodes.
         """
         state = self._state
         workflow, name = self._task_of(candidate)
-        with exclude_expiring_nodes(
-            state, workflow, workflow.dag.tasks[name], self._now_ms
-        ) as self._has_excluded_nodes:
+        task = workflow.dag.tasks[name]
+        with (
+            exclude_expiring_nodes(state, workflow, task, self._now_ms) as has_expiring,
+            exclude_suspect(state, workflow, task, candidate.entry[ENTRY_ITEM], self._now_ms) as has_suspect,
+        ):
+            self._has_excluded_nodes = has_expiring or has_suspect
             yield
         self._has_excluded_nodes = False
 

@@ -6,22 +6,20 @@ state transitions and updates the indexes. These methods also run during a repla
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from ffd.core import events as ev
-from ffd.core.cluster import node_health
-from ffd.core.cluster.node_health import NodeMark
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW, advance
-from ffd.core.model import REMOVED, TERMINAL, Approval, Attempt, AttemptId, Node, Origin, Result, Task, Workflow
+from ffd.core.model import REMOVED, TERMINAL, Approval, Attempt, AttemptId, Origin, Result, Task, Workflow
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, UNDECLARED
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Task as TaskSpec
+from ffd.core.state.apply_nodes import NodeState
 from ffd.core.state.indexes import ItemLookup
-from ffd.core.state.persistence import PersistentState
 from ffd.core.workflow.dag import Dag, dag_of
 from ffd.core.workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspension
 
@@ -35,7 +33,7 @@ NO_OUTPUTS: Final[dict[str, Any]] = {}  # shared by attempts without outputs; ne
 NO_EXITS: Final[dict[int, int]] = {}  # shared by single-replica attempts, which do not track exit codes by rank
 
 
-class State(PersistentState):
+class State(NodeState):
     """The core's complete in-memory state, which changes by applying events."""
 
     # ------------------------------------------------------------------------------------------- dispatch and workflows
@@ -413,6 +411,8 @@ class State(PersistentState):
         is_success = e.outcome == "succeeded"
         if is_success and attempt.running_at_ms and (e.teaches or not vertex.spec.timeouts.run_ms):
             self._record_duration(live, vertex.spec, at_ms - attempt.running_at_ms)
+        if not is_success or self.failures.nodes:
+            self._dirty_meta.update(self.failures.observe(attempt_id, attempt, e.outcome, e.cause, at_ms))
         item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 if it never ran
         item.cause = e.cause
         item.outputs = attempt.outputs if is_success else None
@@ -489,52 +489,6 @@ class State(PersistentState):
         origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)
         result = Result(origin, item.outputs or {}, item.warnings)
         self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result)
-
-    def _nodes_changed(self, e: ev.NodesChanged, at_ms: TimestampMs) -> None:
-        before = {node.name: node for node in self.nodes}
-        self._set_nodes(e.nodes)
-        changed = [node for node in e.nodes if before.pop(node.name, None) != node or not self.has_node_rows]
-        self.has_node_rows = True
-        self._put_nodes(changed, before, 0)
-
-    def _nodes_updated(self, e: ev.NodesUpdated, at_ms: TimestampMs) -> None:
-        self._update_nodes(e.nodes, e.removed)
-        self._put_nodes(e.nodes, e.removed, self.updated_count + len(e.nodes) + len(e.removed))
-
-    def _put_nodes(self, nodes: Sequence[Node], removed: Iterable[str], updated_count: int) -> None:
-        """Mark the rows of the changed `nodes` to be written, and the rows of the `removed` nodes to be deleted.
-
-        `updated_count` is the number of node changes since the last event that listed all nodes.
-        """
-        self.updated_count = updated_count
-        self._dirty_meta["nodes"] = _encode(updated_count)
-        self._dirty_meta.update((f"inventory/{node.name}", _encode(node)) for node in nodes)
-        self._dirty_meta.update((f"inventory/{name}", REMOVED) for name in removed)
-
-    # ------------------------------------------------------------------------------------------------------- health
-
-    def _mark_node(self, node: str, mark: NodeMark) -> None:
-        for name in self.health.set(node, mark):
-            self._dirty_meta[f"node/{name}"] = _encode(self.health.mark(name))
-        self._sync_node_health(node)
-
-    def _node_cordoned(self, e: ev.NodeCordoned, at_ms: TimestampMs) -> None:
-        self._mark_node(e.node, node_health.cordoned(self.health.mark(e.node), e.by, e.why, e.draining, at_ms))
-
-    def _node_uncordoned(self, e: ev.NodeUncordoned, at_ms: TimestampMs) -> None:
-        self._mark_node(e.node, node_health.UNMARKED)
-
-    def _node_failed(self, e: ev.NodeFailed, at_ms: TimestampMs) -> None:
-        self._mark_node(e.node, node_health.failed(self.health.mark(e.node), e.kind, at_ms))
-
-    def _node_quarantined(self, e: ev.NodeQuarantined, at_ms: TimestampMs) -> None:
-        self._mark_node(e.node, node_health.quarantined(self.health.mark(e.node), e.until_at_ms))
-
-    def _node_on_probation(self, e: ev.NodeOnProbation, at_ms: TimestampMs) -> None:
-        self._mark_node(e.node, node_health.on_probation(self.health.mark(e.node)))
-
-    def _node_proven(self, e: ev.NodeProven, at_ms: TimestampMs) -> None:
-        self._mark_node(e.node, node_health.proven(self.health.mark(e.node)))
 
     # ----------------------------------------------------------------------------------------------------- tenants
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from ffd.core.cache.result_cache import ResultCache
 from ffd.core.cluster.capacity import ClusterCapacity
+from ffd.core.cluster.failure_history import FailureHistory
 from ffd.core.cluster.node_health import Health, closed_text
 from ffd.core.limits import Limits
 from ffd.core.model import (
@@ -76,6 +77,7 @@ class IndexedState(EligibilitySource):
         self.has_node_rows = True  # False if the nodes were loaded from storage format 1
         self.updated_count = 0  # nodes added, removed or changed since the last full inventory event
         self.health = Health()
+        self.failures = FailureHistory()
         self.tenancy = TenantTree(self.policy.usage_half_life_ms)
         self.ready_queue = ReadyQueue(self.tenancy)
         self.duration_estimates = DurationEstimates(self.limits.learnt_durations_count)
@@ -299,6 +301,7 @@ class IndexedState(EligibilitySource):
         When a node becomes unschedulable, the scheduler runs again to replan the reservations that used the node. Gangs
         that were waiting behind those reservations may then be able to start.
         """
+        self.capacity.withhold(node, self.health.mark(node).quarantined_gpus)
         reason = closed_text(self.health.mark(node))
         if reason:
             if node not in self.capacity.closed:

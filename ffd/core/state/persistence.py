@@ -140,6 +140,8 @@ class PersistentState(IndexedState):
         elif kind == "node":
             self.health.set(rest, _decode_mark(blob))
             self._sync_node_health(rest)
+        elif kind == "failures":
+            self.failures.load(rest, blob)
 
     def adopt(self, rows: Rows) -> None:
         """Load stored workflows into memory, during recovery or to retry a finished workflow."""

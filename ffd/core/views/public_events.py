@@ -115,6 +115,10 @@ def _origin(origin: Origin) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value != -1}
 
 
+def _gpus(event: ev.NodeQuarantined | ev.NodeOnProbation | ev.NodeProven) -> list[int] | None:
+    return list(event.gpus) or None
+
+
 def _quota(event: ev.QuotaChanged) -> dict[str, float] | None:
     quota: Quota | None = event.quota
     if quota is None:
@@ -222,13 +226,16 @@ FORMS: Mapping[type, Form | None] = {
     ev.NodeUncordoned: _form("node.uncordoned", "An operator returned the node to service.", "node", "by"),
     ev.NodeFailed: _form("node.failed", "An attempt ended because of a problem with this node.", "node", kind="kind"),
     ev.NodeQuarantined: _form(
-        "node.quarantined", "The node failed too often and temporarily accepts no new work.", "node", "until_at_ms",
-        reason="why",
+        "node.quarantined", "The node, or only its listed `gpus`, failed too often and gets no work for a while.",
+        "node", "until_at_ms", reason="why", gpus=_gpus,
     ),
     ev.NodeOnProbation: _form(
-        "node.probation", "The node's quarantine ended, but another failure will quarantine it again.", "node"
+        "node.probation", "The node's quarantine ended, but another failure will quarantine it again.", "node",
+        gpus=_gpus,
     ),
-    ev.NodeProven: _form("node.proven", "An attempt succeeded on the node, which clears its failure count.", "node"),
+    ev.NodeProven: _form(
+        "node.proven", "An attempt succeeded on the node, which clears its failure count.", "node", gpus=_gpus
+    ),
     ev.TenantChanged: _form(
         "tenant.changed", "The tenant was declared, or its settings changed.", "tenant", "by",
         weight=lambda event: event.weight_millis / 1000, is_enabled="enabled",
@@ -259,6 +266,7 @@ FIELDS: Mapping[str, str] = {
     "checkpoint": "the checkpoint value that the task saved",
     "exit_code": "the replica's exit code; 128+n if it was killed by signal n, or -1 if unknown",
     "gone": "names of the removed nodes",
+    "gpus": "indices of the affected GPUs; absent if the event concerns the whole node",
     "grace_ms": "how long the attempt has to stop before it is killed",
     "is_draining": "whether the tasks running on the node are also stopped",
     "is_enabled": "whether the tenant can start new work",

@@ -162,6 +162,7 @@ def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
         taints=tuple(sorted(taints)),
         others=others,
         conditions={taint: description for taint, description in CONDITIONS.items() if taint in taints},
+        assigns_gpus=allocatable.get(settings.gpu_resource, 0) > 0,
     )
 
 
