@@ -157,6 +157,8 @@ class Ledger:
                 violations.append(
                     f"S22 {source} give node health {other.health.marks}, but memory has {state.health.marks}"
                 )
+            if other.failures.nodes != state.failures.nodes:
+                violations.append(f"S22 {source} give a different failure history than memory")
             if other.tenancy.accounting() != state.tenancy.accounting():
                 violations.append(
                     f"S22 {source} give tenants {other.tenancy.accounting()}; memory has {state.tenancy.accounting()}"

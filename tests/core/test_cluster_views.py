@@ -60,7 +60,7 @@ def test_node_page_shows_quarantine_and_probation() -> None:
     world.send(submit(spec(task("train", resources=gpus(8)))))
     world.run(1_200)
     (page,) = [page for page in node_pages(world.state) if page.state == "quarantined"]
-    assert page.why == "quarantined after 1 infrastructure failure (most recent: gpu-error)"
+    assert page.why == "quarantined after failures of 1 item (most recent: gpu-error)"
     assert page.until_at_ms == world.of(ev.NodeQuarantined)[0].until_at_ms > 10_000
     world.run(10_000)
     (page,) = [page for page in node_pages(world.state) if page.state == "probation"]

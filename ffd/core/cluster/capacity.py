@@ -39,6 +39,7 @@ class ClusterCapacity:
             to retry a request that did not fit.
         closed: The nodes that accept no new work (are closed), as a map from node name to reason. May include nodes
             that are not in the inventory.
+        withheld: The quarantined GPUs of each node, which count as in use.
         expiring: The nodes that have an expiry time.
         unhealthy: The nodes that report a health problem in `Node.conditions`.
         memo: The cache that `scheduler.fit_index` keeps between placement searches.
@@ -64,6 +65,7 @@ class ClusterCapacity:
         "topology",
         "unhealthy",
         "version",
+        "withheld",
     )
 
     def __init__(self, policy: Policy | None = None) -> None:
@@ -73,6 +75,7 @@ class ClusterCapacity:
         self.expiring: list[NodeCapacity] = []
         self.unhealthy: list[NodeCapacity] = []
         self.closed: dict[str, str] = {}
+        self.withheld: dict[str, tuple[int, ...]] = {}
         self.topology = Topology((), self.policy.levels)
         self.version = 0
         self.inventory_version = 0  # increases when the inventory changes or a node reopens
@@ -116,6 +119,23 @@ class ClusterCapacity:
             self._sync_closed([name])
             self.version += 1
             self.inventory_version += 1
+
+    def withhold(self, name: str, gpus: tuple[int, ...]) -> None:
+        """Set which of a node's GPUs get no new work. Do not call this method during a dry run."""
+        before = self.withheld.pop(name, ())
+        if gpus:
+            self.withheld[name] = gpus
+        if gpus != before:
+            self.adjust_gpus(name, before, 1)
+            self.adjust_gpus(name, gpus, -1)
+            self.version += 1
+            self.inventory_version += 1
+
+    def adjust_gpus(self, name: str, gpus: tuple[int, ...], sign: int) -> None:
+        node_capacity = self.nodes.get(name)
+        if node_capacity is not None:
+            self._touch(node_capacity)
+            node_capacity.adjust_gpus(gpus, sign)
 
     def replace(self, nodes: tuple[Node, ...]) -> frozenset[str]:
         """Replace the node inventory, and return the names of the new or changed nodes.
@@ -196,6 +216,7 @@ class ClusterCapacity:
         if node_capacity is None or (node_capacity.node is not node and node_capacity.node != node):
             node_capacity = NodeCapacity(node, index)
             node_capacity.is_closed = node.name in self.closed
+            node_capacity.adjust_gpus(self.withheld.get(node.name, ()), -1)
         node_capacity.node, node_capacity.index = node, index
         return node_capacity
 
@@ -206,7 +227,7 @@ class ClusterCapacity:
         the changes will affect the real capacity.
         """
         larger = ClusterCapacity(self.policy)
-        larger.closed, larger.mix = dict(self.closed), self.mix
+        larger.closed, larger.withheld, larger.mix = dict(self.closed), self.withheld, self.mix
         added = [larger._reuse_or_create(None, node, len(self.order) + k) for k, node in enumerate(nodes)]
         larger.order = [*self.order, *added]
         larger.expiring, larger.unhealthy = self.expiring, self.unhealthy

@@ -163,6 +163,15 @@ class NodeCapacity:
             existing = [index for index in place.mig if index < self.node.mig.get(ask.mig_profile, 0)]
             self.mig[ask.mig_profile] = sorted({*self.mig.get(ask.mig_profile, ()), *existing})
 
+    def adjust_gpus(self, gpus: tuple[int, ...], sign: int) -> None:
+        """Take GPUs out of service (`sign` -1) or return them (`sign` 1), whether or not they are in use."""
+        self.gpu_version += 1
+        for index in gpus:
+            if index < len(self.gpu_millis):
+                before = self.gpu_millis[index]
+                self.gpu_millis[index] = after = before + sign * WHOLE_MILLIS
+                self.whole_count += (after == WHOLE_MILLIS) - (before == WHOLE_MILLIS)
+
     def _adjust(self, request: Resources, sign: int) -> None:
         self.slots += sign
         self.cpu_millis += sign * request.cpu_millis

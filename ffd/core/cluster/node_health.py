@@ -5,8 +5,9 @@
                               ▲                          │
                               └────── one failure ───────┘
 
-Each repeated quarantine lasts twice as long as the previous one. Operators cordon nodes manually. A drain cordons a
-node and also stops its tasks (see `core.handlers.nodes`).
+A single GPU goes through the same quarantine cycle while the rest of its node stays open. Each repeated quarantine
+lasts twice as long as the previous one. `cluster.failure_history` decides which failures count. Operators cordon nodes
+manually. A drain cordons a node and also stops its tasks (see `core.handlers.nodes`).
 
 Health records are keyed by node name, so a lost node still has its record when it rejoins. The records change only when
 the state is loaded or an event is applied.
@@ -14,7 +15,7 @@ the state is loaded or an event is applied.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Literal
 
 import msgspec
@@ -25,7 +26,16 @@ from ffd.core.policy import Policy
 
 MAX_HEALTH_RECORDS = 100_000  # maximum number of health records
 MAX_FAILURES = 100  # Failures remembered per node. The quarantine threshold must not exceed this.
+MAX_ERROR_LINE_CHARS = 200
 MAX_DOUBLINGS = 20  # maximum number of times that the quarantine duration doubles
+
+
+class GpuMark(msgspec.Struct, frozen=True, array_like=True):
+    """The health record of a GPU that is in quarantine or on probation."""
+
+    until_at_ms: int  # when the quarantine ends; 0 during probation
+    rounds_count: int  # consecutive quarantines without a success in between
+    why: str
 
 
 class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -45,6 +55,12 @@ class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
     failures: tuple[int, ...] = ()  # timestamps, oldest first
     lost_at_ms: int = 0  # when the node was last lost
     last: str = ""  # the kind of the most recent failure
+    evidence: str = ""  # the failures that led to the quarantine, if `failures` does not describe them
+    gpus: dict[int, GpuMark] = {}  # by GPU index
+
+    @property
+    def quarantined_gpus(self) -> tuple[int, ...]:
+        return tuple(sorted(index for index, gpu in self.gpus.items() if gpu.until_at_ms))
 
     @property
     def is_closed(self) -> bool:
@@ -80,7 +96,7 @@ class Health:
         self.marks[node] = mark
         if not is_new or len(self.marks) <= MAX_HEALTH_RECORDS:
             return (node,)
-        evictable = (record for record in self.marks.items() if not record[1].is_closed)
+        evictable = (record for record in self.marks.items() if not record[1].is_closed and not record[1].gpus)
         oldest = min(evictable, key=lambda record: (record[1].failures[-1:], record[0]), default=None)
         if oldest is None:
             return (node,)
@@ -105,21 +121,29 @@ def failed(mark: NodeMark, kind: str, at_ms: int) -> NodeMark:
     return replace(mark, failures=failures, last=kind, lost_at_ms=at_ms if kind == "node-lost" else mark.lost_at_ms)
 
 
-def quarantined(mark: NodeMark, until_at_ms: int) -> NodeMark:
+def quarantined(mark: NodeMark, until_at_ms: int, gpus: Sequence[int] = (), evidence: str = "") -> NodeMark:
+    """Return a node's health record after the given GPUs, or else the whole node, were quarantined."""
+    if gpus:
+        gpu = GpuMark(until_at_ms, min(rounds_count(mark, gpus) + 1, MAX_DOUBLINGS), evidence)
+        return replace(mark, gpus=mark.gpus | dict.fromkeys(gpus, gpu))
     rounds = min(mark.rounds_count + 1, MAX_DOUBLINGS)
-    return replace(mark, quarantine="closed", until_at_ms=until_at_ms, rounds_count=rounds)
+    return replace(mark, quarantine="closed", until_at_ms=until_at_ms, rounds_count=rounds, evidence=evidence)
 
 
-def on_probation(mark: NodeMark) -> NodeMark:
+def on_probation(mark: NodeMark, gpus: Sequence[int] = ()) -> NodeMark:
+    if gpus:
+        return replace(mark, gpus=mark.gpus | {index: replace(mark.gpus[index], until_at_ms=0) for index in gpus})
     return replace(mark, quarantine="probation", until_at_ms=0)
 
 
-def proven(mark: NodeMark) -> NodeMark:
+def proven(mark: NodeMark, gpus: Sequence[int] = ()) -> NodeMark:
     """Return a node's health record with its failures and quarantine cleared, after an attempt succeeded there.
 
-    A cordoned node stays cordoned.
+    If `gpus` is given, only their records are cleared. A cordoned node stays cordoned.
     """
-    return replace(mark, quarantine="", until_at_ms=0, rounds_count=0, failures=(), lost_at_ms=0, last="")
+    if gpus:
+        return replace(mark, gpus={index: gpu for index, gpu in mark.gpus.items() if index not in gpus})
+    return replace(mark, quarantine="", until_at_ms=0, rounds_count=0, failures=(), lost_at_ms=0, last="", evidence="")
 
 
 # ----------------------------------------------------------------------------------------------------- Quarantine rules
@@ -147,8 +171,13 @@ def proven_nodes(health: Health, attempt: Attempt) -> list[str]:
     return [node for node in nodes if health.mark(node).quarantine == "probation"]
 
 
-def quarantine_ms(health: Health, node: str, inventory: Collection[str], policy: Policy, at_ms: int) -> int:
+def quarantine_ms(
+    health: Health, node: str, inventory: Collection[str], policy: Policy, at_ms: int, failures_count: int | None = None
+) -> int:
     """Return how long to quarantine a node that has just failed, or 0 to leave its state unchanged.
+
+    `failures_count` is the number of failures that count against the node. By default, all of its infrastructure
+    failures within `quarantine_window_ms` count.
 
     At most `quarantine_nodes_percent` of the nodes are quarantined, so the cluster cannot shut itself down. When more
     nodes fail, the likely cause is something that they share, such as an image or a disk.
@@ -159,10 +188,23 @@ def quarantine_ms(health: Health, node: str, inventory: Collection[str], policy:
     closed = sum(name in inventory for name in health.quarantined())
     if (closed + 1) * 100 > len(inventory) * policy.quarantine_nodes_percent:
         return 0
-    recent = sum(failure > at_ms - policy.quarantine_window_ms for failure in mark.failures)
-    if mark.quarantine != "probation" and recent < policy.quarantine_failures_count:
+    if failures_count is None:
+        failures_count = sum(failure > at_ms - policy.quarantine_window_ms for failure in mark.failures)
+    if mark.quarantine != "probation" and failures_count < policy.quarantine_failures_count:
         return 0
-    return min(policy.quarantine_ms << mark.rounds_count, longest_ms(policy))
+    return length_ms(mark, (), policy)
+
+
+def rounds_count(mark: NodeMark, gpus: Sequence[int]) -> int:
+    """Return how many times in a row the given GPUs, or else the whole node, have been quarantined."""
+    if not gpus:
+        return mark.rounds_count
+    return max((gpu.rounds_count for index, gpu in mark.gpus.items() if index in gpus), default=0)
+
+
+def length_ms(mark: NodeMark, gpus: Sequence[int], policy: Policy) -> int:
+    """Return the duration of the next quarantine of the given GPUs, or else of the whole node."""
+    return min(policy.quarantine_ms << rounds_count(mark, gpus), longest_ms(policy))
 
 
 def longest_ms(policy: Policy) -> int:
@@ -191,8 +233,34 @@ def closed_text(mark: NodeMark) -> str:
 
 
 def failures_text(mark: NodeMark) -> str:
+    if mark.evidence:
+        return mark.evidence
     count = len(mark.failures)
     return f"{count} infrastructure failure{'' if count == 1 else 's'} (most recent: {mark.last})"
+
+
+def gpus_text(gpus: Sequence[int]) -> str:
+    return f"GPU{'s' if len(gpus) > 1 else ''} {', '.join(map(str, gpus))}"
+
+
+def quarantined_gpus_text(mark: NodeMark) -> str:
+    """Describe the node's quarantined GPUs, or return "" if it has none."""
+    by_reason: dict[str, list[int]] = {}
+    for index in mark.quarantined_gpus:
+        by_reason.setdefault(mark.gpus[index].why, []).append(index)
+    return "; ".join(f"{gpus_text(gpus)} quarantined after {why}" for why, gpus in by_reason.items())
+
+
+def gpu_error_line(tail: str, policy: Policy) -> str:
+    """Return the last line of a failed replica's log that reports a GPU fault, or "" if there is none."""
+    patterns = [pattern.casefold() for pattern in policy.gpu_error_patterns if pattern]
+    lines = (line for line in reversed(tail.splitlines()) if any(pattern in line.casefold() for pattern in patterns))
+    return "".join(filter(str.isprintable, next(lines, ""))).strip()[:MAX_ERROR_LINE_CHARS]
+
+
+def node_timer(node: str) -> Timer:
+    """Return the timer for a node's other deadlines, such as the end of a GPU's quarantine."""
+    return Timer("node", quarantine_timer(node).attempt)
 
 
 def quarantine_timer(node: str) -> Timer:

@@ -10,6 +10,8 @@ resources, and `what_if` for suggested changes.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from ffd.core.explain.admission_checks import enabled, parallel, quota, suspended
@@ -58,6 +60,7 @@ from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.preemption import choose_victims, defer_preemption_until_ms, lends, may_preempt
 from ffd.core.scheduler.queue_order import Candidate, head_of, path_of
 from ffd.core.scheduler.queue_position import QueuePosition, ahead_of, ahead_text
+from ffd.core.scheduler.retry_placement import exclude_suspect, suspect_text, suspect_to_avoid
 from ffd.core.state.apply import State
 from ffd.core.text import counted, duration_text, some
 
@@ -91,8 +94,18 @@ def examine(state: State, it: PendingItem, sight: Visibility, now_ms: int) -> Ch
 
     `sight` says which projects the user may see. The results hide the details of other projects.
     """
-    with exclude_expiring_nodes(state, it.live, it.task, now_ms):
+    with _usable_hardware(state, it, now_ms):
         return _Examination(state, it, sight, now_ms).run()
+
+
+@contextmanager
+def _usable_hardware(state: State, it: PendingItem, now_ms: int) -> Iterator[None]:
+    """Temporarily exclude the nodes and GPUs that the scheduler rules out for this particular item."""
+    with (
+        exclude_expiring_nodes(state, it.live, it.task, now_ms),
+        exclude_suspect(state, it.live, it.task, it.number, now_ms),
+    ):
+        yield
 
 
 def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
@@ -102,7 +115,7 @@ def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
     to any user.
     """
     examination = _Examination(state, it, Visibility(state, frozenset(), it.live.row.project), now_ms, is_brief=True)
-    with exclude_expiring_nodes(state, it.live, it.task, now_ms):
+    with _usable_hardware(state, it, now_ms):
         results = examination.run()
     check = results.check(results.reason)
     if results.reason == "quota" and examination.block is not None:
@@ -252,6 +265,11 @@ class _Examination:
             return Check(name="space", verdict="wait", detail="")
         self.near = nearest(state, subject, self.domains, self._models(self.sizes[-1]))
         detail = self.near.detail + self._elastic_text()
+        suspect = suspect_to_avoid(state, self.live, subject.task, subject.number, self.now_ms)
+        if suspect is not None:
+            detail += f"; {suspect_text(suspect)}"
+        if state.capacity.withheld and subject.ask.gpu_count:
+            detail += f"; quarantined GPUs on {some(sorted(state.capacity.withheld))} accept no work"
         if not self.holders:
             self.holders = holders_on(state, self.near.nodes, self.visibility, self.now_ms)
         return Check(name="space", verdict="wait", detail=detail, facts=self.near.facts)

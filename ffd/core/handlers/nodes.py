@@ -1,7 +1,7 @@
-"""Handle the cordon, uncordon and drain commands, and quarantine nodes that fail repeatedly.
+"""Handle the cordon, uncordon and drain commands, and the events about a node's health.
 
 A drain and its preview both use `victims` to select the attempts to stop, so they always agree. Stopped work returns to
-the queue and is scheduled normally. The quarantine rules are in `core.cluster.node_health`.
+the queue and is scheduled normally. `handlers.quarantine` decides on quarantines.
 """
 
 from __future__ import annotations
@@ -13,13 +13,14 @@ import msgspec
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cluster.node_capacity import condition_text
-from ffd.core.cluster.node_health import UNMARKED, failures_text, quarantine_ms, quarantine_timer
+from ffd.core.cluster.node_health import UNMARKED, quarantine_timer
 from ffd.core.commands import Cordon, Drain, NodesMarked, OfNodes, Uncordon
 from ffd.core.handlers.preconditions import key_scope, refuse_reuse
+from ffd.core.handlers.quarantine import review_node, set_node_timer
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause
 from ffd.core.state.apply import State
-from ffd.core.text import did_you_mean, duration_text
+from ffd.core.text import did_you_mean
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.errors import Refusal
 
@@ -38,7 +39,7 @@ def cordon(work: StepContext, command: Cordon) -> None:
 def uncordon(work: StepContext, command: Uncordon) -> None:
     names = _target_nodes(work, command)
     for name in names:
-        if work.state.health.mark(name) != UNMARKED:
+        if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes:
             work.emit(ev.NodeUncordoned(name, command.by))
     _done(work, command, names)
 
@@ -155,15 +156,13 @@ def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_ag
 
 
 def node_failed(work: StepContext, event: ev.NodeFailed) -> None:
-    """Quarantine a node that has failed too often or has failed again during probation."""
-    state = work.state
-    closed_ms = quarantine_ms(state.health, event.node, state.capacity.nodes, state.policy, work.now_ms)
-    if closed_ms:
-        why = f"{failures_text(state.health.mark(event.node))}; no new work for {duration_text(closed_ms)}"
-        work.emit(ev.NodeQuarantined(event.node, work.now_ms + closed_ms, why))
+    review_node(work, event.node)
 
 
 def watch_quarantine(work: StepContext, event: ev.NodeQuarantined) -> None:
+    if event.gpus:
+        set_node_timer(work, event.node)
+        return
     work.effect(effects.SetTimer(quarantine_timer(event.node), event.until_at_ms))
 
 

@@ -12,7 +12,7 @@ from functools import partial
 
 from ffd.core.cluster.capacity import Trial
 from ffd.core.cluster.node_capacity import NodeCapacity, condition_text
-from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text
+from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text, quarantined_gpus_text
 from ffd.core.explain.checks import brief_reason
 from ffd.core.explain.shortfall import is_reservation_intact
 from ffd.core.handlers.nodes import Victim, select, victims
@@ -95,7 +95,7 @@ def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
         slot_used_count=used_slots,
         labels=node.labels,
         state=_node_state(mark, used_slots > others.slot_count, node),
-        why="; ".join(filter(None, (_mark_reason(mark), condition_text(node)))),
+        why="; ".join(filter(None, (_mark_reason(mark), quarantined_gpus_text(mark), condition_text(node)))),
         until_at_ms=mark.until_at_ms,
         gpu_free_millis=tuple(node_capacity.gpu_millis),
         mig=node.mig,
@@ -151,6 +151,7 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> 
         count, whole = node_capacity.node.gpu_count, max(node_capacity.whole_count, 0)
         total += count
         mark = state.health.mark(node_capacity.node.name)
+        quarantined += sum(index < count and not node_capacity.gpu_millis[index] for index in mark.quarantined_gpus)
         if mark.cordoned or node_capacity.node.conditions:
             cordoned += whole
         elif mark.is_closed:
