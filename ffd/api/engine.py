@@ -87,6 +87,10 @@ class Engine(Protocol):
         """
         ...
 
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        """Return a warning for each secret (NAME/KEY) that the runtime finds to be missing or probably wrong."""
+        ...
+
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         """Find the output files (artifacts) that were deleted or modified after these tasks' results were cached.
 

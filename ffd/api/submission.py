@@ -96,6 +96,8 @@ class Submitter:
         project = access.check_project(chosen)
         tenant_policy.check(compiled.asked, project, self._capabilities)
         warnings = tuple(render(warning, None, submission.filename) for warning in compiled.warnings) + compiled.lacking
+        if compiled.asked.secrets:
+            warnings += tuple(await access.engine.secret_warnings(sorted(compiled.asked.secrets)))
         has_files = self._capabilities.has_files
         digests = {}
         if compiled.cache_files and has_files and submission.base_dir:

@@ -45,6 +45,8 @@ class ReplicaExited(Report, frozen=True, gc=False):
         tail: The last lines of the replica's log, limited in size.
         outputs_are_json: Whether the file was a JSON object. If so, string values are not parsed further.
         metrics: The attempt's last progress and metrics. The daemon fills in this field.
+        masks_secrets: Whether the runtime removed the task's secrets from `tail` and `outputs`. If not, the core stores
+            neither the tail nor invalid outputs of a task that has secrets.
     """
 
     attempt: AttemptId
@@ -60,6 +62,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     outputs_are_json: bool = False
     place: Place | None = None
     metrics: dict[str, Any] = {}
+    masks_secrets: bool = False
 
 
 class LaunchFailed(Report, frozen=True, gc=False):

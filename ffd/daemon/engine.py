@@ -155,6 +155,9 @@ class DaemonEngine:
     async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
         return await anyio.to_thread.run_sync(digests_of, folder, paths, self._deps.settings.limits)
 
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return await self.require_leader().secret_warnings(names)
+
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         rows = [row for _, row in self.require_leader().state.result_cache]
         return await anyio.to_thread.run_sync(lost_artifacts, rows, tasks) if rows and tasks else {}

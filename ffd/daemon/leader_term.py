@@ -9,7 +9,7 @@ It ends when the lease is lost, a component fails or the daemon stops. `leader_e
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import anyio
@@ -99,6 +99,9 @@ class LeaderTerm:
         Attempts for which the runtime reports no obstacle are omitted.
         """
         return optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {}
+
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return await optional.secret_warnings(self._runtime, names)
 
     async def identify(self, token: str) -> AttemptId:
         """Return the attempt that a runtime-issued task token belongs to."""

@@ -7,7 +7,7 @@ parameter that older plugins do not accept.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, TypeGuard, TypeVar, cast
 
@@ -78,6 +78,11 @@ async def checks_of(
 def obstacles_of(runtime: Runtime, workflow: int) -> dict[AttemptId, str]:
     """Ask the runtime why a workflow's launched attempts have not started. Return one reason per blocked attempt."""
     return runtime.obstacles(workflow) if _supports(runtime, ports.SupportsObstacles) else {}
+
+
+async def secret_warnings(runtime: Runtime | None, names: Sequence[str]) -> Sequence[str]:
+    """Return the runtime's warnings about these secrets, or none if it cannot check them."""
+    return await runtime.secret_warnings(names) if _supports(runtime, ports.SupportsSecretWarnings) else ()
 
 
 async def identify(runtime: Runtime | None, token: str) -> AttemptId:

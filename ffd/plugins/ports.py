@@ -755,6 +755,14 @@ class SupportsObstacles(Protocol):
         ...
 
 
+class SupportsSecretWarnings(Protocol):
+    """A runtime that can check secrets when a workflow is submitted."""
+
+    async def secret_warnings(self, names: Sequence[str], /) -> Sequence[str]:
+        """Return a warning for each secret (NAME/KEY) that is missing or probably wrong. Never include a value."""
+        ...
+
+
 class SupportsIdentify(Protocol):
     """A runtime that issues the tokens with which tasks authenticate, replacing the daemon's `FFD_TOKEN`."""
 

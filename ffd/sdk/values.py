@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
@@ -11,6 +12,7 @@ from ffd.sdk.lines import notice
 
 MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's limits may be lower
 MAX_METRICS_COUNT = 64
+MIN_SECRET_CHARS = 6  # shorter secrets occur in ordinary text too often to be detected
 _INT_BOUND = 1 << 63
 
 
@@ -34,6 +36,7 @@ def encode(value: object, what: str) -> str:
     `what` names the value in error messages. See `to_json` for the accepted values.
     """
     text = to_json(value, what)
+    _check_no_secret(text, what)
     size_bytes = len(text.encode())
     if size_bytes > MAX_VALUE_BYTES:
         raise Refusal(
@@ -43,6 +46,15 @@ def encode(value: object, what: str) -> str:
             hint="write large data to FFD_CHECKPOINT_DIR or a shared volume, and pass its path",
         )
     return text
+
+
+def _check_no_secret(text: str, what: str) -> None:
+    """Raise `Refusal` if the JSON `text` contains one of the task's secrets, which the daemon would store."""
+    for name in os.environ.get("FFD_SECRET_NAMES", "").split(","):
+        for line in map(str.strip, os.environ.get(name, "").splitlines()):
+            if len(line) >= MIN_SECRET_CHARS and json.dumps(line, ensure_ascii=False)[1:-1] in text:
+                hint = "declare the secret in each task that needs it"
+                raise Refusal(f"{what} contains the value of the secret {name}", field=what, hint=hint)
 
 
 def to_json(value: object, what: str) -> str:

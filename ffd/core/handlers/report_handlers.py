@@ -107,14 +107,20 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     _correct_place(work, report.attempt, current, report.rank, report.place)
     outputs: dict[str, Any] = {}
     warnings: dict[str, str] = {}
+    may_leak = bool(task.vertex.spec.secrets) and not report.masks_secrets
     cause = _cause_of(report, attempt, work.state.limits.tail_bytes)
     if cause is not None and cause.kind == "error" and task.vertex.spec.resources.gpu_count:
         line = gpu_error_line(cause.tail, work.state.policy)
-        cause = replace(cause, kind="gpu-error", message=f"{cause.message}: {line}") if line else cause
+        message = cause.message if may_leak else f"{cause.message}: {line}"
+        cause = replace(cause, kind="gpu-error", message=message) if line else cause
+    if cause is not None and may_leak:
+        cause = replace(cause, tail="")
     if cause is None and report.outputs:
         spec, limits, is_text = task.vertex.spec, work.state.limits, not report.outputs_are_json
         outputs, errors = read_outputs(spec, report.outputs, attempt.outputs, limits, is_text=is_text)
         warnings = _warnings(errors)
+        if may_leak:
+            warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
     if report.output_fault:
         warnings[""] = report.output_fault[:WARNING_CHARS]
     code = 128 + report.signal if report.signal else report.exit_code

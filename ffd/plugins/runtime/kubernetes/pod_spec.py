@@ -359,6 +359,8 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     if settings.pod_tokens and env.pop("FFD_TOKEN", ""):
         env["FFD_TOKEN_FILE"] = f"{IDENTITY}/{TOKEN}"
     env |= {"FFD_RANK": str(rank), "FFD_OUTPUT": OUTPUT, "FFD_SPOOL_DIR": HOME}
+    if launch.secrets:
+        env["FFD_SECRET_NAMES"] = ",".join(launch.secrets)
     env["FFD_OUTPUT_BYTES"] = str(_output_bytes(launch))
     if launch.function:
         arguments = msgspec.json.encode(launch.with_)
