@@ -15,6 +15,7 @@ from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.plugins.runtime.artifacts import MAX_ARTIFACT_LINES_BYTES, parse_artifacts
 
 TAIL_LINES_COUNT = 20
+SECRET_MASK = "***SECRET***"  # Replaces a secret in the output file. Must match `mask_secrets.OUTPUT_MASK`.
 TRANSIENT_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO})
 # Launch errors that are caused by the task's definition.
 USERS_ERRNOS = {
@@ -158,10 +159,20 @@ def _parse(data: bytes) -> Outputs:
     data = data.removeprefix(codecs.BOM_UTF8)
     text = data.decode(errors="replace")
     outputs = _read_object(text) if text.lstrip().startswith("{") else _read_lines(text)
+    if SECRET_MASK in text:
+        outputs = _without_secrets(outputs)
     if "\ufffd" not in text or text.encode() == data:
         return outputs
     error = f"$FFD_OUTPUT is not valid UTF-8; {outputs.fault}".removesuffix("; ")
     return Outputs(outputs.pairs, error, outputs.are_json)
+
+
+def _without_secrets(outputs: Outputs) -> Outputs:
+    """Discard the outputs that contained a secret, so that no downstream task takes the mask for the value."""
+    names = [name for name, value in outputs.pairs if SECRET_MASK in f"{name}{value}"]
+    faults = [f"output {name} was discarded because it contains a secret" for name in names]
+    pairs = tuple(pair for pair in outputs.pairs if pair[0] not in names)
+    return Outputs(pairs, "; ".join(filter(None, (*faults, outputs.fault))), outputs.are_json)
 
 
 def _read(path: str, max_bytes: int, *, is_tail: bool = False) -> bytes:

@@ -1,7 +1,7 @@
 """Prepare a replica's files, environment and command before it starts.
 
     <root>/<workflow>/<task>.<item>.<attempt>      path prefix of rank 0's files (`AttemptId.path()`)
-        .log .output .stop .script .with.json .work/ .record
+        .log .output .stop .script .with.json .files .work/ .record
         /                                          attempt directory, created only when needed
             <rank>.log ...                         the same files for the other ranks of a gang
             port                                   the gang's rendezvous port
@@ -12,8 +12,8 @@
 
 The layout uses few files because creating a file can be as slow as starting a process.
 
-Preparation raises Unstartable for problems that the user must fix and OSError for machine problems. Neither requires
-any cleanup.
+Preparation raises Unstartable for problems that the user must fix, OSError for machine problems, and FileInUse if the
+replica must wait. Whether or not the replica starts, the caller must later release its `files` (`SharedFiles.release`).
 """
 
 from __future__ import annotations
@@ -21,21 +21,24 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import sys
+from functools import cached_property
 from pathlib import Path
 
 import msgspec
 
-from ffd.contexts import user_path
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import WHOLE_MILLIS
 from ffd.plugins.runtime.artifacts import wrap_with_artifacts
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
-from ffd.plugins.runtime.local import gang_env
+from ffd.plugins.runtime.local import gang_env, mask_secrets
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
+from ffd.plugins.runtime.local.inline_files import SharedFiles, resolve_paths, write_atomically, write_file
 from ffd.plugins.runtime.local.machine import Devices
 from ffd.plugins.runtime.local.processes import MARK
 from ffd.plugins.runtime.local.sdk_copy import SdkCopy
+from ffd.plugins.runtime.local.secret_files import read_secret
 
 # The variables that tasks inherit from the daemon. All others are withheld so that secrets do not leak.
 INHERITED = (
@@ -74,7 +77,7 @@ def replica_path(root: str, attempt: AttemptId, rank: int) -> str:
     return f"{root}/{attempt.replica_path(rank)}"
 
 
-class HostContext(msgspec.Struct):
+class HostContext(msgspec.Struct, dict=True):
     """The machine-wide state needed to prepare replicas.
 
     Attributes:
@@ -90,6 +93,11 @@ class HostContext(msgspec.Struct):
     devices: Devices = Devices()
     secrets_dir: Path | None = None
     sdk: SdkCopy = msgspec.field(default_factory=SdkCopy)
+
+    @cached_property
+    def shared_files(self) -> SharedFiles:
+        """The `files` that replicas were given in shared directories."""
+        return SharedFiles(self.folders.root)
 
 
 def inherited() -> dict[str, str]:
@@ -126,11 +134,13 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         here.inherited | grace_env(order) | _expand_self_references(order.env, here.inherited) | order.identity() | env
     )
     for name, secret in order.secrets.items():
-        variables[name] = _read_secret(here.secrets_dir, secret)
+        variables[name] = read_secret(here.secrets_dir, secret)
+    if order.secrets:
+        variables["FFD_SECRET_NAMES"] = ",".join(order.secrets)
     _add_replica_env(variables, here, order, rank, prefix)
     cwd = _working_directory(pool, order, prefix)
     if order.files:
-        _write_files(order.files, cwd)
+        _provide_files(here, order, prefix, cwd)
     command = _command(order, rank, here, prefix, variables, leader_record)
     if not command or any("\0" in word for word in command):
         raise Unstartable("the command contains a NUL character" if command else "the task has no command to run")
@@ -140,6 +150,9 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     artifacts = order.artifacts()
     if artifacts:
         command = wrap_with_artifacts((program, *command[1:]), artifacts, order.idle_ms)
+        program = command[0]
+    if order.secrets:
+        command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
         program = command[0]
     return Prepared(program, command, cwd, variables, f"{prefix}.log", order.resources.has_gpus)
 
@@ -189,45 +202,13 @@ def _check_volumes(launch: Launch) -> None:
             )
 
 
-def _read_secret(directory: Path | None, name: str) -> str:
-    """Read a secret from its file, without the trailing newline that editors add.
-
-    The value is not cached, because it may change between launches.
-    """
-    path = (directory or user_path().with_name("secrets")) / name
-    try:
-        return path.read_text().removesuffix("\n")
-    except FileNotFoundError:
-        raise Unstartable(f"secret {name} does not exist; write its value to {path}") from None
-    except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", "the file does not contain valid text")
-        raise Unstartable(f"cannot read secret {name} from {path}: {reason}") from None
-
-
-def _write_files(files: dict[str, str], cwd: str) -> None:
-    """Write each of the task's `files` atomically, because a gang's replicas may share the working directory."""
-    real_cwd = os.path.realpath(cwd)
-    for name, content in files.items():
-        path = os.path.join(real_cwd, name)
-        directory = os.path.realpath(os.path.dirname(path))
-        if os.path.isabs(name) or os.path.commonpath((real_cwd, directory)) != real_cwd or name.endswith(("/", "..")):
-            raise Unstartable(f"files: {name} must be a file path inside the working directory")
-        try:
-            os.makedirs(directory, exist_ok=True)
-            _write(path, content)
-        except (FileExistsError, IsADirectoryError, NotADirectoryError) as error:
-            raise Unstartable(f"files: cannot write {name}: {error.strerror}") from None
-
-
-def _write(path: str, content: str | bytes) -> None:
-    temp_path = f"{path}.{os.getpid()}.new"
-    with open(temp_path, "wb") as file:
-        file.write(content if isinstance(content, bytes) else content.encode())
-    try:
-        os.replace(temp_path, path)
-    except OSError:
-        os.unlink(temp_path)
-        raise
+def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> None:
+    """Write the task's `files`. Only a scratch directory is certain to belong to this replica alone."""
+    if not f"{os.path.normpath(cwd)}/".startswith(f"{prefix}.work/"):
+        host.shared_files.provide(launch, prefix, cwd)
+        return
+    for path, content in resolve_paths(launch.files, cwd).items():
+        write_file(path, content, cwd)
 
 
 # ---------------------------------------------------------------------------------------------------------- command
@@ -255,7 +236,7 @@ def _script(launch: Launch, prefix: str) -> tuple[str, ...]:
     """
     path = f"{prefix}.script"
     script = f"torchrun {launch.script.lstrip()}" if launch.launcher == "torchrun" else launch.script
-    _write(path, SHELL_WAITS + script)
+    write_atomically(path, (SHELL_WAITS + script).encode())
     return (*SHELL_COMMAND, path)
 
 
@@ -280,7 +261,7 @@ def _call(launch: Launch, host: HostContext, prefix: str, env: dict[str, str]) -
     """
     env["FFD_WITH_FILE"] = f"{prefix}.with.json"
     env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
-    _write(env["FFD_WITH_FILE"], msgspec.json.encode(launch.with_))
+    write_atomically(env["FFD_WITH_FILE"], msgspec.json.encode(launch.with_))
     python = "torchrun" if launch.launcher == "torchrun" else "python3"
     return (python, f"{host.sdk.install(host.folders.root)}/sdk/start.py", launch.function)
 

@@ -6,6 +6,8 @@ replica goes through these stages:
 
     prepared -> started by the supervisor -> exited -> leftover processes killed -> reported -> record archived
 
+A replica waits before the first stage while a running one needs other content in one of its `files` (`inline_files`).
+
 An exit is reported only after all of the replica's processes have exited. The supervisor normally kills leftover
 processes, including detached ones. After a stop or an unobserved exit, `orphan_killer` also scans the whole machine.
 
@@ -42,11 +44,13 @@ from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
+from ffd.plugins.runtime.local.inline_files import FileInUse
 from ffd.plugins.runtime.local.machine import this_machine
 from ffd.plugins.runtime.local.orphan_killer import OrphanKiller
 from ffd.plugins.runtime.local.prepare import STOP, HostContext, inherited, link_sdk, prepare, replica_path
 from ffd.plugins.runtime.local.records import Key, RecordContents, Records, exit_of, name_of
 from ffd.plugins.runtime.local.replica import Replica
+from ffd.plugins.runtime.local.secret_files import secret_warning
 from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, SupervisorMessage, start_request
 from ffd.plugins.runtime.log_truncation import LogTruncator
 
@@ -106,6 +110,7 @@ class LocalRuntime:
         self._boot_id = processes.boot_id()
         self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
         self._replicas: dict[str, Replica] = {}  # Keyed by record name.
+        self._waiting: dict[Key, tuple[FileInUse, Launch, Credentials]] = {}  # In launch order.
         self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
         self._supervisor = SupervisorClient(self._root, self._on_message, self._on_disconnect)
         self._recovery_task: asyncio.Task[None] | None = None
@@ -169,6 +174,9 @@ class LocalRuntime:
             self._check_disk_space()
             prepared = prepare(self._host, launch, rank, credentials(), self._records.path((launch.attempt, 0)))
             replica.request = start_request(replica.name, prepared, self._boot_id)
+        except FileInUse as in_use:
+            self._waiting[replica.key] = (in_use.with_traceback(None), launch, credentials)
+            return
         except Unstartable as invalid:
             self._report(LaunchFailed(*replica.key, "error", str(invalid), _now_ms()))
         except OSError as error:
@@ -179,6 +187,35 @@ class LocalRuntime:
         else:
             self._replicas[replica.name] = replica
             self._supervisor.start(replica.request)
+        finally:
+            if not replica.request:
+                self._release_files(replica)
+        self._waiting.pop(replica.key, None)
+
+    def _release_files(self, replica: Replica) -> None:
+        if self._host.shared_files.release(replica.own) and self._waiting:
+            asyncio.get_running_loop().call_soon(self._start_waiting)
+
+    def _start_waiting(self) -> None:
+        """Start the replicas that were waiting for `files` that are now free."""
+        for (_, rank), (in_use, launch, credentials) in list(self._waiting.items()):
+            try:
+                if not self._host.shared_files.is_still_blocked(in_use):
+                    self._start(launch, rank, credentials)
+            except OSError:  # The disk is full.
+                asyncio.get_running_loop().call_later(RETRY_S, self._start_waiting)
+                return
+
+    def obstacles(self, workflow: int) -> dict[AttemptId, str]:
+        return {
+            attempt: self._host.shared_files.explain(in_use)
+            for (attempt, _), (in_use, _, _) in self._waiting.items()
+            if attempt.workflow == workflow
+        }
+
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        warnings = (secret_warning(self._host.secrets_dir, name) for name in names)
+        return await anyio.to_thread.run_sync(tuple, filter(None, warnings))
 
     def _check_disk_space(self) -> None:
         """Test whether a previously full disk accepts writes again, and raise OSError if it does not."""
@@ -229,7 +266,8 @@ class LocalRuntime:
         """
         snapshot = self._records.read_record(replica.key)
         if snapshot is not None and snapshot.facts.is_spent:
-            self._drop(replica)
+            replica.close()
+            del self._replicas[replica.name]  # Its files stay reserved, because it may be running.
             self._reconcile([replica.key], self._report_started)
         elif replica.request:
             self._supervisor.start(replica.request)
@@ -333,14 +371,16 @@ class LocalRuntime:
     def _drop(self, replica: Replica) -> None:
         replica.close()
         del self._replicas[replica.name]
+        self._release_files(replica)
 
     def _exit_report(self, key: Key, prefix: str, record: RecordContents) -> ReplicaExited:
         status = exit_of(record, self._boot_id)
         if signal.SIGKILL in (status.signal, status.code - 128) and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
-        return exit_report.exit_report(
+        exited = exit_report.exit_report(
             key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, _now_ms()
         )
+        return msgspec.structs.replace(exited, masks_secrets=True)
 
     def _claim_oom_kill(self) -> bool:
         """Return whether a replica's exit could be due to a new out-of-memory kill, and mark that kill as counted.
@@ -368,6 +408,7 @@ class LocalRuntime:
         await self._supervisor.drained()
 
     def _stop_replica(self, key: Key, grace_ms: int, reason: str) -> None:
+        self._waiting.pop(key, None)
         replica = self._replicas.get(name_of(key))
         snapshot = None if replica else self._records.read_record(key)
         if replica is not None:
@@ -392,6 +433,9 @@ class LocalRuntime:
         except OSError as error:
             raise _unavailable(error) from None
         started = [key for key, snapshot in entries if snapshot.facts.is_spent]
+        for key in started:
+            if name_of(key) not in self._replicas and key[1] not in self._ended.get(key[0], ()):
+                self._host.shared_files.restore(replica_path(self._root, *key))
         running: list[Found] = []
         reconciled = self._reconcile(
             started, lambda replica: running.append(Found(*replica.key, str(replica.pid or "")))
@@ -457,6 +501,7 @@ class LocalRuntime:
 
         Replicas that have received SIGTERM but not yet SIGKILL also keep running. The next leader stops them again.
         """
+        self._waiting.clear()
         for task in filter(None, (self._recovery_task, self._gpu_retry_task)):
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
@@ -483,4 +528,6 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
 
     _runtime: type[ports.Runtime] = LocalRuntime
+    _supports_obstacles: type[ports.SupportsObstacles] = LocalRuntime
+    _supports_secret_warnings: type[ports.SupportsSecretWarnings] = LocalRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = LocalRuntime

@@ -1,0 +1,151 @@
+"""Run a program and mask the values of its secrets in everything that it prints.
+
+    python -I -S mask_secrets.py PROGRAM ARG0 ARG...
+
+$FFD_SECRET_NAMES lists the environment variables that hold secrets. This script is the replica's main process. It
+reads the program's stdout and stderr from a pipe, so a secret never reaches the log file, even while no daemon is
+running. When the program exits, the script also masks $FFD_OUTPUT and then exits with the program's status.
+
+This script may import only the standard library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import resource
+import select
+import signal
+import sys
+from collections.abc import Iterable
+
+MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be masked.
+LOG_MASK = b"***"
+OUTPUT_MASK = b"***SECRET***"  # `exit_report` discards an output that contains this text.
+READ_BYTES = 1 << 16
+DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
+MAX_OUTPUT_BYTES = 256 << 20  # Far above `limits.output_bytes`, beyond which the outputs are discarded anyway.
+# The program receives these signals too, because they are sent to the process group. It decides whether to exit.
+GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+
+
+def spellings(value: str) -> set[bytes]:
+    """Return the forms in which a program is likely to print a secret, or a line of a multi-line secret."""
+    forms = set()
+    for line in map(str.strip, value.splitlines()):
+        if len(line) >= MIN_SECRET_CHARS:
+            in_url = re.sub(rb"[^\w.~-]", lambda match: b"%%%02X" % ord(match[0]), os.fsencode(line))
+            in_shell_trace = line.replace("'", "'\\''")
+            quoted = (json.dumps(line)[1:-1], json.dumps(line, ensure_ascii=False)[1:-1], repr(line)[1:-1])
+            forms |= {in_url, *map(os.fsencode, (line, in_shell_trace, *quoted))}
+    return forms
+
+
+class Masker:
+    """A filter that replaces secrets in a stream of bytes, however the stream is split into chunks.
+
+    For the secret `hunter22`, the chunks `key=hun` and `ter22 ok` give `key=` and `*** ok`. The end of a chunk is held
+    back only while it could be the start of a secret.
+    """
+
+    def __init__(self, values: Iterable[str], mask: bytes = LOG_MASK) -> None:
+        self._forms = sorted({form for value in values for form in spellings(value)}, key=len, reverse=True)
+        self._pattern = re.compile(b"|".join(map(re.escape, self._forms)) or rb"(?!)")
+        self._mask = mask
+        self._held = b""
+
+    def feed(self, chunk: bytes) -> bytes:
+        """Return the masked text that is safe to pass on after receiving `chunk`."""
+        data, parts, position = self._held + chunk, [], 0
+        undecided = self._partial_match(data, 0)
+        while (match := self._pattern.search(data, position)) and match.start() < undecided:
+            parts += [data[position : match.start()], self._mask]
+            position = match.end()
+            if position > undecided:
+                undecided = self._partial_match(data, position)
+        self._held = data[undecided:]
+        return b"".join((*parts, data[position:undecided]))
+
+    def finish(self, chunk: bytes = b"") -> bytes:
+        """Return the rest of the masked text at the end of the stream."""
+        data, self._held = self._held + chunk, b""
+        return self._pattern.sub(self._mask, data)
+
+    def _partial_match(self, data: bytes, start: int) -> int:
+        """Return the first index at or after `start` from which the rest of `data` is an incomplete secret."""
+        first = len(data)
+        for form in self._forms:
+            index = data.find(form[:1], max(start, len(data) - len(form) + 1), first)
+            while index >= 0 and not form.startswith(data[index:]):
+                index = data.find(form[:1], index + 1, first)
+            first = first if index < 0 else index
+        return first
+
+
+def main(program: str, *argv: str) -> None:
+    values = [os.environ[name] for name in os.environ["FFD_SECRET_NAMES"].split(",")]
+    pipe, program_end = os.pipe()
+    wakeup, wakeup_end = os.pipe()
+    for fd in (pipe, wakeup_end):
+        os.set_blocking(fd, False)
+    signal.set_wakeup_fd(wakeup_end, warn_on_full_buffer=False)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    redirections = [(os.POSIX_SPAWN_DUP2, program_end, fd) for fd in (1, 2)]
+    ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
+    try:
+        pid = os.posix_spawn(program, argv, os.environ, file_actions=redirections, setsigdef=ignored_by_python)
+    except OSError as error:
+        sys.exit(f"ffd: cannot start {program}: {error.strerror}")
+    for number in GROUP_SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    code = _copy_until_exit(pid, pipe, wakeup, Masker(values))
+    _mask_file(os.environ["FFD_OUTPUT"], Masker(values, OUTPUT_MASK))
+    if code < 0:
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
+        if -code != signal.SIGKILL:
+            signal.signal(-code, signal.SIG_DFL)
+        os.kill(os.getpid(), -code)
+    sys.exit(code)
+
+
+def _copy_until_exit(pid: int, pipe: int, wakeup: int, masker: Masker) -> int:
+    """Copy the program's masked output to the log. Return its exit code, or the negated number of its signal."""
+    code = None
+    while code is None:
+        readable, _, _ = select.select((pipe, wakeup), (), ())
+        if pipe in readable:
+            _log(masker.feed(os.read(pipe, READ_BYTES)))
+        if wakeup in readable:
+            os.read(wakeup, READ_BYTES)
+            # The main process of a GPU task also adopts the program's orphans, and must reap them.
+            while code is None and (child := os.waitpid(-1, os.WNOHANG))[0]:
+                code = os.waitstatus_to_exitcode(child[1]) if child[0] == pid else None
+    with contextlib.suppress(BlockingIOError):
+        for _ in range(DRAIN_READS_COUNT):
+            _log(masker.feed(os.read(pipe, READ_BYTES)))
+    _log(masker.finish())
+    return code
+
+
+def _log(data: bytes) -> None:
+    with contextlib.suppress(OSError):  # A full disk loses log lines, but must not stop the program.
+        while data:
+            data = data[os.write(1, data) :]
+
+
+def _mask_file(path: str, masker: Masker) -> None:
+    if os.path.isfile(path) and os.path.getsize(path) <= MAX_OUTPUT_BYTES:
+        with open(path, "r+b") as file:
+            data = file.read()
+            lines = data.splitlines(keepends=True)  # A masked artifact path would no longer name its file.
+            masked = b"".join(line if line.startswith(b"FFD_ARTIFACT_") else masker.finish(line) for line in lines)
+            if masked != data:
+                file.seek(0)
+                file.write(masked)
+                file.truncate()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

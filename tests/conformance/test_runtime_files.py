@@ -1,0 +1,125 @@
+"""Test that each attempt reads its own `files` in a shared directory, and that the user's files survive."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import msgspec
+import pytest
+from runtime_worlds import A, LocalWorld, in_loop, launch_of
+
+from ffd.core.effects import Launch
+from ffd.core.model import AttemptId
+from ffd.core.reports import LaunchFailed
+from ffd.plugins.runtime.launch import Unstartable
+from ffd.plugins.runtime.local.inline_files import FileInUse, SharedFiles
+from ffd.testing.conformance.runtime import Wish, attempt_of, opened
+
+B = attempt_of("b")
+
+
+def reader(world: LocalWorld, attempt: AttemptId, content: str, replicas: int = 1, *, waits: bool = False) -> Launch:
+    """Build a request for a task that reports the content of its file `conf` just before it exits."""
+    request = world.order(attempt, Wish(waits=waits), replicas)
+    script = request.script.replace("exit 0", 'echo "read=$(cat conf)" >> "$FFD_OUTPUT"')
+    return msgspec.structs.replace(request, script=script, files={"conf": content}, base_dir=str(world.directory))
+
+
+@in_loop
+async def test_every_item_of_a_sweep_reads_its_own_file(world: LocalWorld) -> None:
+    items = [attempt_of("a", item=item) for item in range(6)]
+    async with opened(world) as watched:
+        for attempt in items:
+            await watched.launch(reader(world, attempt, f"lr {attempt.item % 4}", replicas=2))
+        for attempt in items:
+            outputs = [exited.outputs for exited in await watched.exits(attempt, 2)]
+            assert outputs == [(("read", f"lr {attempt.item % 4}"),)] * 2
+
+
+@in_loop
+async def test_file_stays_reserved_across_a_daemon_restart(world: LocalWorld) -> None:
+    async with opened(world) as watched:
+        await watched.launch(reader(world, A, "first", waits=True))
+        await world.ready(A, 0)
+    async with opened(world) as watched:
+        (running,) = await watched.runtime.list()
+        await watched.launch(reader(world, B, "second"))
+        reason = watched.runtime.obstacles(B.workflow)[B]
+        assert reason.startswith(f"test.7/a[0] is running with different content in {world.directory}/conf; ")
+        await world.finish(running)
+        outputs = [(await watched.exits(attempt))[0].outputs for attempt in (A, B)]
+        assert outputs == [(("read", "first"),), (("read", "second"),)]
+        assert not watched.runtime.obstacles(B.workflow)
+
+
+@in_loop
+async def test_waiting_attempt_can_be_stopped(world: LocalWorld) -> None:
+    async with opened(world) as watched:
+        await watched.launch(reader(world, A, "first", waits=True))
+        await watched.launch(reader(world, B, "second"))
+        await watched.runtime.stop(B, 1, 0, "cancelled")
+        await watched.runtime.stop(A, 1, 0, "cancelled")
+        await watched.exits(A)
+        assert (await watched.exits(B))[0].message == "the replica was stopped before it started"
+    assert (world.starts(B, 0), (world.directory / "conf").read_text()) == (0, "first")
+
+
+@in_loop
+async def test_attempt_that_cannot_start_does_not_keep_its_files(world: LocalWorld) -> None:
+    broken = launch_of(A, argv=("no-such-command",), files={"conf": "first"}, base_dir=str(world.directory))
+    async with opened(world) as watched:
+        await watched.launch(broken)
+        await watched.launch(reader(world, B, "second"))
+        assert (await watched.exits(B))[0].outputs == (("read", "second"),)
+        assert isinstance(watched.reports[0], LaunchFailed)
+
+
+class Directory:
+    """A submit directory in which attempts are given files without running a process."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.conf = path / "conf"
+        self.files = SharedFiles(str(path / "runs"))
+        self.count = 0
+
+    def start(self, **files: str) -> str:
+        self.count += 1
+        prefix = str(self.path / f"attempt-{self.count}")
+        self.files.provide(launch_of(attempt_of("a", self.count), files=files), prefix, str(self.path))
+        return prefix
+
+    def run(self, **files: str) -> None:
+        self.files.release(self.start(**files))
+
+
+@pytest.fixture
+def directory(tmp_path: Path) -> Directory:
+    return Directory(tmp_path)
+
+
+@pytest.mark.parametrize("kind", ["written by hand", "edited", "once equal", "replaced by an equal one", "symlink"])
+def test_users_file_is_never_replaced(directory: Directory, kind: str) -> None:
+    if kind in ("edited", "replaced by an equal one"):
+        directory.run(conf="generated")
+    if kind == "symlink":
+        directory.conf.symlink_to("target")
+    directory.conf.write_text("mine")
+    if "equal" in kind:
+        directory.run(conf="mine")
+    with pytest.raises(Unstartable, match=f"{directory.conf} already exists with different content"):
+        directory.run(other="new", conf="generated")
+    assert directory.conf.read_text() == "mine" and not (directory.path / "other").exists()
+
+
+def test_attempts_with_equal_content_share_a_file_until_one_changes_it(directory: Directory) -> None:
+    first, second = directory.start(conf="same"), directory.start(conf="same")
+    directory.conf.write_text("changed by the task")
+    with pytest.raises(FileInUse):
+        directory.start(conf="same")
+    assert [directory.files.release(first), directory.files.release(second)] == [False, True]
+    third = directory.start(conf="same")
+    backup = Path(f"{third}.replaced{directory.conf}")
+    assert (directory.conf.read_text(), backup.read_text()) == ("same", "changed by the task")
+    assert os.fspath(backup) in Path(f"{third}.log").read_text()

@@ -1,0 +1,136 @@
+"""Test how the local runtime reads secrets, and that their values stay out of logs and reports."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import sys
+from pathlib import Path
+from random import Random
+
+import msgspec
+import pytest
+from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
+
+from ffd.core.spec import Resources
+from ffd.errors import Refusal
+from ffd.plugins.runtime.local.mask_secrets import Masker
+from ffd.plugins.runtime.local.secret_files import read_secret, secret_warning
+from ffd.sdk.values import encode_object, encode_output
+from ffd.testing.conformance.runtime import Wish, opened
+
+VALUE = 'it\'s/a "töken"\\42'
+SECRETS = {"KEY": "api/key"}
+
+
+def store_secret(world: LocalWorld, value: str = VALUE) -> None:
+    (world.directory / "secrets" / "api").mkdir(parents=True)
+    (world.directory / "secrets" / "api" / "key").write_text(f"{value}\n")
+    world.settings["secrets_dir"] = world.directory / "secrets"
+
+
+def log_of(world: LocalWorld) -> str:
+    return (world.state_dir / "runs" / f"{A.path()}.log").read_text()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_masking_does_not_depend_on_how_the_stream_is_split(seed: int) -> None:
+    """Use a small alphabet, so that secrets overlap and contain each other."""
+    rng = Random(seed)
+    for _ in range(30):
+        values = ["".join(rng.choices("ab", k=rng.randint(6, 9))) for _ in range(rng.randint(1, 3))]
+        data = "".join(rng.choices([*values, "a", "b", "ab", "\n"], k=30)).encode()
+        cuts = sorted(rng.choices(range(len(data)), k=rng.randint(0, len(data))))
+        masker = Masker(values)
+        chunks = [masker.feed(data[start:end]) for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
+        masked = b"".join(chunks) + masker.finish()
+        assert masked == Masker(values).finish(data)
+        assert not any(value.encode() in masked for value in values)
+
+
+def test_only_a_possible_start_of_a_secret_is_held_back() -> None:
+    masker = Masker(["hunter22", "line one\n}\nline two\n", "short"])
+    chunks = (b"50%\r", b"key=hun", b"ter22 short hun", b"gry }", b"line two")
+    assert [masker.feed(chunk) for chunk in chunks] == [b"50%\r", b"key=", b"*** short ", b"hungry }", b"***"]
+
+
+@in_loop
+async def test_printed_secret_is_nowhere_in_the_state_directory(world: LocalWorld) -> None:
+    store_secret(world)
+    program = "import json, os, subprocess, urllib.parse as url; key = os.environ['KEY']"
+    program += "; print(json.dumps(key), url.quote(key, '')); subprocess.run(['false', key], check=True)"
+    script = f'printf %s "${{KEY:0:5}}"; echo "${{KEY:5}}" >&2; set -x; test -n "$KEY"; {sys.executable} -c "{program}"'
+    exited = await run(world, launch_of(A, script=script, secrets=SECRETS))
+    assert exited.exit_code == 1 and exited.tail.endswith("Command '['false', '***']' returned non-zero exit status 1.")
+    assert log_of(world).startswith("***\n+ test -n '***'\n") and '\n"***" ***\n' in log_of(world)
+    assert not [path for path in world.state_dir.rglob("*") if path.is_file() and b"ken" in path.read_bytes()]
+
+
+@in_loop
+async def test_output_with_a_secret_is_discarded(world: LocalWorld) -> None:
+    store_secret(world)
+    exited = await run(world, launch_of(A, script='printf "n=x%s\nok=1" "$KEY" > "$FFD_OUTPUT"', secrets=SECRETS))
+    assert exited.outputs == (("ok", "1"),)
+    assert exited.output_fault == "output n was discarded because it contains a secret"
+
+
+@pytest.mark.parametrize("gpus", [0, 1])
+@pytest.mark.parametrize(
+    ("script", "status"),
+    [("exit 3", (3, 0)), ("kill -KILL $$", (-1, 9)), ("kill -PIPE $$", (-1, 13)), ("sleep 600 & (true &)", (0, 0))],
+)
+def test_masking_keeps_the_exit_status_and_the_whole_log(
+    tmp_path: Path, script: str, status: tuple[int, int], gpus: int
+) -> None:
+    world = LocalWorld(tmp_path)
+    store_secret(world)
+    script = f"seq 100000; printf it; {script}"
+    exited = asyncio.run(run(world, launch_of(A, script=script, secrets=SECRETS, resources=Resources(gpu_count=gpus))))
+    assert (exited.exit_code, exited.signal) == status
+    assert log_of(world).split() == [*map(str, range(1, 100_001)), "it"]
+
+
+@in_loop
+async def test_masked_program_gets_its_grace_period_after_a_daemon_restart(world: LocalWorld) -> None:
+    store_secret(world)
+    request = world.order(A, Wish(waits=True))
+    script = f"""trap 'echo "saving $KEY"; trap - TERM; kill $$' TERM\n{request.script}"""
+    async with opened(world) as watched:
+        await watched.launch(msgspec.structs.replace(request, script=script, secrets=SECRETS))
+        await world.ready(A, 0)
+    async with opened(world) as watched:
+        await watched.runtime.stop(A, 1, 60_000, "preempted")
+        (exited,) = await watched.exits(A)
+    assert exited.signal == signal.SIGTERM and "saving ***" in exited.tail
+
+
+@pytest.mark.parametrize(
+    ("content", "value", "warning"),
+    [
+        (b"s3cret\n", "s3cret", ""),
+        (b"\xef\xbb\xbfs3cret\r\n", "s3cret", ""),
+        (b"-BEGIN KEY-\nabcdef\n-END KEY-\n", "-BEGIN KEY-\nabcdef\n-END KEY-\n", ""),
+        (b"s3cret \n", "s3cret ", "starts or ends with a space or an empty line"),
+        (b"s3cret\n\n", "s3cret\n", "starts or ends with a space or an empty line"),
+        (b"\n", "", "is empty"),
+        (b"1234", "1234", "is not masked in logs"),
+    ],
+)
+def test_secret_file_is_read_as_meant_or_causes_a_warning(
+    tmp_path: Path, content: bytes, value: str, warning: str
+) -> None:
+    assert secret_warning(tmp_path, "key") == f"secret key does not exist; write its value to {tmp_path}/key"
+    (tmp_path / "key").write_bytes(content)
+    assert read_secret(tmp_path, "key") == value
+    actual = secret_warning(tmp_path, "key")
+    assert actual.startswith(f"secret key {warning}") if warning else not actual
+
+
+def test_sdk_refuses_to_store_a_secret(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FFD_SECRET_NAMES", "PIN,KEY")
+    monkeypatch.setenv("PIN", "12")
+    monkeypatch.setenv("KEY", VALUE)
+    assert encode_output("12", "output n") == '"12"'
+    for encode in (encode_output, encode_object):
+        with pytest.raises(Refusal, match="output n contains the value of the secret KEY"):
+            encode({"url": f"https://{VALUE}@host"}, "output n")
