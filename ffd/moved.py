@@ -1258,6 +1258,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.plugins.runtime.kubernetes.nodes": {
         "Nodes.follow_others": "watch_foreign_pods",
         "REST_S": "DEBOUNCE_S",
+        "SUFFIXES": "ffd.plugins.runtime.kubernetes.objects:SUFFIXES",
     },
     "ffd.plugins.runtime.kubernetes.objects": {
         "Read": "KubeStruct",

@@ -92,8 +92,7 @@ class Submitter:
         self._check(submission)
         compiled = await self._compile(submission, access.principal.projects)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
-        chosen = submission.project or compiled.spec.project or submission.default_project or DEFAULT_PROJECT
-        project = access.check_project(chosen)
+        project = access.check_project(_project_of(submission, compiled.spec))
         tenant_policy.check(compiled.asked, project, self._capabilities)
         warnings = tuple(render(warning, None, submission.filename) for warning in compiled.warnings) + compiled.lacking
         if compiled.asked.secrets:
@@ -140,9 +139,10 @@ class Submitter:
         self._check(submission)
         existing = await access.non_default_params(ref, project)
         existing = {name: value for name, value in existing.items() if name not in submission.params_text}
-        merged = msgspec.structs.replace(submission, params={**existing, **submission.params})
+        owner = await access.project_of(ref, project)
+        merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
         compiled = await self._compile(merged, access.principal.projects)
-        tenant_policy.check(compiled.asked, await access.project_of(ref, project), self._capabilities)
+        tenant_policy.check(compiled.asked, owner, self._capabilities)
         return Change(compiled.spec, _submitted_params(compiled.spec, submission))
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
@@ -271,13 +271,18 @@ class Submitter:
             results[index] = error
 
 
+def _project_of(submission: Submission, spec: Spec) -> str:
+    return submission.project or spec.project or submission.default_project or DEFAULT_PROJECT
+
+
 def _cache_key(submission: Submission, source_digest: str, by_params: bool) -> tuple[str, ...]:
     """Return a submission's key in the cache of compiled workflows.
 
-    The key includes the file name because it can determine the workflow's name. If `by_params` is true, the key also
-    includes the parameter values. Use that for a file whose compiled form depends on its parameters.
+    The key includes the file name because it can determine the workflow's name, and the project because the runtime
+    may adjust resource requests for it. If `by_params` is true, the key also includes the parameter values. Use that
+    for a file whose compiled form depends on its parameters.
     """
-    key = (source_digest, submission.format, submission.filename)
+    key = (source_digest, submission.format, submission.filename, submission.project, submission.default_project)
     if not by_params:
         return key
     params = msgspec.json.encode([submission.params, submission.params_text], order="sorted")
@@ -351,6 +356,7 @@ def _compile(
     if spec is None:
         raise DocumentRefusal(faults, submission.filename)
     templated = tenant_policy.with_templates(spec, capabilities)
+    templated = tenant_policy.with_adjusted_resources(templated, _project_of(submission, spec), capabilities)
     if templated is not spec:
         spec, row = templated, msgspec.msgpack.encode(templated)
     kept_bytes = max(_size(submission), len(row))  # sub-workflows can make the spec far larger than its source

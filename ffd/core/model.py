@@ -149,6 +149,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
         conditions: The taints that mark the node as currently unavailable. Each maps to a description that starts with
             `cordoned` or `lost`.
         assigns_gpus: Whether the node chooses each replica's GPUs itself, so that ffd cannot avoid a single GPU.
+        unreachable_claims: The volume claims that the node cannot mount, e.g. because their disks are in another zone.
     """
 
     name: str
@@ -168,6 +169,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     ends_at_ms: int = 0
     conditions: dict[str, str] = {}
     assigns_gpus: bool = False
+    unreachable_claims: tuple[str, ...] = ()
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

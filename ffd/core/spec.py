@@ -87,6 +87,7 @@ class Resources(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     gpu_millis: int = WHOLE_MILLIS  # thousandths of each GPU; below 1000 only for a single shared GPU
     node_labels: tuple[tuple[str, str], ...] = ()  # labels that the node must have, sorted by key
     tolerate: tuple[str, ...] = ()  # tolerated taints, sorted
+    claims: tuple[str, ...] = ()  # volume claims that the node must be able to mount, as named by the runtime
 
     @property
     def held_memory_bytes(self) -> int:

@@ -27,6 +27,7 @@ from ffd.core.effects import Launch, Waiting
 from ffd.core.events import AnyEvent
 from ffd.core.model import AttemptId, Listing, Node, Rows
 from ffd.core.reports import AnyReport
+from ffd.core.spec import Resources, Task
 from ffd.core.storage_format import FORMAT
 
 __all__ = [
@@ -436,6 +437,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
         runs_functions: Tasks can use `call` to run a Python function. If False, such tasks fail.
         shares_gpus: Tasks can request a fraction of a GPU.
         spans_mpi: Tasks with `launcher: mpi` can run on more than one node.
+        adjust_resources: A function that ffd calls at submission with each task and the workflow's project. Its result
+            replaces the task's resource request, e.g. to add defaults or `Resources.claims`.
     """
 
     runs_images: bool = False
@@ -451,6 +454,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     runs_functions: bool = True
     shares_gpus: bool = True
     spans_mpi: bool = True
+    adjust_resources: Callable[[Task, str], Resources] | None = None
 
 
 TASK_AUDIENCE = "ffd.task"  # The audience (`aud` claim) of task tokens.

@@ -26,7 +26,8 @@ class NodeCapacity:
 
     Attributes:
         index: The node's position in the inventory.
-        kind: The node's hardware type: its GPU model, total resources, RDMA support and taints. Labels are ignored.
+        kind: The node's hardware type: its GPU model, total resources, RDMA support, taints and volume access.
+            Labels are ignored.
         is_closed: Whether the node rejects new work. Existing allocations are not affected.
         slots: The number of additional replicas that the node may run.
         gpu_slots: The number of slots occupied by replicas that use GPUs or MIG slices.
@@ -66,6 +67,7 @@ class NodeCapacity:
             node.slot_count,
             node.rdma,
             node.taints,
+            node.unreachable_claims,
             tuple(sorted(node.mig.items())) if node.mig else (),
         )
         self.is_closed = False
@@ -305,7 +307,7 @@ def could_host(node: Node, ask: Resources) -> bool:
 def unmet_constraint(node: Node, ask: Resources) -> str:
     """Describe the first constraint of the request that the node fails, or return "" if it meets all of them.
 
-    The constraints cover labels, taints, RDMA, the GPU model and GPU memory.
+    The constraints cover labels, taints, volumes, RDMA, the GPU model and GPU memory.
     """
     for key, value in ask.node_labels:
         if node.labels.get(key) != value:
@@ -313,6 +315,9 @@ def unmet_constraint(node: Node, ask: Resources) -> str:
     for taint in node.taints:
         if taint not in ask.tolerate:
             return f"has the taint {taint}"
+    for claim in ask.claims:
+        if claim in node.unreachable_claims:
+            return f"has no access to the volume of claim {claim}"
     if ask.rdma and not node.rdma:
         return "has no rdma"
     if (ask.gpu_count or ask.mig_count) and ask.gpu_types and node.gpu_type not in ask.gpu_types:

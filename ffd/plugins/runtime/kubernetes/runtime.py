@@ -19,6 +19,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -40,6 +41,7 @@ from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
+from ffd.plugins.runtime.kubernetes.pod_events import PodEvents
 from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OWNER, Key, key_of, pod_of, tombstone_pod
 from ffd.plugins.runtime.kubernetes.pod_status import (
     PodOutcome,
@@ -52,6 +54,7 @@ from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_e
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
 from ffd.plugins.runtime.launch import Unstartable
 
 SYNC_TIMEOUT_S = 20.0
@@ -151,6 +154,7 @@ class KubernetesRuntime:
             needs_image=not settings.image,
             shares_gpus=False,
             spans_mpi=False,
+            adjust_resources=partial(with_defaults, settings),
         )
 
     @staticmethod
@@ -167,7 +171,8 @@ class KubernetesRuntime:
                 access = await find_access(settings.kubeconfig, settings.context)
                 api = Api(access)
                 pods = Pods(api, settings, access.namespace)
-                self._nodes = Nodes(api, settings, self._report_inventory, self._on_node_lost)
+                self._nodes = Nodes(api, settings, self._report_inventory, self._on_node_lost, pods.rule)
+                self._events = PodEvents(api, self._spawn)
                 try:
                     backend = BACKENDS[settings.gang_backend]
                     cluster = Cluster(api, settings, pods.namespace, self._nodes.labels_of, self._reject_gang)
@@ -191,6 +196,7 @@ class KubernetesRuntime:
                 for reflector in self._reflectors:
                     self._spawn(reflector.run())
                 self._spawn(self._nodes.watch_foreign_pods())
+                self._spawn(self._nodes.watch_volumes())
             await self._wait_for_sync()
 
     async def _wait_for_sync(self) -> None:
@@ -205,7 +211,7 @@ class KubernetesRuntime:
             raise self._failure
         if self._is_adopting:
             with contextlib.suppress(TimeoutError):  # In a large cluster, the other workloads' pods may arrive later.
-                await asyncio.wait_for(self._nodes.others.is_synced.wait(), FOREIGN_PODS_TIMEOUT_S)
+                await asyncio.wait_for(self._nodes.wait_for_details(), FOREIGN_PODS_TIMEOUT_S)
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
 
@@ -272,6 +278,7 @@ class KubernetesRuntime:
             replica.is_over = True
             self._spawn(self._finalize(replica))
         elif outcome.stage == "waiting":
+            self._events.follow(replica.pod)
             if outcome.kind:
                 self._on_start_error(replica)
             if replica.pending is None and not replica.pod.spec.scheduling_gates:
@@ -525,7 +532,7 @@ class KubernetesRuntime:
 
         If Kubernetes rejects the placeholder, record it only in this daemon's memory.
         """
-        pod = tombstone_pod(self._settings, key, reason)
+        pod = tombstone_pod(self._settings, key, reason, project)
         try:
             await self._create_pod(key, pod, project)
         except (Refused, NoQuota) as error:
@@ -564,7 +571,7 @@ class KubernetesRuntime:
 
     def _pending_reason(self, replica: Replica) -> str:
         """Return a human-readable reason why a replica's pod is pending."""
-        return self._gangs.obstacle(replica.pod, replica.node) or replica.outcome.message
+        return self._gangs.obstacle(replica.pod, replica.node) or self._events.explain(replica.pod, replica.outcome)
 
     async def identify(self, token: str) -> AttemptId:
         await self._open()
