@@ -15,6 +15,9 @@ rules:
     resources: [pods/log]
     verbs: [get]
   - apiGroups: [""]
+    resources: [events] # lets `ffd why` explain pending pods
+    verbs: [list, watch]
+  - apiGroups: [""]
     resources: [services] # a headless Service provides DNS names for gang replicas
     verbs: [create]
   - apiGroups: [""]
@@ -36,6 +39,9 @@ rules:
     verbs: [list, watch]
   - apiGroups: [""]
     resources: [pods] # to account for other workloads; without this rule, ffd may choose nodes that are already full
+    verbs: [list, watch]
+  - apiGroups: [""]
+    resources: [persistentvolumes] # without this rule, ffd may choose nodes that cannot mount a task's volumes
     verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -15,7 +15,7 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core.spec import Spec, Task
+from ffd.core.spec import Resources, Spec, Task
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer, is_within
 
@@ -68,6 +68,21 @@ def _with_template(task: Task, offer: Offer | None) -> Task:
     labels, taints = {*resources.node_labels, *offer.node_labels}, {*resources.tolerate, *offer.tolerate}
     merged = replace(resources, node_labels=tuple(sorted(labels)), tolerate=tuple(sorted(taints)))
     return replace(task, resources=merged)
+
+
+def with_adjusted_resources(spec: Spec, project: str, capabilities: Capabilities) -> Spec:
+    """Apply the runtime's `adjust_resources` function to each task. Return `spec` itself if no request changes."""
+    adjust = capabilities.adjust_resources
+    if adjust is None:
+        return spec
+    shared: dict[Resources, Resources] = {}  # Tasks with equal requests share one object, to save memory.
+
+    def adjusted(task: Task) -> Task:
+        ask = task.resources if task.is_workflow else adjust(task, project)
+        return task if ask == task.resources else replace(task, resources=shared.setdefault(ask, ask))
+
+    tasks, finally_tasks = tuple(map(adjusted, spec.tasks)), tuple(map(adjusted, spec.finally_tasks))
+    return replace(spec, tasks=tasks, finally_tasks=finally_tasks) if shared else spec
 
 
 class RequestedResources(msgspec.Struct, frozen=True):

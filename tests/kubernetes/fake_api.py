@@ -61,6 +61,8 @@ def selects(query: dict[str, str], item: Json) -> bool:
     labels = item["metadata"].get("labels", {})
     fields = {"spec.nodeName": item.get("spec", {}).get("nodeName", "")}
     fields["status.phase"] = item.get("status", {}).get("phase", "")
+    fields |= {name: item.get(name, "") for name in ("type", "reason")}
+    fields["involvedObject.kind"] = item.get("involvedObject", {}).get("kind", "")
     for selector, values in ((query.get("labelSelector", ""), labels), (query.get("fieldSelector", ""), fields)):
         for term in filter(None, selector.split(",")):
             name, _, expected = term.partition("!=" if "!=" in term else "=")
@@ -102,7 +104,7 @@ UNSCHEDULABLE = {
     "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
     "message": "0/1 nodes are available: 1 Insufficient nvidia.com/gpu.",
 }  # fmt: skip
-COLLECTIONS = ("pods", "nodes", "workloads", "resourceflavors", "podgroups")
+COLLECTIONS = ("events", "persistentvolumes", "pods", "nodes", "workloads", "resourceflavors", "podgroups")
 
 
 class FakeApi:

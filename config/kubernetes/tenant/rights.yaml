@@ -10,6 +10,9 @@ rules:
     resources: [pods/log]
     verbs: [get]
   - apiGroups: [""]
+    resources: [events] # lets `ffd why` explain pending pods
+    verbs: [list, watch]
+  - apiGroups: [""]
     resources: [services] # a headless Service provides DNS names for gang replicas
     verbs: [create]
   - apiGroups: [""]

@@ -13,7 +13,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from decimal import Decimal
-from functools import lru_cache
 
 from msgspec.structs import replace
 
@@ -22,9 +21,13 @@ from ffd.errors import PluginError
 from ffd.plugins.runtime.kubernetes import gpu_labels
 from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.objects import ForeignPod, ForeignSpec, KubeNode
+from ffd.plugins.runtime.kubernetes.objects import quantity as quantity
+from ffd.plugins.runtime.kubernetes.optional_watch import watch_optional
 from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.task_resources import derived_labels
+from ffd.plugins.runtime.kubernetes.volume_topology import VolumeTopology
 
 DEBOUNCE_S = 0.2  # Changes within this interval are reported together.
 NOT_READY = "node.kubernetes.io/not-ready"
@@ -52,21 +55,8 @@ LEVELS = {
     ),
     "zone": ("topology.kubernetes.io/zone",),
 }  # fmt: skip
-SUFFIXES = {
-    "": Decimal(1), "n": Decimal("1e-9"), "u": Decimal("1e-6"), "m": Decimal("1e-3"), "k": Decimal(10**3),
-    "M": Decimal(10**6), "G": Decimal(10**9), "T": Decimal(10**12), "P": Decimal(10**15), "E": Decimal(10**18),
-    "Ki": Decimal(2**10), "Mi": Decimal(2**20), "Gi": Decimal(2**30), "Ti": Decimal(2**40), "Pi": Decimal(2**50),
-    "Ei": Decimal(2**60),
-}  # fmt: skip
 
 _log = logging.getLogger(__name__)
-
-
-@lru_cache(maxsize=10_000)
-def quantity(text: str) -> Decimal:
-    """Parse a Kubernetes resource quantity such as `500m`, `96`, `1Ti` or `1e3`."""
-    number = text.rstrip("numkKMGTPEi")
-    return Decimal(number) * SUFFIXES[text[len(number) :]]
 
 
 def requests_of(spec: ForeignSpec) -> list[dict[str, str]]:
@@ -147,9 +137,15 @@ def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
     if profile and gpu_count:
         gpu_count, slices = 0, {**slices, profile: gpu_count}
         others = replace(others, gpu_count=0, mig={**others.mig, profile: others.gpu_count})
+    model = gpu_labels.gpu_model(labels)
+    # A new node has its GPU label or taint before its device plugin advertises any GPUs.
+    has_gpus = bool(gpu_count or slices or model) or any(
+        taint.key == settings.gpu_resource for taint in node.spec.taints
+    )
+    derived = {level: name for level, name in levels.items() if name} | derived_labels(settings, allocatable, has_gpus)
     return Node(
         node.metadata.name,
-        gpu_type=gpu_labels.gpu_model(labels),
+        gpu_type=model,
         gpu_count=gpu_count,
         gpu_memory_bytes=gpu_labels.gpu_memory_bytes(labels),
         cpu_millis=int(allocatable.get("cpu", 0) * 1000),
@@ -157,7 +153,7 @@ def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
         disk_bytes=int(allocatable.get("ephemeral-storage", 0)),
         slot_count=int(allocatable.get("pods", 0)),
         rdma=allocatable.get(settings.rdma_resource, 0) > 0,
-        labels={**{level: name for level, name in levels.items() if name}, **labels},
+        labels=derived | labels,
         mig=slices,
         taints=tuple(sorted(taints)),
         others=others,
@@ -170,11 +166,16 @@ class Nodes:
     """The cluster's node inventory, kept up to date by watching nodes and other workloads' pods.
 
     The callback `changed()` runs when the inventory changes. The callback `lost(name, reason)` runs when a node is
-    deleted or has not been ready for `kubernetes.lost_ms`.
+    deleted or has not been ready for `kubernetes.lost_ms`. `namespace` is the pods' namespace or its pattern.
     """
 
     def __init__(
-        self, api: Api, settings: KubernetesSettings, changed: Callable[[], None], lost: Callable[[str, str], None]
+        self,
+        api: Api,
+        settings: KubernetesSettings,
+        changed: Callable[[], None],
+        lost: Callable[[str, str], None],
+        namespace: str = "",
     ) -> None:
         self._settings = settings
         self._on_change = changed
@@ -185,6 +186,7 @@ class Nodes:
         self._stale: set[str] = set()
         self._debounce_timer: asyncio.TimerHandle | None = None
         self._lost_timers: dict[str, asyncio.TimerHandle] = {}
+        self.volumes = VolumeTopology(api, settings, namespace or settings.namespace, self._on_volumes_changed)
         self.reflector = Reflector(api, "/api/v1/nodes", KubeNode, self._on_node)
         query = {
             "labelSelector": f"{OWNER}!={settings.name}",
@@ -204,6 +206,17 @@ class Nodes:
             _log.warning("cannot determine the capacity used by other workloads' pods: %s", error.message)
         finally:
             self.others.is_synced.set()
+
+    async def watch_volumes(self) -> None:
+        """Watch the PersistentVolumes, to learn which nodes can mount them. Run until cancelled."""
+        if self.volumes.is_needed:
+            await watch_optional(self.volumes.reflector, "tasks may be placed on nodes that cannot mount their volumes")
+
+    async def wait_for_details(self) -> None:
+        """Wait until the other workloads' pods and the volumes have been listed, or access to them was denied."""
+        await self.others.is_synced.wait()
+        if self.volumes.is_needed:
+            await self.volumes.reflector.is_synced.wait()
 
     def all(self) -> tuple[Node, ...]:
         """Return the current nodes, sorted by name."""
@@ -246,6 +259,10 @@ class Nodes:
         if usage.get(key) != before:
             self._mark_stale(node)
 
+    def _on_volumes_changed(self) -> None:
+        for name in self._kube_nodes:
+            self._mark_stale(name)
+
     def _mark_stale(self, name: str) -> None:
         self._stale.add(name)
         if self._debounce_timer is None:
@@ -262,6 +279,8 @@ class Nodes:
         for name in stale:
             node = self._kube_nodes.get(name)
             updated = node_of(node, _sum(self._foreign_usage.get(name, {}).values()), self._settings) if node else None
+            if updated is not None:
+                updated = replace(updated, unreachable_claims=self.volumes.unreachable_from(name, updated.labels))
             if updated != self._inventory.get(name):
                 has_changed = True
                 if updated is None:

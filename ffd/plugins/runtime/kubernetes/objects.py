@@ -6,8 +6,17 @@ Only the fields that ffd reads are declared. The decoder skips all other fields,
 from __future__ import annotations
 
 from datetime import datetime
+from decimal import Decimal
+from functools import lru_cache
 
 import msgspec
+
+SUFFIXES = {
+    "": Decimal(1), "n": Decimal("1e-9"), "u": Decimal("1e-6"), "m": Decimal("1e-3"), "k": Decimal(10**3),
+    "M": Decimal(10**6), "G": Decimal(10**9), "T": Decimal(10**12), "P": Decimal(10**15), "E": Decimal(10**18),
+    "Ki": Decimal(2**10), "Mi": Decimal(2**20), "Gi": Decimal(2**30), "Ti": Decimal(2**40), "Pi": Decimal(2**50),
+    "Ei": Decimal(2**60),
+}  # fmt: skip
 
 
 class KubeStruct(msgspec.Struct, frozen=True, rename="camel", gc=False):
@@ -170,3 +179,10 @@ class KubeNode(KubeStruct, frozen=True, gc=False):
 def timestamp_ms(text: str | None) -> int:
     """Convert a timestamp such as `2026-01-02T03:04:05Z` to Unix milliseconds. Return 0 if it is empty or None."""
     return int(datetime.fromisoformat(text).timestamp() * 1000) if text else 0
+
+
+@lru_cache(maxsize=10_000)
+def quantity(text: str) -> Decimal:
+    """Parse a Kubernetes resource quantity such as `500m`, `96`, `1Ti` or `1e3`."""
+    number = text.rstrip("numkKMGTPEi")
+    return Decimal(number) * SUFFIXES[text[len(number) :]]

@@ -1,6 +1,7 @@
 """Build a replica's pod manifest from its launch request and the daemon's settings.
 
-Users cannot set pod fields directly. The operator can offer a limited set of options with `settings.PodTemplate`.
+Users cannot set pod fields directly. The operator sets defaults for all pods in `settings.KubernetesSettings`, and
+offers further options with `settings.PodTemplate`. A template overrides the defaults.
 
     $FFD_OUTPUT          /ffd/output          the container's termination message
     $HOME, SDK spool     /ffd/home            deleted with the pod
@@ -78,6 +79,8 @@ exit 0"""
 SHELLS = ("sh", "bash", "/bin/sh", "/bin/bash")
 PYTHON = re.compile(r"(.*/)?python[\d.]*")
 BASE_ENV = {"PYTHONUNBUFFERED": "1", "HOME": HOME, "LOGNAME": "ffd"}
+# Without these annotations, an autoscaler may evict a running task in order to remove or replace its node.
+DO_NOT_DISRUPT = {"karpenter.sh/do-not-disrupt": "true", "cluster-autoscaler.kubernetes.io/safe-to-evict": "false"}
 
 Key = tuple[AttemptId, int]  # Identifies a replica by attempt and rank.
 
@@ -102,14 +105,14 @@ def key_of(annotations: dict[str, str]) -> Key | None:
     return AttemptId(int(workflow), task, int(item), int(attempt)), int(rank)
 
 
-def tombstone_pod(settings: KubernetesSettings, key: Key, why: str) -> dict[str, Any]:
+def tombstone_pod(settings: KubernetesSettings, key: Key, why: str, project: str = "") -> dict[str, Any]:
     """Build a placeholder (tombstone) pod that prevents a replica from starting.
 
     The placeholder never runs. It has the replica's pod name, so Kubernetes rejects any later pod for that replica.
 
     `why` is the reason to record on the pod: "stopped" or "lost" (see `pod_status.TOMBSTONE_REASONS`).
     """
-    pod = _base_manifest(settings, key)
+    pod = _base_manifest(settings, key, project, NO_TEMPLATE)
     pod["metadata"]["annotations"][TOMBSTONE] = why
     pod["spec"] = {
         "restartPolicy": "Never",
@@ -120,6 +123,8 @@ def tombstone_pod(settings: KubernetesSettings, key: Key, why: str) -> dict[str,
         ],
         "securityContext": _pod_security_context(settings.user_id),
     }
+    if settings.cpu_limit_factor:  # The namespace may reject a pod without a CPU limit.
+        pod["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "100m"}}
     return pod
 
 
@@ -141,16 +146,17 @@ def pod_of(
         raise Unstartable("the task has no image; set `image` in the task, or ask the operator to set kubernetes.image")
     template = _template(settings, order)
     user_id = settings.user_id if template.user_id is None else template.user_id
-    pod = _base_manifest(settings, (order.attempt, rank))
-    for kind, extra in (("labels", template.labels), ("annotations", {**template.annotations, RUN: order.handle})):
-        pod["metadata"][kind] = {**extra, **pod["metadata"][kind]}
+    use_entrypoint = settings.use_entrypoint if template.use_entrypoint is None else template.use_entrypoint
+    pod = _base_manifest(settings, (order.attempt, rank), order.project, template)
+    pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
+    order = msgspec.structs.replace(order, env=_with_default_env(settings.env | template.env, order))
     volumes, mounts = _volumes(settings, order)
     container = {
         "name": CONTAINER,
         "image": image,
-        "command": _command(settings, order),
+        "args" if use_entrypoint else "command": _command(settings, order),
         "env": _env(settings, order, rank, credentials),
-        "resources": container_resources(settings, order.resources, node_labels or {}),
+        "resources": container_resources(settings, order.resources, node_labels or {}, template),
         "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": mounts,
@@ -214,15 +220,20 @@ def service_of(settings: KubernetesSettings) -> dict[str, Any]:
     }
 
 
-def _base_manifest(settings: KubernetesSettings, key: Key) -> dict[str, Any]:
+def _base_manifest(settings: KubernetesSettings, key: Key, project: str, template: PodTemplate) -> dict[str, Any]:
     attempt, rank = key
+    labels, annotations = (
+        {name: tenant_policy.expand_tenant(value, project or "unknown") for name, value in values.items()}
+        for values in (settings.labels | template.labels, settings.annotations | template.annotations)
+    )
+    annotations[REPLICA] = f"{attempt.workflow}/{attempt.task}/{attempt.item}/{attempt.attempt}/{rank}"
     return {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
             "name": name_of(settings, key),
-            "labels": {OWNER: settings.name, WORKFLOW: str(attempt.workflow)},
-            "annotations": {REPLICA: f"{attempt.workflow}/{attempt.task}/{attempt.item}/{attempt.attempt}/{rank}"},
+            "labels": {**labels, OWNER: settings.name, WORKFLOW: str(attempt.workflow)},
+            "annotations": annotations,
             "finalizers": [FINALIZER],
         },
     }
@@ -332,11 +343,15 @@ def _setup_script(launch: Launch) -> str:
 
 
 def _references_itself(name: str, value: str) -> bool:
-    return re.search(rf"\$({re.escape(name)}\b|{{{re.escape(name)}}})", value) is not None
+    return "$" in value and len(_split_at_self_references(name, value)) > 1
+
+
+def _split_at_self_references(name: str, value: str) -> list[str]:
+    return re.split(rf"\$(?:{re.escape(name)}\b|{{{re.escape(name)}}})", value)
 
 
 def _shell_value(name: str, value: str) -> str:
-    parts = re.split(rf"\$(?:{re.escape(name)}\b|{{{re.escape(name)}}})", value)
+    parts = _split_at_self_references(name, value)
     return f'"${{{name}-}}"'.join(shlex.quote(part) if part else "" for part in parts)
 
 
@@ -382,6 +397,17 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     return [{"name": name, "value": _escape(value)} for name, value in env.items()] + _secrets(launch)
 
 
+def _with_default_env(defaults: dict[str, str], launch: Launch) -> dict[str, str]:
+    """Return the task's variables on top of the operator's defaults.
+
+    A task that extends a variable, as in `PATH: /opt/bin:$PATH`, extends the default.
+    """
+    env = {name: value for name, value in defaults.items() if name not in launch.secrets}
+    for name, value in launch.env.items():
+        env[name] = env[name].join(_split_at_self_references(name, value)) if name in env else value
+    return env
+
+
 def _secrets(launch: Launch) -> list[dict[str, Any]]:
     """Return environment entries that reference the task's Kubernetes Secrets. ffd never reads the values."""
     references = {variable: secret.split("/") for variable, secret in launch.secrets.items()}
@@ -425,9 +451,12 @@ def _rendezvous(settings: KubernetesSettings, launch: Launch, rank: int) -> dict
 
 
 def container_resources(
-    settings: KubernetesSettings, resources: Resources, node_labels: Mapping[str, str]
+    settings: KubernetesSettings,
+    resources: Resources,
+    node_labels: Mapping[str, str],
+    template: PodTemplate = NO_TEMPLATE,
 ) -> dict[str, dict[str, str]]:
-    """Build the container's resource requests and limits. CPU has no limit, so that tasks can use idle CPUs."""
+    """Build the container's resource requests and limits. CPU has no limit unless the settings add one."""
     if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
         raise Unstartable("fractional GPUs are not supported on Kubernetes; request whole GPUs or a MIG profile")
     memory = {"memory": str(resources.held_memory_bytes)} if resources.held_memory_bytes else {}
@@ -440,9 +469,13 @@ def container_resources(
         is_gpu_resource = slice_profile(node_labels, settings.gpu_resource) == resources.mig_profile
         limits[settings.gpu_resource if is_gpu_resource else f"{MIG}{resources.mig_profile}"] = str(resources.mig_count)
     if resources.rdma:
-        limits[settings.rdma_resource] = "1"
+        limits[settings.rdma_resource] = str(max(1, int(settings.rdma_per_gpu * resources.gpu_count)))
+    limits |= {name: str(amount) for name, amount in template.resources.items()}
     cpu = {"cpu": f"{resources.cpu_millis}m"} if resources.cpu_millis else {}
-    return {"requests": {**cpu, **memory, **limits}, "limits": limits}
+    requests = {**cpu, **memory, **limits}
+    if cpu and settings.cpu_limit_factor:
+        limits["cpu"] = f"{round(resources.cpu_millis * settings.cpu_limit_factor)}m"
+    return {"requests": requests, "limits": limits}
 
 
 # ----------------------------------------------------------------------------------------------------------- volumes

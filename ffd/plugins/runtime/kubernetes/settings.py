@@ -19,6 +19,12 @@ TENANT_NAME_PATTERN = re.compile(r"(?!-)[a-z0-9-]*\{tenant\}[a-z0-9-]*(?<!-)")
 NAMED_CHARS = 63 - TENANT_CHARS  # Maximum length of a name pattern, excluding `{tenant}`.
 LINUX_CAPABILITY = re.compile(r"(?!ALL$|SYS_ADMIN$)[A-Z_]+")  # ALL and SYS_ADMIN would give a task control of its node.
 RESERVED_PREFIX = "ffd/"  # Labels and annotations with this prefix are reserved for ffd.
+_WORD = r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"
+QUALIFIED_NAME, LABEL_VALUE = re.compile(rf"([a-z0-9.-]+/)?{_WORD}"), re.compile(f"({_WORD})?")
+VARIABLE = re.compile(r"(?!FFD_)[A-Za-z_][A-Za-z0-9_]*")
+EXTENDED_RESOURCE = re.compile(rf"hugepages-\w+|[a-z0-9.-]+/{_WORD}")
+AMOUNT = re.compile(r"[1-9][0-9]*([kMGT]|[KMGT]i)?")
+Ratio = Annotated[float, msgspec.Meta(ge=0, le=1_000)]
 
 
 class PodTemplate(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,12 +44,17 @@ class PodTemplate(msgspec.Struct, frozen=True, kw_only=True):
     capabilities: tuple[str, ...] = ()  # Linux capabilities, e.g. IPC_LOCK. They apply only to programs run as root.
     user_id: int | None = None  # Overrides kubernetes.user_id.
     host_network: bool = False
+    env: dict[str, str] = {}  # Environment variables, unless the task sets them.
+    resources: dict[str, int | str] = {}  # Extended resources and huge pages for each replica.
+    use_entrypoint: bool | None = None  # Overrides kubernetes.use_entrypoint.
 
     def __post_init__(self) -> None:
-        errors = []
-        for setting, names in (("labels", self.labels), ("annotations", self.annotations)):
-            if any(name.startswith(RESERVED_PREFIX) for name in names):
-                errors.append(f"{setting}: names that start with {RESERVED_PREFIX} are reserved for ffd")
+        errors = _metadata_errors(self.labels, self.annotations, self.env)
+        for name, amount in self.resources.items():
+            if not EXTENDED_RESOURCE.fullmatch(name):
+                errors.append(f"resources: expected a name such as example.com/device or hugepages-2Mi, got {name!r}")
+            elif not AMOUNT.fullmatch(str(amount)):
+                errors.append(f'resources: expected an amount such as 32 or "5Gi" for {name}, got {amount!r}')
         for name in self.capabilities:
             if not LINUX_CAPABILITY.fullmatch(name):
                 expected = "expected a Linux capability such as IPC_LOCK (ALL and SYS_ADMIN are not allowed)"
@@ -79,9 +90,21 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     pending_ms: int = 3_600_000  # Time limit for starting a pod, including the image pull, if no error is reported.
     lost_ms: int = 20_000  # Replicas are considered lost once their node has been unreachable for this long.
     log_streams_count: int = 500  # Maximum number of logs streamed at once. Others are read when the replica exits.
+    labels: dict[str, str] = {}  # Labels of all task pods; values may contain `{tenant}`.
+    annotations: dict[str, str] = {}  # Annotations of all task pods; values may contain `{tenant}`.
+    env: dict[str, str] = {}  # Environment variables of all tasks, unless the task or its template sets them.
+    node_selector: dict[str, str] = {}  # Labels that a node must have to run tasks.
+    use_entrypoint: bool = False  # Pass the task's command to the image's ENTRYPOINT as arguments.
+    reserve_gpu_nodes: bool = False  # Keep tasks without GPUs off the nodes that have GPUs.
+    cpus_per_gpu: Ratio = 0  # CPU request per GPU for tasks that do not set `cpus`.
+    memory_per_gpu_bytes: int = 0  # Memory per GPU for tasks that do not set `memory`.
+    rdma_per_gpu: Ratio = 0  # RDMA devices per GPU for tasks with `rdma: true`. Each replica gets at least one.
+    cpu_limit_factor: Ratio = 0  # CPU limit as a multiple of the CPU request; 0 = no limit.
 
     def __post_init__(self) -> None:
-        errors = []
+        errors = _metadata_errors(self.labels, self.annotations, self.env)
+        if 0 < self.cpu_limit_factor < 1:
+            errors.append(f"cpu_limit_factor: expected 0 (no limit) or at least 1, got {self.cpu_limit_factor}")
         for name in ("namespace", "service_account", "queue"):
             rule = getattr(self, name)
             if "{" in rule and (not TENANT_NAME_PATTERN.fullmatch(rule) or len(rule.replace(TENANT, "")) > NAMED_CHARS):
@@ -101,6 +124,25 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
                     expected = "expected names such as datasets, scratch-* or {tenant}.*"
                     errors.append(f"{setting}: {expected}, got {rule!r}")
         _raise_errors(errors)
+
+
+def _metadata_errors(labels: dict[str, str], annotations: dict[str, str], env: dict[str, str]) -> list[str]:
+    """Check the labels, annotations and variables for pods, so that a mistake does not fail every task later."""
+    errors = []
+    for setting, names in (("labels", labels), ("annotations", annotations)):
+        for name in names:
+            if name.startswith(RESERVED_PREFIX):
+                errors.append(f"{setting}: names that start with {RESERVED_PREFIX} are reserved for ffd")
+            elif not QUALIFIED_NAME.fullmatch(name.lower()):
+                errors.append(f"{setting}: expected a name such as team or example.com/team, got {name!r}")
+    for name, value in labels.items():
+        if not LABEL_VALUE.fullmatch(value.replace(TENANT, "x" * TENANT_CHARS)):
+            expected = f"at most 63 letters, digits, dots, dashes or underscores ({TENANT} counts as {TENANT_CHARS})"
+            errors.append(f"labels: expected {expected} for {name}, got {value!r}")
+    for name in env:
+        if not VARIABLE.fullmatch(name):
+            errors.append(f"env: expected a variable name that does not start with FFD_, got {name!r}")
+    return errors
 
 
 def _raise_errors(errors: list[str]) -> None:
