@@ -1298,6 +1298,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.plugins.runtime.kubernetes.runtime": {
         "ANSWER_S": "SYNC_TIMEOUT_S",
         "OTHERS_S": "FOREIGN_PODS_TIMEOUT_S",
+        "RETRY_S": "ffd.plugins.runtime.kubernetes.logs:RETRY_S",
         "Replica.fate": "outcome",
         "Replica.is_asked": "is_delete_requested",
         "Replica.is_let_go": "is_ungated",

@@ -518,6 +518,9 @@ class PublicEvent(Page, frozen=True, kw_only=True):
     data: dict[str, Any] = {}
 
 
+RUNTIME_DEGRADED = "runtime: "  # starts `DaemonPage.degraded` if the daemon still accepts commands
+
+
 class DaemonPage(Page, frozen=True, kw_only=True):
     """The status of the daemon."""
 

@@ -23,6 +23,7 @@ from ffd.core.handlers.approval import late_approval_error
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.model import AttemptId, Rows, Workflow
 from ffd.core.pages import (
+    RUNTIME_DEGRADED,
     Check,
     DaemonPage,
     DrainPage,
@@ -324,6 +325,10 @@ class DaemonEngine:
         degraded = self.require_leader().degraded
         if not degraded:
             return self._with_start_blocker(page, workflow, task, item)
+        if degraded.startswith(RUNTIME_DEGRADED):  # some tasks may be unaffected
+            page, problem = self._with_start_blocker(page, workflow, task, item), degraded[len(RUNTIME_DEGRADED) :]
+            headline = f"{page.headline}; the runtime is degraded: {problem}"
+            return msgspec.structs.replace(page, headline=headline)
         storage_check = Check(name="storage", verdict="wait", detail=degraded)
         return msgspec.structs.replace(
             page, headline=f"no tasks can start: {degraded}", reason="storage", checks=(storage_check, *page.checks)
@@ -560,7 +565,7 @@ class DaemonEngine:
             self._metrics.gauge(name, text, lambda: read(self.term) if self.term else 0)
 
         gauge("ffd_leading", "1 while this daemon is the leader", lambda term: 1)
-        gauge("ffd_degraded", "1 while the storage is full", lambda term: int(bool(term.degraded)))
+        gauge("ffd_degraded", "1 while the storage or the runtime is failing", lambda term: int(bool(term.degraded)))
         gauge("ffd_inbox_depth", "Commands and reports waiting to be processed", lambda term: len(term.inbox))
         gauge("ffd_live_workflows", "Workflows in memory", lambda term: len(term.state.workflows))
         gauge("ffd_live_items", "Items and waiting tasks in active workflows", lambda term: term.state.item_count)

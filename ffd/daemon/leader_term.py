@@ -17,6 +17,7 @@ import anyio
 from ffd.core import effects
 from ffd.core.decision import Decision
 from ffd.core.model import AttemptId
+from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.state.apply import State
 from ffd.daemon import recovery
 from ffd.daemon.commits import Commits
@@ -76,6 +77,7 @@ class LeaderTerm:
     ) -> None:
         self.epoch = lease_guard.epoch
         self.failure: Exception | None = None
+        self.is_startup = True  # whether an error from the runtime may stop the daemon
         self.ephemeral = Ephemeral(parts.settings.limits.barriers_count)
         self._deps = parts
         self._lease_guard = lease_guard
@@ -91,7 +93,8 @@ class LeaderTerm:
 
     @property
     def degraded(self) -> str:
-        return self.controller.degraded or self.launcher.degraded
+        problem = optional.degraded(self._runtime)
+        return self.controller.degraded or self.launcher.degraded or (problem and RUNTIME_DEGRADED + problem)
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         """Return why the runtime cannot start the workflow's launched attempts yet, keyed by attempt.
@@ -142,7 +145,7 @@ class LeaderTerm:
         )
         self._loss_marker = parts.accepted_loss if parts.accepted_loss and parts.accepted_loss.exists() else None
         is_after_loss = parts.settings.daemon.accept_loss or self._loss_marker is not None or may_have_lost_state
-        self._recovery_inputs = await recovery.initial_reports(runtime, is_after_loss)
+        self._recovery_inputs = await recovery.initial_reports(runtime, is_after_loss, self.is_startup)
         self.attach_state(state, head.number)
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)

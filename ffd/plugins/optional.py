@@ -75,6 +75,11 @@ async def checks_of(
     return await plugin.checks(settings)
 
 
+def degraded(runtime: Runtime | None) -> str:
+    """Return the runtime's current problem with its backend, or "" if it reports none."""
+    return runtime.degraded() if _supports(runtime, ports.SupportsDegraded) else ""
+
+
 def obstacles_of(runtime: Runtime, workflow: int) -> dict[AttemptId, str]:
     """Ask the runtime why a workflow's launched attempts have not started. Return one reason per blocked attempt."""
     return runtime.obstacles(workflow) if _supports(runtime, ports.SupportsObstacles) else {}

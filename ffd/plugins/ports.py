@@ -70,6 +70,7 @@ __all__ = [
     "Store",
     "StoryEntry",
     "SupportsChecks",
+    "SupportsDegraded",
     "SupportsDemand",
     "SupportsIdentify",
     "SupportsObstacles",
@@ -501,7 +502,7 @@ class Runtime(Protocol):
     `size` and `sha256`. A missing artifact is a failure of kind `error`.
 
     Optional features: `DeclaresCapabilities`, `DeclaresPersistentFiles`, `SupportsChecks`, `SupportsProjectChecks`,
-    `SupportsDemand`, `SupportsIdentify`, `SupportsObstacles` and `SupportsProjectStop`.
+    `SupportsDegraded`, `SupportsDemand`, `SupportsIdentify`, `SupportsObstacles` and `SupportsProjectStop`.
 
     Attributes:
         runs_images: Whether tasks run in container images. If False, submitting a task with an `image` produces a
@@ -748,6 +749,14 @@ class SupportsDemand(Protocol):
         The daemon calls this at startup and after each change, at most once a second. Raise Unavailable to be called
         again later.
         """
+        ...
+
+
+class SupportsDegraded(Protocol):
+    """A runtime that retries errors from its backend, and reports those that persist."""
+
+    def degraded(self) -> str:
+        """Describe the current problem, or return "" if there is none. `ffd daemon status` and `ffd why` show it."""
         ...
 
 

@@ -220,7 +220,7 @@ class FakeApi:
             return await self.read_log(path.removesuffix("/log"), request)
         if request.method == "GET" and query.get("watch"):
             return await self._watch(request, query)
-        body = await request.json() if request.can_read_body else {}
+        body = await request.json() if request.body_exists else {}
         if path.endswith("/selfsubjectaccessreviews"):
             attributes = body["spec"]["resourceAttributes"]
             resource = "/".join(filter(None, (attributes["resource"], attributes["subresource"])))
