@@ -16,6 +16,7 @@ from ffd.api.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
 from ffd.api.peers import REMOTE, identify
 from ffd.api.submission import Submitter
+from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.errors import Unavailable, only_error
 from ffd.plugins.ports import Capabilities
 
@@ -96,4 +97,4 @@ class ServerContext:
         status = await self.engine.status()
         if status.role != "leader":
             return f"this daemon is not the leader (its role is {status.role})"
-        return status.degraded
+        return "" if status.degraded.startswith(RUNTIME_DEGRADED) else status.degraded

@@ -29,7 +29,7 @@ from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import Poison
 from ffd.daemon.retention import Retention
 from ffd.daemon.telemetry import LagSampler, Metrics
-from ffd.errors import FfdError, Refusal, WrongSettings
+from ffd.errors import FfdError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.ports import LeaseInfo
 from ffd.protocol.address import parse_address
 
@@ -68,6 +68,7 @@ class Daemon:
         self.failure: Exception | None = None
         self.addresses: list[str] = []
         self._task_address = ""
+        self._starting_term: LeaderTerm | None = None  # a term that is still recovering
         self._deps = parts
         self._make_api = make_api
         self.stopping = asyncio.Event()
@@ -162,17 +163,24 @@ class Daemon:
         return [("leader", leader.run), ("retention", Retention(parts, self.engine).run), ("lag", lag.run)]
 
     def _new_term(self, lease_guard: LeaseGuard, poison: Poison) -> LeaderTerm:
-        return LeaderTerm(
+        term = LeaderTerm(
             self._deps, lease_guard, poison, self.metrics, self._task_address, self._on_term_start, self._on_term_end
         )
+        term.is_startup = not (self.settled.is_set() or self.engine.obstacle)
+        self._starting_term = term
+        return term
 
     def _on_term_start(self, term: LeaderTerm) -> None:
         self.engine.term, self.engine.leader, self.engine.obstacle = term, None, ""
+        self._starting_term = None
         self.entered.set()
         self.settled.set()
 
     def _on_term_end(self) -> None:
         self.engine.term = None
+        term, self._starting_term = self._starting_term, None
+        if term is not None and isinstance(term.failure, Unavailable):
+            self.engine.obstacle = term.failure.message
 
     def _on_standby(self, leader_or_reason: LeaseInfo | str) -> None:
         if isinstance(leader_or_reason, str):

@@ -15,6 +15,7 @@ from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.state.apply import State
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.inbox import Entry
+from ffd.errors import PluginError, Unavailable
 from ffd.plugins.ports import Head, Lease, Runtime
 
 
@@ -57,14 +58,20 @@ def exempt_from_gc() -> Iterator[None]:
             gc.enable()
 
 
-async def initial_reports(runtime: Runtime, is_after_loss: bool) -> list[Entry]:
+async def initial_reports(runtime: Runtime, is_after_loss: bool, is_startup: bool = True) -> list[Entry]:
     """Ask the runtime which nodes and replicas exist, and return the reports that a new leader must process first.
 
-    `is_after_loss` tells the core that the store may have lost workflows that the runtime still knows about.
+    `is_after_loss` tells the core that the store may have lost workflows that the runtime still knows about. Unless
+    `is_startup` is true, the runtime's errors are raised as Unavailable, because a running daemon must not exit.
 
     As a side effect, the runtime starts monitoring these replicas, so `runtime.watch` will report their exits.
     """
-    replicas = await runtime.list()
-    nodes = await runtime.inventory()
+    try:
+        replicas = await runtime.list()
+        nodes = await runtime.inventory()
+    except PluginError as error:
+        if is_startup:
+            raise
+        raise Unavailable(f"{error.message}; {error.hint}" if error.hint else error.message) from None
     living = tuple((replica.attempt, replica.rank) for replica in replicas)
     return [Entry(InventoryReported(nodes), None), Entry(Recovered(living, is_after_loss), None)]

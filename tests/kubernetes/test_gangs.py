@@ -251,8 +251,9 @@ def test_server_that_ignores_scheduling_group_is_rejected(tmp_path: Path) -> Non
     async def scenario(world: KubernetesWorld) -> None:
         FakePodGroups(world.api, has_gate=False)
         async with opened(world) as watched:
-            with pytest.raises(PluginError, match="ignored the pod's schedulingGroup field"):
-                await watched.launch(world.order(A, Wish(), 2))
+            await watched.launch(world.order(A, Wish(), 2))
+            await watched.until(lambda reports: len(reports) == 2)
+            assert all("ignored the pod's schedulingGroup field" in report.message for report in watched.reports)
         assert not world.nodes.started
 
     run(scenario, tmp_path, "podgroup")

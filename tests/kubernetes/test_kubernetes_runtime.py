@@ -353,7 +353,7 @@ async def test_expired_token_is_reloaded(world: KubernetesWorld) -> None:
         await watched.exits(A)
         for _ in range(2):
             world.api.on_request("POST", "/pods", expire)
-        with pytest.raises(PluginError, match="authentication to the Kubernetes API server failed"):
+        with pytest.raises(Unavailable, match="authentication to the Kubernetes API server failed"):
             await watched.launch(world.order(attempt_of("b"), Wish()))
 
 

@@ -161,7 +161,8 @@ def test_denied_access_to_previous_namespace_does_not_block_launches(
             async with opened(world) as watched:
                 assert len(await watched.runtime.list()) == is_running
                 if is_running:
-                    world.api.on_request("GET", "/theirs/pods?", forbid)
+                    for _ in range(2):  # A single failure is not logged.
+                        world.api.on_request("GET", "/theirs/pods?", forbid)
                     world.api.end_watches("end")
                 await watched.launch(world.order(B, Wish(waits=True)))
                 await watched.started(B)

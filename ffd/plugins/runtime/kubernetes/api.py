@@ -1,12 +1,13 @@
 """A minimal aiohttp client for the Kubernetes API server, with timeouts, a concurrency limit and bounded retries.
 
 `Refused` means that the server rejected the request. `Unavailable` means that the outcome is unknown. All of the
-runtime's requests are idempotent, so callers can safely retry them.
+runtime's requests are idempotent, so callers can safely retry them. `error_policy` decides which errors are retried.
 """
 
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
@@ -15,6 +16,8 @@ import aiohttp
 import msgspec
 
 from ffd.errors import PluginError, Unavailable
+from ffd.plugins.runtime.kubernetes.error_policy import Action, action_for, request_kind
+from ffd.plugins.runtime.kubernetes.health import Health
 from ffd.plugins.runtime.kubernetes.kubeconfig import Access
 
 T = TypeVar("T")
@@ -24,10 +27,13 @@ CONNECT_S = 10.0
 # Keep-alive time. Connecting costs more than a request, and the server closes idle connections after 90 seconds.
 IDLE_S = 75.0
 MAX_CONCURRENT_REQUESTS = 32  # Maximum number of concurrent requests. Further requests wait.
-TRIES_COUNT = 4  # Maximum number of attempts when the server throttles a request.
+TRIES_COUNT = 4  # Maximum number of attempts after routine errors, such as throttling.
+CONFLICT_PAUSE_S = 0.02  # Initial delay after a routine error without `Retry-After`. It doubles with each attempt.
 RETRY_AFTER_S, MAX_RETRY_AFTER_S = 1.0, 30.0
 MAX_ERROR_CHARS = 1_000
 READ_BUFFER_BYTES = 1 << 20  # Read buffer per stream, so that a briefly slow reader does not block the server.
+UNAUTHENTICATED = "authentication to the Kubernetes API server failed"
+CREDENTIALS_HINT = "check the credentials in kubernetes.kubeconfig; the certificate or token may have expired"
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -44,19 +50,26 @@ class Refused(Exception):
         status: The HTTP status code.
         reason: The machine-readable reason, such as `AlreadyExists`.
         message: The server's human-readable explanation.
+        action: What the caller should do, according to `error_policy`.
     """
 
-    def __init__(self, status: int, reason: str, message: str) -> None:
+    def __init__(self, status: int, reason: str, message: str, action: Action = "degraded") -> None:
         super().__init__(f"{status} {reason}: {message}")
         self.status = status
         self.reason = reason
         self.message = message
+        self.action = action
+
+
+class Busy(Unavailable):
+    """Raised when a routine error, such as throttling, outlasts the client's immediate retries."""
 
 
 class Api:
     """A client for one Kubernetes API server. Create it in the event loop that will use it."""
 
     def __init__(self, access: Access) -> None:
+        self.health = Health()
         self._access = access
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
         connector = aiohttp.TCPConnector(ssl=access.tls or True, limit=0, keepalive_timeout=IDLE_S)
@@ -71,22 +84,23 @@ class Api:
     ) -> T:
         """Send a request and decode the JSON response as type `kind`.
 
-        A throttled request (429) is retried after the delay in `Retry-After`. If authentication fails (401), the
-        request is retried once with refreshed credentials.
+        Routine errors, such as throttling and conflicts, are retried a few times. If authentication fails (401), the
+        request is retried once with refreshed credentials, and then PluginError is raised.
         """
         data = None if body is None else msgspec.json.encode(body)
         async with self._request_slots:
             for attempt in range(TRIES_COUNT):
                 status, response, wait_s = await self._request(method, path, data, content_type)
-                if status == 429:
-                    await asyncio.sleep(wait_s)
-                elif status == 401 and attempt == 0:
+                if status < 300:
+                    return _decode(response, kind)
+                error = _response_error(request_kind(method, path), status, response)
+                if status == 401 and attempt == 0:
                     await self._access.renew()
-                else:
+                elif not isinstance(error, Busy):
                     break
-        if status < 300:
-            return msgspec.json.decode(response, type=kind)
-        raise _response_error(status, response)
+                elif attempt < TRIES_COUNT - 1:
+                    await asyncio.sleep(wait_s if status == 429 else CONFLICT_PAUSE_S * 2**attempt * random.random())
+        raise error
 
     async def _request(self, method: str, path: str, data: bytes | None, content_type: str) -> tuple[int, bytes, float]:
         headers = {"Content-Type": content_type, **await self._headers()}
@@ -106,26 +120,38 @@ class Api:
     async def stream(self, path: str, params: dict[str, str], silence_s: float) -> AsyncIterator[AsyncIterator[bytes]]:
         """Open a streaming response, such as a watch or a pod log, and provide an iterator over its chunks.
 
-        Raises Unavailable if the connection breaks or no data arrives for `silence_s` seconds (0 means no timeout).
+        Raises Unavailable if the connection breaks, the response does not begin within the request timeout, or no
+        data arrives for `silence_s` seconds (0 means no limit).
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=silence_s or None)
+        headers = await self._headers()
         try:
-            async with self._http.get(
-                path,
-                params=params,
-                headers=await self._headers(),
-                timeout=timeout,
-                proxy=self._access.proxy or None,
-                read_bufsize=READ_BUFFER_BYTES,
-            ) as response:
-                if response.status == 401:  # Assume that the token expired. `call` reports persistent failures.
+            async with asyncio.timeout(REQUEST_TIMEOUT_S):
+                response = await self._http.get(
+                    path,
+                    params=params,
+                    headers=headers,
+                    timeout=timeout,
+                    proxy=self._access.proxy or None,
+                    read_bufsize=READ_BUFFER_BYTES,
+                )
+                error_body = await response.read() if response.status >= 300 else None
+            async with response:
+                if response.status == 401:
                     await self._access.renew()
-                    raise Unavailable("the token for the Kubernetes API server has expired")
-                if response.status >= 300:
-                    raise _response_error(response.status, await response.read())
+                    raise Unavailable(f"{UNAUTHENTICATED}; {CREDENTIALS_HINT}")
+                if error_body is not None:
+                    raise _response_error(request_kind("GET", path), response.status, error_body)
                 yield response.content.iter_any()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise _connection_error(error) from None
+
+
+def _decode(response: bytes, kind: type[T]) -> T:
+    try:
+        return msgspec.json.decode(response, type=kind)
+    except msgspec.DecodeError as error:  # For example, a proxy responded with its sign-in page.
+        raise Unavailable(f"cannot decode the response from the Kubernetes API server: {error}") from None
 
 
 def _connection_error(error: Exception) -> Unavailable:
@@ -136,18 +162,17 @@ def _retry_after_s(text: str) -> float:
     return min(float(text), MAX_RETRY_AFTER_S) if text.isdecimal() else RETRY_AFTER_S
 
 
-def _response_error(status: int, body: bytes) -> Exception:
+def _response_error(request: str, status: int, body: bytes) -> Exception:
     """Convert a response with a status of 300 or above to an exception. The body is a Status object or plain text."""
     try:
         details = msgspec.json.decode(body, type=Status)
     except msgspec.DecodeError:
         details = Status(body.decode(errors="replace").strip())
     message = details.message[:MAX_ERROR_CHARS]
-    if status == 401:
-        return PluginError(
-            "authentication to the Kubernetes API server failed",
-            hint="check the credentials in kubernetes.kubeconfig; the certificate or token may have expired",
-        )
-    if status == 429 or status >= 500:
-        return Unavailable(f"the Kubernetes API server returned HTTP {status}: {message}")
-    return Refused(status, details.reason, message)
+    action = action_for(request, status, details.reason, message)
+    if action == "retry" or (action == "degraded" and status >= 500):
+        error_type = Busy if action == "retry" else Unavailable
+        return error_type(f"the Kubernetes API server returned HTTP {status}: {message}")
+    if action == "degraded" and status == 401:
+        return PluginError(UNAUTHENTICATED, hint=CREDENTIALS_HINT)
+    return Refused(status, details.reason, message, action)

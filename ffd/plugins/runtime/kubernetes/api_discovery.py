@@ -37,5 +37,5 @@ async def delete_object(api: Api, path: str) -> None:
     try:
         await api.call("DELETE", path, Any)
     except Refused as error:
-        if error.status != 404:
+        if error.action != "done":
             raise permission_error(error) from None

@@ -1,11 +1,12 @@
-"""Classify pod creation errors as temporary quota shortages, invalid pods or missing permissions."""
+"""Convert the API server's rejections to the exceptions that carry out the actions in `error_policy`."""
 
 from __future__ import annotations
 
 import re
 
-from ffd.errors import PluginError, Unavailable
+from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Refused
+from ffd.plugins.runtime.kubernetes.error_policy import action_for
 from ffd.plugins.runtime.kubernetes.nodes import quantity
 
 PERMISSIONS_HINT = "apply the manifests in config/kubernetes to grant ffd the required permissions"
@@ -20,12 +21,14 @@ def classify_error(error: Refused) -> Exception:
     """Return the exception to raise when the API server rejects a new pod.
 
     The result is NoQuota if a later retry may succeed, Refused if this pod will never be accepted, or PluginError if
-    ffd lacks a permission.
+    the operator may have to act, for example because ffd lacks a permission.
     """
-    quota = QUOTA.search(error.message)
-    if quota is not None:
-        return _over_quota_error(quota) or NoQuota(f"the namespace's resource quota is exhausted: {error.message}")
-    return permission_error(error) if "cannot create resource" in error.message or error.status == 404 else error
+    action = action_for("POST pods", error.status, error.reason, error.message)
+    if action == "wait for quota":
+        quota = QUOTA.search(error.message)
+        too_large = _over_quota_error(quota) if quota else None
+        return too_large or NoQuota(f"the namespace's resource quota is exhausted: {error.message}")
+    return error if action == "fail task" else permission_error(error)
 
 
 def _over_quota_error(quota: re.Match[str]) -> Refused | None:
@@ -36,7 +39,7 @@ def _over_quota_error(quota: re.Match[str]) -> Refused | None:
             message = (
                 f"the pod requests {amount} {name}, but the namespace quota {quota['name']} allows only {limits[name]}"
             )
-            return Refused(403, "Forbidden", message)
+            return Refused(403, "Forbidden", message, "fail task")
     return None
 
 
@@ -47,3 +50,12 @@ def _parse_resources(text: str) -> dict[str, str]:
 
 def permission_error(error: Refused) -> PluginError:
     return PluginError(f"Kubernetes denied a request from ffd: {error.message}", hint=PERMISSIONS_HINT)
+
+
+def as_retryable(error: FfdError | Refused) -> Unavailable:
+    """Convert any error from the cluster to Unavailable, so that the daemon retries instead of exiting."""
+    if isinstance(error, Refused):
+        error = permission_error(error)
+    if isinstance(error, Unavailable):
+        return error
+    return Unavailable(f"{error.message}; {error.hint}" if error.hint else error.message)

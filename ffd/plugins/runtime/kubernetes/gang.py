@@ -60,7 +60,8 @@ class Gangs(Protocol):
     async def assemble(self, order: Launch, pod: Pod) -> None:
         """Create any Kubernetes objects that the gang needs, such as a PodGroup.
 
-        The runtime calls this once all of the gang's pods exist. `pod` is any one of those pods.
+        The runtime calls this once all of the gang's pods exist. `pod` is any one of those pods. Raise
+        Unstartable to fail the attempt. Any other error from the cluster is retried.
         """
         ...
 

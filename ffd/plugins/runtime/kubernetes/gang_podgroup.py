@@ -25,6 +25,7 @@ from ffd.plugins.runtime.kubernetes.objects import Conditioned, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import collection
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.launch import Unstartable
 
 GROUP = "scheduling.k8s.io"
 # The supported API versions, each with the `disruptionMode` value that makes preemption all-or-nothing.
@@ -89,7 +90,7 @@ class PodGroups(FfdGangs):
         if len(order.places) == 1:
             return
         if pod.spec.scheduling_group is None:
-            raise DROPPED
+            raise Unstartable(f"{DROPPED.message}; {DROPPED.hint}")
         group = {
             "apiVersion": f"{GROUP}/{self._version}",
             "kind": "PodGroup",
@@ -102,7 +103,7 @@ class PodGroups(FfdGangs):
         try:
             await self._api.call("POST", self._path(pod.metadata.namespace), Conditioned, group)
         except Refused as error:
-            if error.status != 409:
+            if error.action != "done":
                 raise permission_error(error) from None
 
     def obstacle(self, pod: Pod, node: str) -> str:

@@ -25,7 +25,7 @@ from typing import Literal
 import msgspec
 
 from ffd.core.model import AttemptId
-from ffd.errors import Unavailable
+from ffd.errors import PluginError, Unavailable
 from ffd.plugins.file_io import Disk
 from ffd.plugins.ports import LogStore, LogWriter
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
@@ -158,6 +158,7 @@ class LogCollector:
                     await asyncio.sleep(RETRY_S)
             return outcome
         finally:
+            self._api.health.clear(log)
             slot.release()
 
     async def _try_read(self, log: LogState) -> Outcome:
@@ -206,13 +207,16 @@ class LogCollector:
         had_exited = log.has_ended.is_set()
         try:
             async with self._api.stream(f"{log.pod}/log", _query(position, is_tail), 0) as chunks:
+                self._api.health.clear(log)
                 await self._consume(log, reader, chunks)
-        except Unavailable:
+        except (PluginError, Refused, Unavailable) as error:
+            # 400 means that the container is still being created, and 404 that the pod is deleted.
+            if isinstance(error, Refused) and error.status in (400, 404):
+                return "over" if error.status == 404 or had_exited else "in a while"
             _update_position(log, reader)
-            return "in a while"
-        # 400 means that the container is still being created, and 404 that the pod is deleted.
-        except Refused as error:
-            return "over" if error.status != 400 or had_exited else "in a while"
+            self._api.health.failed(log, "read pod logs", error.message)
+            await self._api.health.back_off(log)
+            return "at once"
         _update_position(log, reader)
         await self._write(log, reader, reader.take(b"", is_last=True))
         if reader.needs_full_read:

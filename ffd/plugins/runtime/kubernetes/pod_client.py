@@ -9,7 +9,7 @@ from typing import Any
 
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.api_errors import classify_error, permission_error
+from ffd.plugins.runtime.kubernetes.api_errors import as_retryable, classify_error, permission_error
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, Key, key_of, name_of, service_of
 from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
@@ -57,6 +57,7 @@ class Pods:
         self.rule = settings.namespace or home
         self._shared: dict[str, tuple[float, str]] = {}  # Next creation time and last error, by collection path.
         self._shared_locks: dict[str, asyncio.Lock] = {}
+        self._denied_since_s: dict[str, float | None] = {}  # By the path of each namespace that has accepted a pod.
         self.namespace = "" if TENANT in self.rule else self.rule
         self.path = collection(API, self.namespace, "pods")
 
@@ -67,9 +68,11 @@ class Pods:
         """Create a pod, or return it if another daemon or an earlier request has already created it."""
         path = collection(API, pod["metadata"]["namespace"], "pods")
         try:
-            return await self._api.call("POST", path, Pod, pod)
+            created = await self._api.call("POST", path, Pod, pod)
         except Refused as error:
             return await self._get_existing(key, path, error)
+        self._denied_since_s[path] = None
+        return created
 
     async def _get_existing(self, key: Key, path: str, error: Refused) -> Pod:
         """Handle a rejected request to create a pod: return the pod if it already exists, and raise an error otherwise.
@@ -79,25 +82,31 @@ class Pods:
         """
         try:
             existing = await self._api.call("GET", f"{path}/{name_of(self._settings, key)}", Pod)
-        except Refused:
+        except Refused as lookup_error:
+            if error.action == "done":
+                raise Unavailable(f"a pod already exists, but ffd cannot read it: {lookup_error.message}") from None
             raise self._as_tenant_error(path, classify_error(error)) from None
         if key_of(existing.metadata.annotations) != key:
-            raise Refused(
-                409, error.reason, f"an unrelated pod named {existing.metadata.name} already exists"
-            ) from None
+            message = f"an unrelated pod named {existing.metadata.name} already exists"
+            raise Refused(409, error.reason, message, "fail task") from None
         return existing
 
     def _as_tenant_error(self, path: str, error: Exception) -> Exception:
         """Convert a permission error in one tenant's namespace to an error that fails only the affected task.
 
-        If all tenants share one namespace, return the error unchanged.
+        Return the error unchanged, so that it is retried, if all tenants share one namespace or the error may be
+        temporary. A namespace that has accepted pods before gets `kubernetes.patience_ms` to recover.
         """
-        if self.namespace or not isinstance(error, PluginError):
+        if self.namespace or not isinstance(error, PluginError) or self._api.health.failing_watches:
             return error
+        if path in self._denied_since_s:
+            since_s = self._denied_since_s[path] = self._denied_since_s[path] or time.monotonic()
+            if time.monotonic() - since_s < self._settings.patience_ms / 1000:
+                return error
         namespace = path.split("/")[4]
         message = f"the project's namespace {namespace} does not exist, or ffd lacks permissions in it"
         _log.warning("%s (apply config/kubernetes/tenant to set it up): %s", message, error.message)
-        return Refused(403, "Forbidden", f"{message}; ask the ffd operator to set up the namespace")
+        return Refused(403, "Forbidden", f"{message}; ask the ffd operator to set up the namespace", "fail task")
 
     async def delete(self, pod: Pod, grace_s: int) -> None:
         """Delete a pod, allowing `grace_s` seconds between SIGTERM and SIGKILL.
@@ -108,30 +117,25 @@ class Pods:
         try:
             await self._api.call("DELETE", path_of(pod), Any, body)
         except Refused as error:
-            if error.status not in (404, 409):
-                raise self._permission_error(error) from None
+            if error.action != "done":
+                raise self.isolate_error(permission_error(error)) from None
 
     async def patch(self, pod: Pod, change: dict[str, Any]) -> None:
-        """Apply a strategic merge patch to a pod. Do nothing if the pod no longer exists."""
+        """Apply a strategic merge patch to a pod. Do nothing if the pod no longer exists.
+
+        Raises Refused if an admission policy forbids the change.
+        """
         try:
             await self._api.call("PATCH", path_of(pod), Any, change, STRATEGIC_PATCH)
         except Refused as error:
-            if error.status != 404:
-                raise self._permission_error(error) from None
-
-    def _permission_error(self, error: Refused) -> Exception:
-        return self.isolate_error(permission_error(error))
+            if error.action == "fail task":
+                raise
+            if error.action != "done":
+                raise self.isolate_error(permission_error(error)) from None
 
     def isolate_error(self, error: PluginError) -> PluginError | Unavailable:
-        """Log a fatal error and convert it to the retryable Unavailable, if each tenant has its own namespace.
-
-        This keeps a problem in one tenant's namespace from stopping the daemon. If all tenants share one namespace,
-        return the error unchanged.
-        """
-        if self.namespace:
-            return error
-        _log.warning("%s (%s)", error.message, error.hint)
-        return Unavailable(error.message)
+        """Convert an error about one pod to the retryable Unavailable, so that it does not stop the daemon."""
+        return as_retryable(error)
 
     async def ensure_service(self, namespace: str) -> None:
         """Create the headless Service that gives gang replicas their DNS names."""
@@ -154,7 +158,8 @@ class Pods:
     async def _ensure_shared(self, path: str, body: dict[str, Any], warning: str) -> None:
         """Create an object that all pods in a namespace share, such as the SDK ConfigMap.
 
-        If Kubernetes rejects the object, only log `warning`, so that tasks can still start.
+        If Kubernetes rejects the object, only log `warning`, so that tasks can still start. A rejection while the API
+        server may be restarting is retried instead.
         """
         async with self._shared_locks.setdefault(path, asyncio.Lock()):
             due_s, last_failure = self._shared.get(path, (0.0, ""))
@@ -164,7 +169,9 @@ class Pods:
             try:
                 await self._api.call("POST", path, Pod, body)
             except Refused as error:
-                failure = "" if error.status == 409 else error.message
+                failure = "" if error.action == "done" else error.message
+                if failure and self._api.health.failing_watches:
+                    raise as_retryable(error) from None
             if failure and failure != last_failure:
                 _log.warning("%s: %s", warning, failure)
             self._shared[path] = time.monotonic() + RECREATE_S, failure

@@ -18,7 +18,7 @@ from typing import Any
 import jwt
 import msgspec
 
-from ffd.errors import PluginError, Refusal
+from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.ports import TASK_AUDIENCE
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 
@@ -45,6 +45,7 @@ class PodTokens:
         self._issuer = ""
         self._keys: dict[str, jwt.PyJWK] = {}
         self._fetch_lock = asyncio.Lock()
+        self._has_fetched = False  # Whether the latest fetch succeeded.
         self._last_fetch_s = -MIN_FETCH_INTERVAL_S
 
     async def load(self) -> None:
@@ -86,8 +87,11 @@ class PodTokens:
     async def _key(self, key_id: str) -> jwt.PyJWK:
         async with self._fetch_lock:
             if key_id not in self._keys and time.monotonic() - self._last_fetch_s >= MIN_FETCH_INTERVAL_S:
-                self._last_fetch_s = time.monotonic()
+                self._last_fetch_s, self._has_fetched = time.monotonic(), False
                 await self.load()
+                self._has_fetched = True
+        if key_id not in self._keys and not self._has_fetched:  # The token may well be valid.
+            raise Unavailable("cannot fetch the token signing keys from Kubernetes", hint="try again in a moment")
         if key_id not in self._keys:
             raise jwt.InvalidKeyError("the token's signing key is unknown to the cluster")
         return self._keys[key_id]

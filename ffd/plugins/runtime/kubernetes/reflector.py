@@ -11,7 +11,6 @@ relist, the reflector reports each missing object as deleted, because the server
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
 from collections.abc import Callable
 from typing import Generic, Protocol, TypeVar
@@ -28,8 +27,6 @@ WATCH_S = 60  # Server-side watch timeout. Up to 25% jitter is added so that wat
 SILENCE_S = 10.0  # A connection is considered dead if it stays silent for this long beyond the watch timeout.
 INITIAL_BACKOFF_S, MAX_BACKOFF_S = 0.1, 10.0
 EXPIRED = 410
-
-_log = logging.getLogger(__name__)
 
 
 class HasMeta(Protocol):
@@ -88,9 +85,13 @@ class Reflector(Generic[T]):
         self._event_decoder = msgspec.json.Decoder(Event)
         self._cache: dict[tuple[str, str], T] = {}
         self._version = ""
+        self._has_listed = False
 
     async def run(self) -> None:
-        """List and watch the objects until cancelled. Raises PluginError if ffd lacks permission to read them."""
+        """List and watch the objects until cancelled.
+
+        Raises PluginError if the first list is denied. Once that has succeeded, every error is retried.
+        """
         wait_s = INITIAL_BACKOFF_S
         while True:
             try:
@@ -102,14 +103,24 @@ class Reflector(Generic[T]):
             except Expired:
                 self._version = ""
             except Refused as error:
-                raise PluginError(
-                    f"Kubernetes denied ffd read access to {self._path}: {error.message}",
-                    hint="apply the manifests in config/kubernetes to grant ffd the required permissions",
-                ) from None
-            except Unavailable as error:
-                _log.info("restarting the Kubernetes watch on %s: %s", self._path, error.message)
+                self._on_error(
+                    PluginError(
+                        f"Kubernetes denied ffd read access to {self._path}: {error.message}",
+                        hint="apply the manifests in config/kubernetes to grant ffd the required permissions",
+                    )
+                )
+            except (PluginError, Unavailable) as error:
+                self._on_error(error)
             await asyncio.sleep(wait_s * random.uniform(0.5, 1))
             wait_s = min(wait_s * 2, MAX_BACKOFF_S)
+
+    def _on_error(self, error: PluginError | Unavailable) -> None:
+        health = self._api.health
+        if isinstance(error, PluginError) and not self._has_listed:
+            health.clear(self)
+            raise error from None
+        health.failing_watches.add(self)
+        health.failed(self, f"watch {self._path.rpartition('/')[2]}", error.message)
 
     # ------------------------------------------------------------------------------------------------------- list
 
@@ -120,13 +131,16 @@ class Reflector(Generic[T]):
         while True:
             page = await self._page(continue_token)
             for raw in page.items or ():
-                obj = self._object_decoder.decode(raw)
+                try:
+                    obj = self._object_decoder.decode(raw)
+                except msgspec.DecodeError as error:
+                    raise Unavailable(f"cannot decode a Kubernetes object: {error}") from None
                 objects[_key(obj)] = obj
             version, continue_token = page.metadata.resource_version, page.metadata.continue_
             if not continue_token:
                 break
         self._replace(objects)
-        self._version = version
+        self._version, self._has_listed = version, True
         self.is_synced.set()
 
     async def _page(self, continue_token: str) -> Page:
@@ -161,6 +175,7 @@ class Reflector(Generic[T]):
         }
         try:
             async with self._api.stream(self._path, params, watch_s + SILENCE_S) as chunks:
+                self._api.health.clear(self)
                 partial_line, has_events = b"", False
                 async for chunk in chunks:
                     *lines, partial_line = (partial_line + chunk).split(b"\n")

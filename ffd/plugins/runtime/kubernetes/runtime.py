@@ -8,6 +8,9 @@ its pod exists, the runtime creates a tombstone pod that has the same name and n
 
 The runtime modifies only pods that have its label and annotation. It receives all updates through watches and never
 polls.
+
+Only the first call can raise PluginError. After that, errors from the cluster are handled as `error_policy` prescribes:
+they fail one task, or are retried and reported through `degraded`.
 """
 
 from __future__ import annotations
@@ -17,8 +20,7 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -32,10 +34,11 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports
 from ffd.plugins.runtime.exit_report import tail_of
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.api_errors import NoQuota
+from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins.runtime.kubernetes.doctor import check_cluster
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name
+from ffd.plugins.runtime.kubernetes.health import Health
 from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
 from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
@@ -53,6 +56,7 @@ from ffd.plugins.runtime.kubernetes.pod_status import (
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_error
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
+from ffd.plugins.runtime.kubernetes.replica import Replica
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
 from ffd.plugins.runtime.launch import Unstartable
@@ -60,48 +64,8 @@ from ffd.plugins.runtime.launch import Unstartable
 SYNC_TIMEOUT_S = 20.0
 # The first inventory waits this long for the list of other workloads' pods, whose GPUs would otherwise appear free.
 FOREIGN_PODS_TIMEOUT_S = 5.0
-RETRY_S = 1.0
-WAITING = PodOutcome("waiting")
 
 _log = logging.getLogger(__name__)
-
-
-@dataclass(slots=True, eq=False)
-class Replica:
-    """The runtime's state for one task pod.
-
-    Attributes:
-        outcome: The state derived from the pod's latest status.
-        node: The pod's target node, or "" until all of the gang's pods exist.
-        is_ungated: Whether ffd has removed its scheduling gate.
-        is_delete_requested: Whether ffd requested the pod's deletion.
-        is_start_reported: Whether the replica's start has been reported.
-        is_over: Whether the replica has ended.
-        is_forgotten: Whether the exit has been committed and the pod is being removed.
-        verdict: The launch failure for which ffd deleted the pod. It is reported instead of the pod's own status.
-        final_report: The final report, which is set once the log has been collected.
-        patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
-        pending: The `kubernetes.pending_ms` timer, started when the pod has no scheduling gates left.
-    """
-
-    key: Key
-    pod: Pod
-    outcome: PodOutcome = WAITING
-    node: str = ""
-    is_ungated: bool = False
-    is_delete_requested: bool = False
-    is_start_reported: bool = False
-    is_over: bool = False
-    is_forgotten: bool = False
-    verdict: LaunchFailed | None = None
-    final_report: AnyReport | None = None
-    patience: asyncio.TimerHandle | None = None
-    pending: asyncio.TimerHandle | None = None
-
-    def cancel_timers(self) -> None:
-        for timer in (self.patience, self.pending):
-            if timer is not None:
-                timer.cancel()
 
 
 class KubernetesRuntime:
@@ -130,6 +94,7 @@ class KubernetesRuntime:
         self._log_bytes = log_bytes
         self._open_lock = asyncio.Lock()
         self._api: Api | None = None
+        self._health = Health()
         self._attempts: dict[AttemptId, dict[int, Replica]] = {}
         self._attempts_by_pod_uid: dict[str, AttemptId] = {}
         self._create_errors: dict[AttemptId, str] = {}  # The reason why an attempt's pods could not be created yet.
@@ -165,6 +130,8 @@ class KubernetesRuntime:
 
     async def _open(self) -> None:
         """Connect to the cluster if necessary, and wait until the existing pods and nodes have been listed."""
+        if not self._is_adopting:
+            return
         async with self._open_lock:
             if self._api is None:
                 settings = self._settings
@@ -183,6 +150,7 @@ class KubernetesRuntime:
                     await api.close()
                     raise
                 self._api, self._pods, self._tokens = api, pods, PodTokens(api)
+                self._health = api.health
                 self._collector = LogCollector(
                     api, self._store, self._root, self._log_bytes, settings.log_streams_count, self._is_shared
                 )
@@ -206,7 +174,7 @@ class KubernetesRuntime:
                 for reflector in self._reflectors:
                     await reflector.is_synced.wait()
         except TimeoutError:
-            raise Unavailable("the Kubernetes API server is not responding") from None
+            raise Unavailable(self._health.summary() or "the Kubernetes API server is not responding") from None
         if self._failure is not None:
             raise self._failure
         if self._is_adopting:
@@ -227,6 +195,27 @@ class KubernetesRuntime:
             self._failure = self._failure or task.exception()
             for event in (self._wakeup, *[reflector.is_synced for reflector in self._reflectors]):
                 event.set()
+
+    @contextlib.contextmanager
+    def _tracked(self, operation: Hashable, kind: str) -> Iterator[None]:
+        """Record whether an operation succeeds, and raise any error from the cluster as Unavailable."""
+        try:
+            yield
+        except NoQuota:
+            self._health.clear(operation)
+            raise
+        except (PluginError, Refused, Unavailable) as error:
+            retryable = as_retryable(error)
+            self._health.failed(operation, kind, retryable.message)
+            raise retryable from None
+        self._health.clear(operation)
+
+    async def _retry(self, call: Callable[[], Awaitable[None]], kind: str) -> None:
+        """Repeat a call with backoff until it succeeds."""
+        while True:
+            with contextlib.suppress(Unavailable), self._tracked(call, kind):
+                return await call()
+            await self._health.back_off(call)
 
     # ----------------------------------------------------------------------------------------------------- watch events
 
@@ -285,7 +274,7 @@ class KubernetesRuntime:
                 wait_s = self._settings.pending_ms / 1000
                 replica.pending = asyncio.get_running_loop().call_later(wait_s, self._on_pending_timeout, replica)
             if replica.node and not replica.is_ungated and self._gangs.release(replica.pod, replica.node):
-                self._spawn(_retry_unavailable(lambda: self._release(replica)))
+                self._spawn(self._retry(lambda: self._release(replica), "start pods"))
 
     def _on_start_error(self, replica: Replica) -> None:
         """Handle an error that keeps a pod from starting, because Kubernetes would leave the pod pending forever.
@@ -329,7 +318,7 @@ class KubernetesRuntime:
     def _fail_launch(self, replica: Replica, kind: str, reason: str) -> None:
         if replica.verdict is None:
             replica.verdict = LaunchFailed(*replica.key, cast(Any, kind), reason, _now_ms())
-            self._spawn(_retry_unavailable(lambda: self._delete(replica, 1)))
+            self._spawn(self._retry(lambda: self._delete(replica, 1), "stop pods"))
 
     def _on_node_lost(self, node: str, reason: str) -> None:
         """Mark all replicas on a deleted or unreachable node as lost, and delete their pods.
@@ -346,7 +335,7 @@ class KubernetesRuntime:
                     self._spawn(self._finalize_lost(replica))
 
     async def _finalize_lost(self, replica: Replica) -> None:
-        await _retry_unavailable(lambda: self._delete(replica, 1))
+        await self._retry(lambda: self._delete(replica, 1), "stop pods")
         await self._collector.finish(replica.key, wait_s=0)
         self._report_exit(replica, "")
 
@@ -359,7 +348,8 @@ class KubernetesRuntime:
         has_failed = outcome.has_run and outcome.exit_code != 0
         await self._collector.finish(replica.key, outcome.output if has_failed else "")
         if has_failed:
-            tail = tail_of((await self._store.read(*replica.key, -self._tail_bytes, self._tail_bytes)).data)
+            with contextlib.suppress(OSError):  # The exit must be reported even if the log directory is unavailable.
+                tail = tail_of((await self._store.read(*replica.key, -self._tail_bytes, self._tail_bytes)).data)
         self._report_exit(replica, tail)
 
     def _report_exit(self, replica: Replica, tail: str) -> None:
@@ -413,6 +403,17 @@ class KubernetesRuntime:
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
         await self._open()
+        try:
+            with self._tracked(order.attempt, "start pods"):
+                await self._launch_attempt(order, credentials)
+        except Unavailable as error:
+            if isinstance(error, NoQuota) and order.attempt not in self._create_errors:
+                _log.warning("cannot create a pod yet, will retry: %s", error.message)
+            self._create_errors[order.attempt] = error.message
+            raise
+        self._create_errors.pop(order.attempt, None)
+
+    async def _launch_attempt(self, order: Launch, credentials: Credentials) -> None:
         ranks = self._attempts.get(order.attempt, {})
         missing = [rank for rank in range(len(order.places)) if rank not in ranks]
         for replica in list(ranks.values()):
@@ -420,16 +421,10 @@ class KubernetesRuntime:
         if order.report_only:
             await _gather([self._create_tombstone((order.attempt, rank), "lost", order.project) for rank in missing])
             return
-        self._create_errors.pop(order.attempt, None)
         if missing:
             pod_credentials = self._pod_credentials(credentials())
-            try:
-                await self._pods.provide_sdk(self._pods.namespace_of(order.project))
-                await _gather([self._launch(order, rank, pod_credentials) for rank in missing])
-            except Unavailable as error:  # The quota is exhausted or the API server is not responding.
-                self._create_errors[order.attempt] = error.message
-                _log.warning("cannot create a pod yet, will retry: %s", error.message)
-                raise
+            await self._pods.provide_sdk(self._pods.namespace_of(order.project))
+            await _gather([self._launch(order, rank, pod_credentials) for rank in missing])
         await self._assemble(order)
 
     async def _launch(self, launch: Launch, rank: int, credentials: dict[str, str]) -> None:
@@ -456,16 +451,14 @@ class KubernetesRuntime:
             return
         if len(launch.places) > 1:
             await self._pods.ensure_service(ranks[0].pod.metadata.namespace)
-        await self._call_backend(self._gangs.assemble(launch, ranks[0].pod))
+        try:
+            await self._gangs.assemble(launch, ranks[0].pod)
+        except Unstartable as error:
+            self._reject_gang(gang_name(self._settings, launch.attempt), str(error))
+            return
         for rank, replica in ranks.items():
             replica.node = launch.places[rank].node
         await _gather([self._release(replica) for replica in ranks.values()])
-
-    async def _call_backend(self, call: Coroutine[Any, Any, None]) -> None:
-        try:
-            await call
-        except PluginError as error:
-            raise self._pods.isolate_error(error) from None
 
     async def _release(self, replica: Replica) -> None:
         """Let Kubernetes schedule a pod, by removing its scheduling gate.
@@ -478,6 +471,8 @@ class KubernetesRuntime:
         replica.is_ungated = True
         try:
             await self._pods.patch(replica.pod, patch)
+        except Refused as error:
+            self._fail_launch(replica, "error", f"Kubernetes rejected the pod: {error.message}")
         except BaseException:
             replica.is_ungated = False
             raise
@@ -502,7 +497,8 @@ class KubernetesRuntime:
         await self._open()
         grace_s = max(1, math.ceil(grace_ms / 1000))
         self._create_errors.pop(attempt, None)
-        await _gather([self._stop((attempt, rank), grace_s, project) for rank in range(ranks)])
+        with self._tracked(attempt, "stop pods"):
+            await _gather([self._stop((attempt, rank), grace_s, project) for rank in range(ranks)])
 
     async def _stop(self, key: Key, grace_s: int, project: str) -> None:
         replica = self._replica(key)
@@ -561,6 +557,9 @@ class KubernetesRuntime:
             if reports:
                 yield reports
 
+    def degraded(self) -> str:
+        return self._health.summary()
+
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         reasons = {attempt: reason for attempt, reason in self._create_errors.items() if attempt.workflow == workflow}
         for attempt, ranks in self._attempts.items():
@@ -575,7 +574,10 @@ class KubernetesRuntime:
 
     async def identify(self, token: str) -> AttemptId:
         await self._open()
-        attempt = self._attempts_by_pod_uid.get(await self._tokens.pod_uid(token))
+        try:
+            attempt = self._attempts_by_pod_uid.get(await self._tokens.pod_uid(token))
+        except PluginError as error:
+            raise as_retryable(error) from None
         if attempt is None:
             raise invalid_token_error("the token belongs to a pod that this daemon does not manage")
         return attempt
@@ -586,7 +588,16 @@ class KubernetesRuntime:
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         await self._open()
-        await _gather([self._forget(attempt) for attempt in attempts])
+        await _gather([self._forget_or_defer(attempt) for attempt in attempts])
+
+    async def _forget_or_defer(self, attempt: AttemptId) -> None:
+        """Clean up an attempt. If that fails, retry in the background, so that other attempts are not delayed."""
+        self._health.clear(attempt)
+        self._create_errors.pop(attempt, None)
+        try:
+            await self._forget(attempt)
+        except (PluginError, Refused, Unavailable):
+            self._spawn(self._retry(partial(self._forget, attempt), "remove finished pods"))
 
     async def _forget(self, attempt: AttemptId) -> None:
         """Clean up a finished attempt: delete its pods and gang objects, and then remove the pods' finalizers.
@@ -599,9 +610,10 @@ class KubernetesRuntime:
             return
         for replica in ranks:
             replica.is_forgotten = True
+        is_whole_gang = len(ranks) == len(self._attempts[attempt])
         await _gather([self._delete(replica, cleanup_grace_s(replica.pod)) for replica in ranks])
-        if len(ranks) == len(self._attempts[attempt]):
-            await self._call_backend(self._gangs.dissolve(attempt, ranks[0].pod))
+        if is_whole_gang:
+            await self._gangs.dissolve(attempt, ranks[0].pod)
         await _gather([self._pods.patch(replica.pod, NO_FINALIZERS) for replica in ranks])
 
     async def close(self) -> None:
@@ -630,16 +642,6 @@ async def _gather(calls: Sequence[Coroutine[Any, Any, None]]) -> None:
             raise outcome
 
 
-async def _retry_unavailable(call: Callable[[], Awaitable[None]]) -> None:
-    """Retry a call for as long as it raises Unavailable."""
-    while True:
-        try:
-            await call()
-            return
-        except Unavailable:
-            await asyncio.sleep(RETRY_S)
-
-
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
@@ -650,6 +652,7 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _runtime: type[ports.Runtime] = KubernetesRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = KubernetesRuntime
     _declares_persistent_files: type[ports.DeclaresPersistentFiles] = KubernetesRuntime
+    _supports_degraded: type[ports.SupportsDegraded] = KubernetesRuntime
     _supports_identify: type[ports.SupportsIdentify] = KubernetesRuntime
     _supports_obstacles: type[ports.SupportsObstacles] = KubernetesRuntime
     _supports_project_checks: type[ports.SupportsProjectChecks] = KubernetesRuntime

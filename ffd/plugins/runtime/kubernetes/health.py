@@ -1,0 +1,67 @@
+"""Track the Kubernetes operations that keep failing, so that the daemon can report itself as degraded.
+
+An operation is anything that is retried until it succeeds, such as a watch, a pod's log or an attempt's launch. One
+failure is routine, because load balancers close idle connections. From the second consecutive failure until the next
+success, the operation is a problem.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections import Counter
+from collections.abc import Hashable
+
+FIRST_RETRY_S, MAX_RETRY_S = 0.1, 10.0
+
+_log = logging.getLogger(__name__)
+
+
+class Health:
+    """The failing operations of one API client.
+
+    Attributes:
+        failing_watches: The watches whose latest request failed. While there are any, the API server may be
+            restarting, so its permission errors cannot be trusted.
+    """
+
+    def __init__(self) -> None:
+        self.failing_watches: set[Hashable] = set()
+        self._failure_counts: Counter[Hashable] = Counter()
+        self._problems: dict[Hashable, str] = {}  # In order of first occurrence.
+        self._logged_kinds: set[str] = set()
+
+    def summary(self) -> str:
+        """Describe the oldest problem, or return "" if there is none."""
+        oldest, others = next(iter(self._problems.values()), ""), len(self._problems) - 1
+        return f"{oldest} (and {others} more)" if others > 0 else oldest
+
+    def failed(self, operation: Hashable, kind: str, reason: str) -> None:
+        """Record a failure. `kind`, such as "delete pods", completes the phrase "cannot ...".
+
+        Each kind of problem is logged once per outage, however many operations it affects.
+        """
+        self._failure_counts[operation] += 1
+        if self._failure_counts[operation] > 1:
+            self.report(operation, f"cannot {kind}: {reason}", kind)
+
+    def report(self, operation: Hashable, problem: str, kind: str) -> None:
+        """Report a problem immediately, until `clear` is called."""
+        self._problems[operation] = problem
+        if kind not in self._logged_kinds:
+            self._logged_kinds.add(kind)
+            _log.warning("the Kubernetes runtime is degraded: %s", problem)
+
+    def clear(self, operation: Hashable) -> None:
+        """Record that an operation has succeeded or is no longer needed."""
+        self._failure_counts.pop(operation, None)
+        self.failing_watches.discard(operation)
+        if self._problems.pop(operation, "") and not self._problems:
+            self._logged_kinds.clear()
+            _log.warning("the Kubernetes runtime is no longer degraded")
+
+    async def back_off(self, operation: Hashable) -> None:
+        """Wait before retrying an operation. The delay doubles with each consecutive failure."""
+        delay_s = min(FIRST_RETRY_S * 2 ** min(self._failure_counts[operation], 16), MAX_RETRY_S)
+        await asyncio.sleep(delay_s * random.uniform(0.5, 1))

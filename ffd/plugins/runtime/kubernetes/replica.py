@@ -1,0 +1,51 @@
+"""The Kubernetes runtime's in-memory record of one replica."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass
+
+from ffd.core.reports import AnyReport, LaunchFailed
+from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes.pod_spec import Key
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome
+
+WAITING = PodOutcome("waiting")
+
+
+@dataclass(slots=True, eq=False)
+class Replica:
+    """The runtime's state for one task pod.
+
+    Attributes:
+        outcome: The state derived from the pod's latest status.
+        node: The pod's target node, or "" until all of the gang's pods exist.
+        is_ungated: Whether ffd has removed its scheduling gate.
+        is_delete_requested: Whether ffd requested the pod's deletion.
+        is_start_reported: Whether the replica's start has been reported.
+        is_over: Whether the replica has ended.
+        is_forgotten: Whether the exit has been committed and the pod is being removed.
+        verdict: The launch failure for which ffd deleted the pod. It is reported instead of the pod's own status.
+        final_report: The final report, which is set once the log has been collected.
+        patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
+        pending: The `kubernetes.pending_ms` timer, started when the pod has no scheduling gates left.
+    """
+
+    key: Key
+    pod: Pod
+    outcome: PodOutcome = WAITING
+    node: str = ""
+    is_ungated: bool = False
+    is_delete_requested: bool = False
+    is_start_reported: bool = False
+    is_over: bool = False
+    is_forgotten: bool = False
+    verdict: LaunchFailed | None = None
+    final_report: AnyReport | None = None
+    patience: asyncio.TimerHandle | None = None
+    pending: asyncio.TimerHandle | None = None
+
+    def cancel_timers(self) -> None:
+        for timer in (self.patience, self.pending):
+            if timer is not None:
+                timer.cancel()
