@@ -29,6 +29,7 @@ from ffd.core.pages import (
     SharePage,
     TaskPage,
     TenantPage,
+    UsageReport,
     WorkflowPage,
 )
 from ffd.core.reports import CheckpointReported, OutputsReported
@@ -218,6 +219,10 @@ class Engine(Protocol):
     async def quotas(self) -> list[QuotaPage]: ...
 
     async def shares(self) -> list[SharePage]: ...
+
+    async def usage(self, since_at_ms: int) -> UsageReport:
+        """Report the GPU time of every combination of project, user and GPU model."""
+        ...
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
         """Return a header and the stored records (rows) of the cluster and its unfinished workflows.

@@ -64,6 +64,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "tenant": CommandEntry(CLUSTER, "tenants:tenant", "Manage tenants."),
     "quota": CommandEntry(CLUSTER, "tenants:quota", "Manage resource quotas."),
     "share": CommandEntry(CLUSTER, "tenants:share", "Show fair shares and set tenant weights."),
+    "usage": CommandEntry(CLUSTER, "usage:usage", "Report GPU-hours by project, user or GPU model."),
     "daemon": CommandEntry(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
     "store": CommandEntry(CLUSTER, "store:store", "Copy the daemon's state between SQLite and Postgres."),
     "fsck": CommandEntry(CLUSTER, "fsck:fsck", "Check the integrity of a stopped daemon's state."),

@@ -462,6 +462,25 @@ class QuotaPage(Page, frozen=True, kw_only=True):
     capacity: float | None = None  # total for the cluster
 
 
+class UsagePage(Page, frozen=True, kw_only=True):
+    """The GPU time of one project, user and GPU model. A dimension is empty if the report is not grouped by it."""
+
+    project: str = ""
+    user: str = ""
+    model: str = ""
+    gpu_hours: float = 0.0  # includes the lost hours
+    preempted_gpu_hours: float = 0.0  # work that was lost to preemption or a drain
+    failed_gpu_hours: float = 0.0  # work that was lost to a failure
+
+
+class UsageReport(Page, frozen=True, kw_only=True):
+    """The GPU time that was used in a period. `since_at_ms` is the requested start, rounded down."""
+
+    since_at_ms: int
+    until_at_ms: int
+    rows: tuple[UsagePage, ...] = ()
+
+
 class SharePage(Page, frozen=True, kw_only=True):
     """A tenant's share of the cluster, as used for fair-share scheduling.
 

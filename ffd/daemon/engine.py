@@ -38,6 +38,7 @@ from ffd.core.pages import (
     SharePage,
     TaskPage,
     TenantPage,
+    UsageReport,
     WorkflowPage,
 )
 from ffd.core.reports import CheckpointReported, InputsRead, OutputsReported
@@ -46,6 +47,7 @@ from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
 from ffd.core.views import cluster, tenants, why, workflows
 from ffd.core.views.attempts import Histories
+from ffd.core.views.usage import usage_report
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
 from ffd.daemon.leader_term import LeaderTerm
@@ -385,6 +387,10 @@ class DaemonEngine:
 
     async def shares(self) -> list[SharePage]:
         return await self.require_leader().reads.cluster(tenants.share_pages)
+
+    async def usage(self, since_at_ms: int) -> UsageReport:
+        now_ms = self._deps.clock.wall_ms()
+        return await self.require_leader().reads.cluster(lambda state: usage_report(state, since_at_ms, now_ms))
 
     async def snapshot(self) -> tuple[SnapshotHead, Rows]:
         await self.require_leader().commits.wait_durable()

@@ -198,6 +198,8 @@ def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> boo
         return False  # evaluating the same expression on the same values would fail again
     code = 128 + cause.signal if cause.signal else cause.exit_code
     named = cause.kind in retry.causes or str(code) in retry.causes
+    if cause.kind == "gpu-error" and code > 0:  # recognized from the log; the process itself ended with an error
+        named = named or "error" in retry.causes
     if retry.causes and not named:
         return False
     if cause.kind in INFRASTRUCTURE_CAUSES:

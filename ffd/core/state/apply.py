@@ -398,12 +398,17 @@ class State(NodeState):
 
     def _attempt_ended(self, e: ev.AttemptEnded, at_ms: TimestampMs) -> None:
         attempt_id = e.attempt
+        found = self.find(attempt_id)
+        stopped_at_ms = found[2].since_at_ms if found is not None else 0
         live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
         name, attempt, vertex = attempt_id.task, item.live, task.vertex
         assert attempt is not None
         if e.outputs:
             attempt.outputs = {**attempt.outputs, **e.outputs}
         places = attempt.places
+        if attempt_id in self.allocations.with_gpus:
+            failure = e.cause if e.outcome == "failed" else None
+            self.usage.charge(live.row.project, live.row.by, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
         self.allocations.remove(attempt_id)
         self.capacity.release(places, vertex.spec.resources)
         self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))

@@ -40,6 +40,7 @@ from ffd.core.queue.groups import (
     item_key,
 )
 from ffd.core.queue.ready_queue import ReadyQueue
+from ffd.core.quota.accounting import UsageLedger
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, TenantTree
 from ffd.core.spec import Resources
 from ffd.core.spec import Task as TaskSpec
@@ -79,6 +80,7 @@ class IndexedState(EligibilitySource):
         self.health = Health()
         self.failures = FailureHistory()
         self.tenancy = TenantTree(self.policy.usage_half_life_ms)
+        self.usage = UsageLedger()
         self.ready_queue = ReadyQueue(self.tenancy)
         self.duration_estimates = DurationEstimates(self.limits.learnt_durations_count)
         self.reservations: dict[Shape, Any] = {}  # values are `scheduler.backfill.Reservation`, oldest first

@@ -58,7 +58,7 @@ class PersistentState(IndexedState):
             tasks={key: _encode(row) for key, row in self._dirty_tasks.items()},
             items={key: _encode(item) for key, item in self._dirty_items.items()},
             specs=self._dirty_specs,
-            meta=self._dirty_meta,
+            meta=self._dirty_meta | self.usage.take_rows(),
         )
         listings = [listing(live) for live in self._dirty_workflows.values()]
         self.drop_rows()
@@ -71,6 +71,7 @@ class PersistentState(IndexedState):
         """
         self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
         self._dirty_specs, self._dirty_meta = {}, {}
+        self.usage.drop_rows()
         self.slot_grants = []
         self.deferred_frees.free()
         return Rows(), []
@@ -140,6 +141,8 @@ class PersistentState(IndexedState):
         elif kind == "node":
             self.health.set(rest, _decode_mark(blob))
             self._sync_node_health(rest)
+        elif kind == "usage":
+            self.usage.load(rest, blob)
         elif kind == "failures":
             self.failures.load(rest, blob)
 

@@ -56,6 +56,10 @@ class ClusterBase(abc.ABC):
         pass
 
     @abc.abstractmethod
+    async def Usage(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.cluster_pb2.UsageRequest, ffd.proto.ffd.v1.pages_pb2.UsageReport]') -> None:
+        pass
+
+    @abc.abstractmethod
     async def SetTenant(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.cluster_pb2.SetTenantRequest, ffd.proto.ffd.v1.pages_pb2.TenantSet]') -> None:
         pass
 
@@ -148,6 +152,12 @@ class ClusterBase(abc.ABC):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 ffd.proto.ffd.v1.cluster_pb2.SharesRequest,
                 ffd.proto.ffd.v1.cluster_pb2.SharesReply,
+            ),
+            '/ffd.v1.Cluster/Usage': grpclib.const.Handler(
+                self.Usage,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                ffd.proto.ffd.v1.cluster_pb2.UsageRequest,
+                ffd.proto.ffd.v1.pages_pb2.UsageReport,
             ),
             '/ffd.v1.Cluster/SetTenant': grpclib.const.Handler(
                 self.SetTenant,
@@ -262,6 +272,12 @@ class ClusterStub:
             '/ffd.v1.Cluster/Shares',
             ffd.proto.ffd.v1.cluster_pb2.SharesRequest,
             ffd.proto.ffd.v1.cluster_pb2.SharesReply,
+        )
+        self.Usage = grpclib.client.UnaryUnaryMethod(
+            channel,
+            '/ffd.v1.Cluster/Usage',
+            ffd.proto.ffd.v1.cluster_pb2.UsageRequest,
+            ffd.proto.ffd.v1.pages_pb2.UsageReport,
         )
         self.SetTenant = grpclib.client.UnaryUnaryMethod(
             channel,

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from ffd.proto.ffd.v1 import pages_pb2 as ffd_dot_v1_dot_pages__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x66\x66\x64/v1/cluster.proto\x12\x06\x66\x66\x64.v1\x1a\x12\x66\x66\x64/v1/pages.proto\"\x1d\n\x0cNodesRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\t\";\n\nNodesReply\x12\x1f\n\x05nodes\x18\x01 \x03(\x0b\x32\x10.ffd.v1.NodePage\x12\x0c\n\x04more\x18\x02 \x01(\x08\"\x1b\n\x0bNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\r\n\x0bGpusRequest\"*\n\tGpusReply\x12\x1d\n\x04gpus\x18\x01 \x03(\x0b\x32\x0f.ffd.v1.GpuPage\"\x9a\x01\n\rCordonRequest\x12\r\n\x05nodes\x18\x01 \x03(\t\x12\x31\n\x06labels\x18\x02 \x03(\x0b\x32!.ffd.v1.CordonRequest.LabelsEntry\x12\x0b\n\x03why\x18\x03 \x01(\t\x12\x0b\n\x03key\x18\x04 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x91\x01\n\x0fUncordonRequest\x12\r\n\x05nodes\x18\x01 \x03(\t\x12\x33\n\x06labels\x18\x02 \x03(\x0b\x32#.ffd.v1.UncordonRequest.LabelsEntry\x12\x0b\n\x03key\x18\x03 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xcd\x01\n\x0c\x44rainRequest\x12\r\n\x05nodes\x18\x01 \x03(\t\x12\x30\n\x06labels\x18\x02 \x03(\x0b\x32 .ffd.v1.DrainRequest.LabelsEntry\x12\x0b\n\x03why\x18\x03 \x01(\t\x12\x15\n\x08grace_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x0f\n\x07preview\x18\x05 \x01(\x08\x12\x0b\n\x03key\x18\x06 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x0b\n\t_grace_ms\"U\n\nDrainReply\x12#\n\x06marked\x18\x01 \x01(\x0b\x32\x13.ffd.v1.NodesMarked\x12\"\n\x07preview\x18\x02 \x01(\x0b\x32\x11.ffd.v1.DrainPage\"\x1f\n\x0cQueueRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\".\n\nQueueReply\x12 \n\x05queue\x18\x01 \x03(\x0b\x32\x11.ffd.v1.QueuePage\"\x10\n\x0eTenantsRequest\"3\n\x0cTenantsReply\x12#\n\x07tenants\x18\x01 \x03(\x0b\x32\x12.ffd.v1.TenantPage\"\x1f\n\rQuotasRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\"0\n\x0bQuotasReply\x12!\n\x06quotas\x18\x01 \x03(\x0b\x32\x11.ffd.v1.QuotaPage\"\x0f\n\rSharesRequest\"0\n\x0bSharesReply\x12!\n\x06shares\x18\x01 \x03(\x0b\x32\x11.ffd.v1.SharePage\"\x91\x01\n\x10SetTenantRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x13\n\x06weight\x18\x03 \x01(\x01H\x00\x88\x01\x01\x12\x14\n\x07\x65nabled\x18\x04 \x01(\x08H\x01\x88\x01\x01\x12\x13\n\x06parent\x18\x05 \x01(\tH\x02\x88\x01\x01\x42\t\n\x07_weightB\n\n\x08_enabledB\t\n\x07_parent\"2\n\x13RemoveTenantRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\"U\n\x0fSetQuotaRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x14\n\x0c\x63hanges_json\x18\x03 \x01(\x0c\x12\x0f\n\x07replace\x18\x04 \x01(\x08\"\x0f\n\rWhoAmIRequest\"\\\n\x06\x43\x61ller\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bpermissions\x18\x02 \x03(\t\x12\x10\n\x08projects\x18\x03 \x03(\t\x12\r\n\x05verbs\x18\x04 \x03(\t\x12\x0e\n\x06groups\x18\x05 \x03(\t\"\x0f\n\rStatusRequest\"\x0f\n\rLeaderRequest\"-\n\x0bLeaderReply\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x03\"\x11\n\x0fSnapshotRequest\"A\n\rSnapshotPiece\x12\"\n\x04head\x18\x01 \x01(\x0b\x32\x14.ffd.v1.SnapshotHead\x12\x0c\n\x04rows\x18\x02 \x01(\x0c\"^\n\x0cSnapshotHead\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x03\x12\r\n\x05\x61t_ms\x18\x03 \x01(\x03\x12\x0e\n\x06policy\x18\x04 \x01(\x0c\x12\x0e\n\x06limits\x18\x05 \x01(\x0c\"\r\n\x0bStopRequest\"\x0b\n\tStopReply2\xd4\x07\n\x07\x43luster\x12\x31\n\x05Nodes\x12\x14.ffd.v1.NodesRequest\x1a\x12.ffd.v1.NodesReply\x12/\n\x04Node\x12\x13.ffd.v1.NodeRequest\x1a\x12.ffd.v1.NodeDetail\x12.\n\x04Gpus\x12\x13.ffd.v1.GpusRequest\x1a\x11.ffd.v1.GpusReply\x12\x34\n\x06\x43ordon\x12\x15.ffd.v1.CordonRequest\x1a\x13.ffd.v1.NodesMarked\x12\x38\n\x08Uncordon\x12\x17.ffd.v1.UncordonRequest\x1a\x13.ffd.v1.NodesMarked\x12\x31\n\x05\x44rain\x12\x14.ffd.v1.DrainRequest\x1a\x12.ffd.v1.DrainReply\x12\x31\n\x05Queue\x12\x14.ffd.v1.QueueRequest\x1a\x12.ffd.v1.QueueReply\x12\x37\n\x07Tenants\x12\x16.ffd.v1.TenantsRequest\x1a\x14.ffd.v1.TenantsReply\x12\x34\n\x06Quotas\x12\x15.ffd.v1.QuotasRequest\x1a\x13.ffd.v1.QuotasReply\x12\x34\n\x06Shares\x12\x15.ffd.v1.SharesRequest\x1a\x13.ffd.v1.SharesReply\x12\x38\n\tSetTenant\x12\x18.ffd.v1.SetTenantRequest\x1a\x11.ffd.v1.TenantSet\x12>\n\x0cRemoveTenant\x12\x1b.ffd.v1.RemoveTenantRequest\x1a\x11.ffd.v1.TenantSet\x12\x36\n\x08SetQuota\x12\x17.ffd.v1.SetQuotaRequest\x1a\x11.ffd.v1.TenantSet\x12/\n\x06WhoAmI\x12\x15.ffd.v1.WhoAmIRequest\x1a\x0e.ffd.v1.Caller\x12\x33\n\x06Status\x12\x15.ffd.v1.StatusRequest\x1a\x12.ffd.v1.DaemonPage\x12\x34\n\x06Leader\x12\x15.ffd.v1.LeaderRequest\x1a\x13.ffd.v1.LeaderReply\x12<\n\x08Snapshot\x12\x17.ffd.v1.SnapshotRequest\x1a\x15.ffd.v1.SnapshotPiece0\x01\x12.\n\x04Stop\x12\x13.ffd.v1.StopRequest\x1a\x11.ffd.v1.StopReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14\x66\x66\x64/v1/cluster.proto\x12\x06\x66\x66\x64.v1\x1a\x12\x66\x66\x64/v1/pages.proto\"\x1d\n\x0cNodesRequest\x12\r\n\x05\x61\x66ter\x18\x01 \x01(\t\";\n\nNodesReply\x12\x1f\n\x05nodes\x18\x01 \x03(\x0b\x32\x10.ffd.v1.NodePage\x12\x0c\n\x04more\x18\x02 \x01(\x08\"\x1b\n\x0bNodeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\r\n\x0bGpusRequest\"*\n\tGpusReply\x12\x1d\n\x04gpus\x18\x01 \x03(\x0b\x32\x0f.ffd.v1.GpuPage\"\x9a\x01\n\rCordonRequest\x12\r\n\x05nodes\x18\x01 \x03(\t\x12\x31\n\x06labels\x18\x02 \x03(\x0b\x32!.ffd.v1.CordonRequest.LabelsEntry\x12\x0b\n\x03why\x18\x03 \x01(\t\x12\x0b\n\x03key\x18\x04 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x91\x01\n\x0fUncordonRequest\x12\r\n\x05nodes\x18\x01 \x03(\t\x12\x33\n\x06labels\x18\x02 \x03(\x0b\x32#.ffd.v1.UncordonRequest.LabelsEntry\x12\x0b\n\x03key\x18\x03 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\xcd\x01\n\x0c\x44rainRequest\x12\r\n\x05nodes\x18\x01 \x03(\t\x12\x30\n\x06labels\x18\x02 \x03(\x0b\x32 .ffd.v1.DrainRequest.LabelsEntry\x12\x0b\n\x03why\x18\x03 \x01(\t\x12\x15\n\x08grace_ms\x18\x04 \x01(\x03H\x00\x88\x01\x01\x12\x0f\n\x07preview\x18\x05 \x01(\x08\x12\x0b\n\x03key\x18\x06 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x42\x0b\n\t_grace_ms\"U\n\nDrainReply\x12#\n\x06marked\x18\x01 \x01(\x0b\x32\x13.ffd.v1.NodesMarked\x12\"\n\x07preview\x18\x02 \x01(\x0b\x32\x11.ffd.v1.DrainPage\"\x1f\n\x0cQueueRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\".\n\nQueueReply\x12 \n\x05queue\x18\x01 \x03(\x0b\x32\x11.ffd.v1.QueuePage\"\x10\n\x0eTenantsRequest\"3\n\x0cTenantsReply\x12#\n\x07tenants\x18\x01 \x03(\x0b\x32\x12.ffd.v1.TenantPage\"\x1f\n\rQuotasRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\"0\n\x0bQuotasReply\x12!\n\x06quotas\x18\x01 \x03(\x0b\x32\x11.ffd.v1.QuotaPage\"\x0f\n\rSharesRequest\"0\n\x0bSharesReply\x12!\n\x06shares\x18\x01 \x03(\x0b\x32\x11.ffd.v1.SharePage\"/\n\x0cUsageRequest\x12\x13\n\x0bsince_at_ms\x18\x01 \x01(\x03\x12\n\n\x02\x62y\x18\x02 \x03(\t\"\x91\x01\n\x10SetTenantRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x13\n\x06weight\x18\x03 \x01(\x01H\x00\x88\x01\x01\x12\x14\n\x07\x65nabled\x18\x04 \x01(\x08H\x01\x88\x01\x01\x12\x13\n\x06parent\x18\x05 \x01(\tH\x02\x88\x01\x01\x42\t\n\x07_weightB\n\n\x08_enabledB\t\n\x07_parent\"2\n\x13RemoveTenantRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\"U\n\x0fSetQuotaRequest\x12\x0e\n\x06tenant\x18\x01 \x01(\t\x12\x0b\n\x03key\x18\x02 \x01(\t\x12\x14\n\x0c\x63hanges_json\x18\x03 \x01(\x0c\x12\x0f\n\x07replace\x18\x04 \x01(\x08\"\x0f\n\rWhoAmIRequest\"\\\n\x06\x43\x61ller\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bpermissions\x18\x02 \x03(\t\x12\x10\n\x08projects\x18\x03 \x03(\t\x12\r\n\x05verbs\x18\x04 \x03(\t\x12\x0e\n\x06groups\x18\x05 \x03(\t\"\x0f\n\rStatusRequest\"\x0f\n\rLeaderRequest\"-\n\x0bLeaderReply\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x03\"\x11\n\x0fSnapshotRequest\"A\n\rSnapshotPiece\x12\"\n\x04head\x18\x01 \x01(\x0b\x32\x14.ffd.v1.SnapshotHead\x12\x0c\n\x04rows\x18\x02 \x01(\x0c\"^\n\x0cSnapshotHead\x12\x0f\n\x07version\x18\x01 \x01(\t\x12\x0e\n\x06number\x18\x02 \x01(\x03\x12\r\n\x05\x61t_ms\x18\x03 \x01(\x03\x12\x0e\n\x06policy\x18\x04 \x01(\x0c\x12\x0e\n\x06limits\x18\x05 \x01(\x0c\"\r\n\x0bStopRequest\"\x0b\n\tStopReply2\x88\x08\n\x07\x43luster\x12\x31\n\x05Nodes\x12\x14.ffd.v1.NodesRequest\x1a\x12.ffd.v1.NodesReply\x12/\n\x04Node\x12\x13.ffd.v1.NodeRequest\x1a\x12.ffd.v1.NodeDetail\x12.\n\x04Gpus\x12\x13.ffd.v1.GpusRequest\x1a\x11.ffd.v1.GpusReply\x12\x34\n\x06\x43ordon\x12\x15.ffd.v1.CordonRequest\x1a\x13.ffd.v1.NodesMarked\x12\x38\n\x08Uncordon\x12\x17.ffd.v1.UncordonRequest\x1a\x13.ffd.v1.NodesMarked\x12\x31\n\x05\x44rain\x12\x14.ffd.v1.DrainRequest\x1a\x12.ffd.v1.DrainReply\x12\x31\n\x05Queue\x12\x14.ffd.v1.QueueRequest\x1a\x12.ffd.v1.QueueReply\x12\x37\n\x07Tenants\x12\x16.ffd.v1.TenantsRequest\x1a\x14.ffd.v1.TenantsReply\x12\x34\n\x06Quotas\x12\x15.ffd.v1.QuotasRequest\x1a\x13.ffd.v1.QuotasReply\x12\x34\n\x06Shares\x12\x15.ffd.v1.SharesRequest\x1a\x13.ffd.v1.SharesReply\x12\x32\n\x05Usage\x12\x14.ffd.v1.UsageRequest\x1a\x13.ffd.v1.UsageReport\x12\x38\n\tSetTenant\x12\x18.ffd.v1.SetTenantRequest\x1a\x11.ffd.v1.TenantSet\x12>\n\x0cRemoveTenant\x12\x1b.ffd.v1.RemoveTenantRequest\x1a\x11.ffd.v1.TenantSet\x12\x36\n\x08SetQuota\x12\x17.ffd.v1.SetQuotaRequest\x1a\x11.ffd.v1.TenantSet\x12/\n\x06WhoAmI\x12\x15.ffd.v1.WhoAmIRequest\x1a\x0e.ffd.v1.Caller\x12\x33\n\x06Status\x12\x15.ffd.v1.StatusRequest\x1a\x12.ffd.v1.DaemonPage\x12\x34\n\x06Leader\x12\x15.ffd.v1.LeaderRequest\x1a\x13.ffd.v1.LeaderReply\x12<\n\x08Snapshot\x12\x17.ffd.v1.SnapshotRequest\x1a\x15.ffd.v1.SnapshotPiece0\x01\x12.\n\x04Stop\x12\x13.ffd.v1.StopRequest\x1a\x11.ffd.v1.StopReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -78,32 +78,34 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SHARESREQUEST']._serialized_end=1082
   _globals['_SHARESREPLY']._serialized_start=1084
   _globals['_SHARESREPLY']._serialized_end=1132
-  _globals['_SETTENANTREQUEST']._serialized_start=1135
-  _globals['_SETTENANTREQUEST']._serialized_end=1280
-  _globals['_REMOVETENANTREQUEST']._serialized_start=1282
-  _globals['_REMOVETENANTREQUEST']._serialized_end=1332
-  _globals['_SETQUOTAREQUEST']._serialized_start=1334
-  _globals['_SETQUOTAREQUEST']._serialized_end=1419
-  _globals['_WHOAMIREQUEST']._serialized_start=1421
-  _globals['_WHOAMIREQUEST']._serialized_end=1436
-  _globals['_CALLER']._serialized_start=1438
-  _globals['_CALLER']._serialized_end=1530
-  _globals['_STATUSREQUEST']._serialized_start=1532
-  _globals['_STATUSREQUEST']._serialized_end=1547
-  _globals['_LEADERREQUEST']._serialized_start=1549
-  _globals['_LEADERREQUEST']._serialized_end=1564
-  _globals['_LEADERREPLY']._serialized_start=1566
-  _globals['_LEADERREPLY']._serialized_end=1611
-  _globals['_SNAPSHOTREQUEST']._serialized_start=1613
-  _globals['_SNAPSHOTREQUEST']._serialized_end=1630
-  _globals['_SNAPSHOTPIECE']._serialized_start=1632
-  _globals['_SNAPSHOTPIECE']._serialized_end=1697
-  _globals['_SNAPSHOTHEAD']._serialized_start=1699
-  _globals['_SNAPSHOTHEAD']._serialized_end=1793
-  _globals['_STOPREQUEST']._serialized_start=1795
-  _globals['_STOPREQUEST']._serialized_end=1808
-  _globals['_STOPREPLY']._serialized_start=1810
-  _globals['_STOPREPLY']._serialized_end=1821
-  _globals['_CLUSTER']._serialized_start=1824
-  _globals['_CLUSTER']._serialized_end=2804
+  _globals['_USAGEREQUEST']._serialized_start=1134
+  _globals['_USAGEREQUEST']._serialized_end=1181
+  _globals['_SETTENANTREQUEST']._serialized_start=1184
+  _globals['_SETTENANTREQUEST']._serialized_end=1329
+  _globals['_REMOVETENANTREQUEST']._serialized_start=1331
+  _globals['_REMOVETENANTREQUEST']._serialized_end=1381
+  _globals['_SETQUOTAREQUEST']._serialized_start=1383
+  _globals['_SETQUOTAREQUEST']._serialized_end=1468
+  _globals['_WHOAMIREQUEST']._serialized_start=1470
+  _globals['_WHOAMIREQUEST']._serialized_end=1485
+  _globals['_CALLER']._serialized_start=1487
+  _globals['_CALLER']._serialized_end=1579
+  _globals['_STATUSREQUEST']._serialized_start=1581
+  _globals['_STATUSREQUEST']._serialized_end=1596
+  _globals['_LEADERREQUEST']._serialized_start=1598
+  _globals['_LEADERREQUEST']._serialized_end=1613
+  _globals['_LEADERREPLY']._serialized_start=1615
+  _globals['_LEADERREPLY']._serialized_end=1660
+  _globals['_SNAPSHOTREQUEST']._serialized_start=1662
+  _globals['_SNAPSHOTREQUEST']._serialized_end=1679
+  _globals['_SNAPSHOTPIECE']._serialized_start=1681
+  _globals['_SNAPSHOTPIECE']._serialized_end=1746
+  _globals['_SNAPSHOTHEAD']._serialized_start=1748
+  _globals['_SNAPSHOTHEAD']._serialized_end=1842
+  _globals['_STOPREQUEST']._serialized_start=1844
+  _globals['_STOPREQUEST']._serialized_end=1857
+  _globals['_STOPREPLY']._serialized_start=1859
+  _globals['_STOPREPLY']._serialized_end=1870
+  _globals['_CLUSTER']._serialized_start=1873
+  _globals['_CLUSTER']._serialized_end=2905
 # @@protoc_insertion_point(module_scope)

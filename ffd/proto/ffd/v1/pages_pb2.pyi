@@ -579,6 +579,32 @@ class QuotaPage(_message.Message):
     capacity: float
     def __init__(self, tenant: _Optional[str] = ..., resource: _Optional[str] = ..., used: _Optional[float] = ..., borrowed: _Optional[float] = ..., nominal: _Optional[float] = ..., borrow_max: _Optional[float] = ..., lend_max: _Optional[float] = ..., capacity: _Optional[float] = ...) -> None: ...
 
+class UsagePage(_message.Message):
+    __slots__ = ("project", "user", "model", "gpu_hours", "preempted_gpu_hours", "failed_gpu_hours")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
+    MODEL_FIELD_NUMBER: _ClassVar[int]
+    GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    PREEMPTED_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    user: str
+    model: str
+    gpu_hours: float
+    preempted_gpu_hours: float
+    failed_gpu_hours: float
+    def __init__(self, project: _Optional[str] = ..., user: _Optional[str] = ..., model: _Optional[str] = ..., gpu_hours: _Optional[float] = ..., preempted_gpu_hours: _Optional[float] = ..., failed_gpu_hours: _Optional[float] = ...) -> None: ...
+
+class UsageReport(_message.Message):
+    __slots__ = ("since_at_ms", "until_at_ms", "rows")
+    SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    since_at_ms: int
+    until_at_ms: int
+    rows: _containers.RepeatedCompositeFieldContainer[UsagePage]
+    def __init__(self, since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., rows: _Optional[_Iterable[_Union[UsagePage, _Mapping]]] = ...) -> None: ...
+
 class SharePage(_message.Message):
     __slots__ = ("tenant", "parent", "weight", "dominant", "share")
     TENANT_FIELD_NUMBER: _ClassVar[int]
