@@ -59,6 +59,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "tenants": "read",
     "quotas": "read",
     "shares": "read",
+    "usage": "read",
     "set_tenant": "admin",
     "set_quota": "admin",
     "remove_tenant": "admin",

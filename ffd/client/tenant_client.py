@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ffd.client.cluster_client import new_key
 from ffd.client.connection import Connection
 from ffd.core.commands import TenantSet
-from ffd.core.pages import QuotaPage, SharePage, TenantPage
+from ffd.core.pages import QuotaPage, SharePage, TenantPage, UsageReport
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
 from ffd.proto.ffd.v1.cluster_grpc import ClusterStub
 from ffd.protocol.codec import encode_json, from_proto
@@ -43,6 +43,11 @@ class TenantCalls:
         """
         reply = await self._connection.call(ClusterStub, "Shares", pb.SharesRequest())
         return [from_proto(SharePage, page) for page in reply.shares]
+
+    async def usage(self, since_at_ms: int = 0, *, by: Sequence[str] = ("project",)) -> UsageReport:
+        """Report the GPU-hours of your projects since a time, grouped by any of `project`, `user` and `model`."""
+        request = pb.UsageRequest(since_at_ms=since_at_ms, by=by)
+        return from_proto(UsageReport, await self._connection.call(ClusterStub, "Usage", request))
 
     async def set_tenant(
         self,

@@ -64,6 +64,8 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.TenantPage: pages_pb2.TenantPage,
     pages.QuotaPage: pages_pb2.QuotaPage,
     pages.SharePage: pages_pb2.SharePage,
+    pages.UsagePage: pages_pb2.UsagePage,
+    pages.UsageReport: pages_pb2.UsageReport,
     pages.EventPage: pages_pb2.EventPage,
     pages.DaemonPage: pages_pb2.DaemonPage,
     EventBatch: pages_pb2.WatchPage,  # both use one message; the request selects the event format

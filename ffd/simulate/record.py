@@ -279,7 +279,7 @@ class Recorder:
     def _stopping(self, at_ms: int, event: ev.AttemptStopping) -> None:
         attempt = event.attempt
         gang = self.running.get((attempt.workflow, attempt.task, attempt.item))
-        if gang is not None and gang.stopping_at_ms < 0:
+        if gang is not None and gang.stopping_at_ms < 0 and event.cause.rank < 0:  # a crashed gang saves nothing
             gang.stopping_at_ms = at_ms
 
     def _attempt_ended(self, at_ms: int, event: ev.AttemptEnded) -> None:

@@ -159,6 +159,8 @@ class Ledger:
                 )
             if other.failures.nodes != state.failures.nodes:
                 violations.append(f"S22 {source} give a different failure history than memory")
+            if other.usage.periods != state.usage.periods:
+                violations.append(f"S22 {source} give different GPU usage than memory")
             if other.tenancy.accounting() != state.tenancy.accounting():
                 violations.append(
                     f"S22 {source} give tenants {other.tenancy.accounting()}; memory has {state.tenancy.accounting()}"

@@ -54,6 +54,7 @@ from ffd.core.pages import (
     StopPage,
     TaskPage,
     TenantPage,
+    UsageReport,
     WorkflowPage,
 )
 from ffd.core.reports import CheckpointReported, OutputsReported
@@ -379,6 +380,9 @@ class ScriptedEngine:
             QuotaPage(tenant=page.tenant, resource="gpus", used=3.0, nominal=4.0, lend_max=0.5)
             for page in self.tenant_pages
         ]
+
+    async def usage(self, since_at_ms: int) -> UsageReport:
+        return UsageReport(since_at_ms=since_at_ms, until_at_ms=1_000)
 
     async def shares(self) -> list[SharePage]:
         return [

@@ -13,8 +13,9 @@ from ffd.core.commands import Uncordon
 from ffd.core.model import AttemptId, Node, Place
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
+from ffd.core.spec import Retry
 from ffd.core.views.cluster import gpu_pages, node_detail
-from ffd.testing.builders import from_yaml, nodes, submit
+from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 
 ECC = "CUDA error: uncorrectable ECC error encountered"
@@ -162,5 +163,12 @@ def test_only_nodes_with_bad_gpus_are_quarantined_and_never_above_the_limit(seed
         assert len(closed) * 2 <= len(every)
         if rng.random() < 0.2:
             world.restart()
-    for node, gpus in quarantines(world):
-        assert any(name == node and (not gpus or gpu in gpus) for name, gpu in bad)
+    for node, indices in quarantines(world):
+        assert any(name == node and (not indices or gpu in indices) for name, gpu in bad)
+
+
+def test_task_that_retries_only_errors_is_retried_after_a_gpu_error_in_its_log() -> None:
+    world = cluster(TEN_GPUS, lambda place: not world.of(ev.AttemptEnded), Behaviour(exit_code=1, tail=ECC))
+    world.send(submit(spec(task("t", resources=gpus(1), retry=Retry(max_count=1, causes=("error",))))))
+    world.run()
+    assert [event.outcome for event in world.of(ev.AttemptEnded)] == ["failed", "succeeded"]

@@ -7,12 +7,12 @@ import asyncio
 import anyio
 from grpclib.health.v1 import health_grpc, health_pb2
 
-from ffd.api import logs, tenants
+from ffd.api import logs, tenants, usage
 from ffd.api.access import Access
 from ffd.api.grpc.server import Send, streaming, unary
 from ffd.api.server_context import ServerContext
 from ffd.core.commands import Cordon, Drain, NodesMarked, TenantSet, Uncordon
-from ffd.core.pages import DaemonPage, NodeDetail
+from ffd.core.pages import DaemonPage, NodeDetail, UsageReport
 from ffd.errors import Refusal, Unavailable
 from ffd.proto.ffd.v1 import cluster_grpc, logs_grpc, logs_pb2
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
@@ -109,6 +109,10 @@ class Cluster(cluster_grpc.ClusterBase):
     @unary("shares")
     async def Shares(self, access: Access, request: pb.SharesRequest) -> pb.SharesReply:
         return pb.SharesReply(shares=to_protos(await tenants.shares(access)))
+
+    @unary("usage")
+    async def Usage(self, access: Access, request: pb.UsageRequest) -> UsageReport:
+        return await usage.usage(access, request.since_at_ms, request.by)
 
     @unary("set_tenant")
     async def SetTenant(self, access: Access, request: pb.SetTenantRequest) -> TenantSet:

@@ -41,6 +41,11 @@ class Scope(Query):
     project: str = ""
 
 
+class GetUsage(Query):
+    since_at_ms: Int = 0
+    by: tuple[str, ...] = ()
+
+
 class ListWorkflows(Scope):
     name: str = ""
     state: tuple[str, ...] = ()

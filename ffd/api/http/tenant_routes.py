@@ -1,13 +1,14 @@
-"""The HTTP routes for tenants, quotas and fair shares."""
+"""The HTTP routes for tenants, quotas, fair shares and usage."""
 
 from __future__ import annotations
 
 import msgspec
 
-from ffd.api import tenants
+from ffd.api import tenants, usage
 from ffd.api.http import schemas as shapes
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.core.commands import TenantSet
+from ffd.core.pages import UsageReport
 
 
 async def list_tenants(call: Call) -> shapes.TenantList:
@@ -20,6 +21,11 @@ async def list_shares(call: Call) -> shapes.ShareList:
 
 async def list_quotas(call: Call) -> shapes.QuotaList:
     return shapes.QuotaList(await tenants.quotas(call.access, call.path.get("id", "")))
+
+
+async def get_usage(call: Call) -> UsageReport:
+    by = [name for names in call.query.by for name in names.split(",")]
+    return await usage.usage(call.access, call.query.since_at_ms, by)
 
 
 async def set_tenant(call: Call) -> TenantSet:
@@ -53,4 +59,8 @@ TENANT_ROUTES: tuple[Route, ...] = (
     ),
     Route("GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_quotas, shapes.QuotaList),
     Route("GET", PREFIX + "/shares", "shares", "List each tenant's cluster share", list_shares, shapes.ShareList),
+    Route(
+        "GET", PREFIX + "/usage", "usage", "Report GPU-hours by project, user or model", get_usage, UsageReport,
+        shapes.GetUsage,
+    ),
 )  # fmt: skip

@@ -86,7 +86,7 @@ def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
         name=node.name,
         gpu_type=node.gpu_type,
         gpu_count=node.gpu_count,
-        gpu_used_count=node.gpu_count - node_capacity.whole_count,
+        gpu_used_count=node.gpu_count - node_capacity.whole_count - _idle_quarantined_count(node_capacity, mark),
         cpu_millis=node.cpu_millis,
         cpu_used_millis=node.cpu_millis - node_capacity.cpu_millis,
         memory_bytes=node.memory_bytes,
@@ -109,6 +109,12 @@ def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
         ends_at_ms=node.ends_at_ms,
         conditions=tuple(node.conditions),
     )
+
+
+def _idle_quarantined_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
+    """Count the quarantined GPUs that run nothing. One that is still in use has a negative free capacity."""
+    free = node_capacity.gpu_millis
+    return sum(index < len(free) and not free[index] for index in mark.quarantined_gpus) if mark.gpus else 0
 
 
 def _lost_page(state: State, name: str) -> NodePage:
@@ -151,7 +157,7 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> 
         count, whole = node_capacity.node.gpu_count, max(node_capacity.whole_count, 0)
         total += count
         mark = state.health.mark(node_capacity.node.name)
-        quarantined += sum(index < count and not node_capacity.gpu_millis[index] for index in mark.quarantined_gpus)
+        quarantined += _idle_quarantined_count(node_capacity, mark)
         if mark.cordoned or node_capacity.node.conditions:
             cordoned += whole
         elif mark.is_closed:

@@ -1,0 +1,29 @@
+"""The usage report, shared by the gRPC and HTTP APIs. It covers only the caller's projects (invariant S23)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from ffd.api.access import Access
+from ffd.core.pages import UsageReport
+from ffd.core.views.usage import DIMENSIONS, grouped
+from ffd.errors import Refusal
+
+MAX_REPORT_ROWS = 10_000
+
+
+async def usage(access: Access, since_at_ms: int, by: Sequence[str]) -> UsageReport:
+    """Report the GPU time used since `since_at_ms`, grouped by the dimensions `by`, or by project if there are none."""
+    for name in by:
+        if name not in DIMENSIONS:
+            raise Refusal(f"cannot group usage by {name[:40]!r}", field="by", hint=f"use {', '.join(DIMENSIONS)}")
+    if since_at_ms < 0:
+        raise Refusal(f"since_at_ms must be 0 or more, got {since_at_ms}", field="since_at_ms")
+    report = await access.engine.usage(since_at_ms)
+    rows = grouped((row for row in report.rows if access.may_use(row.project)), frozenset(by or ("project",)))
+    if len(rows) > MAX_REPORT_ROWS:
+        hint = "choose a shorter period, or group by fewer dimensions"
+        raise Refusal(f"the report has {len(rows)} rows, but the limit is {MAX_REPORT_ROWS}", code="limit", hint=hint)
+    return replace(report, rows=rows)

@@ -1,0 +1,99 @@
+"""The `ffd usage` command, which reports GPU-hours by project, user and GPU model."""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections.abc import Sequence
+from datetime import datetime
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from ffd.cli import output
+from ffd.cli.output import Column
+from ffd.cli.session import ClientCommand, Session, pass_session
+from ffd.cli.times import TimeType
+from ffd.view import terminal
+
+if TYPE_CHECKING:
+    from ffd.core.pages import UsagePage
+
+MEASURES = {
+    "gpu_hours": "GPU-HOURS",
+    "preempted_gpu_hours": "LOST TO PREEMPTION",
+    "failed_gpu_hours": "LOST TO FAILURE",
+}
+FORMULA_STARTS = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
+
+
+@click.command(cls=ClientCommand)
+@click.option(
+    "--since",
+    "since_at_ms",
+    type=TimeType(sign=-1),
+    default="7d",
+    show_default=True,
+    help="Start of the period: a duration before now, or a time such as 2030-01-31 or 2030-01-31T08:00.",
+)
+@click.option(
+    "--by",
+    metavar="LIST",
+    default="project",
+    show_default=True,
+    help="Group by project, user or model. Separate several with commas.",
+)
+@click.option(
+    "-o",
+    "--output",
+    "form",
+    type=click.Choice(("table", "json", "csv")),
+    default="table",
+    show_default=True,
+    help="Output format.",
+)
+@pass_session
+def usage(session: Session, since_at_ms: int, by: str, form: str) -> None:
+    """Report the GPU-hours that were used, and lost to preemption and failure.
+
+    The report covers your projects and includes running tasks. Lost hours are part of the used hours. The start of the
+    period is rounded down to a whole hour, or to a block of 30 days for old data.
+    """
+    dimensions = list(dict.fromkeys(name.strip() for name in by.split(",")))
+    report = session.read(lambda client: client.usage(since_at_ms, by=dimensions))
+    if form == "json":
+        output.write(output.encode(report, indent=2) + "\n")
+        return
+    if form == "csv":
+        output.write(to_csv(report.rows, dimensions))
+    elif report.rows:
+        columns = [Column(name.upper(), partial(_name, name)) for name in dimensions]
+        columns += [Column(title, partial(_hours, name), right=True) for name, title in MEASURES.items()]
+        output.write(output.table(report.rows, columns))
+    since = datetime.fromtimestamp(report.since_at_ms / 1000).astimezone()
+    terminal.say(f"{'' if report.rows else 'no '}GPU usage since {since:%Y-%m-%d %H:%M %Z}")
+
+
+def _name(dimension: str, row: UsagePage) -> str:
+    return str(getattr(row, dimension))
+
+
+def _hours(measure: str, row: UsagePage) -> str:
+    return f"{getattr(row, measure):,.2f}"
+
+
+def to_csv(rows: Sequence[UsagePage], dimensions: Sequence[str]) -> str:
+    """Format rows as CSV with a header. Names are quoted, for spreadsheets that split at other characters too."""
+    text = io.StringIO()
+    writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
+    writer.writerow([*dimensions, *MEASURES])
+    for row in rows:
+        writer.writerow([*(_as_text(_name(name, row)) for name in dimensions), *(getattr(row, n) for n in MEASURES)])
+    return text.getvalue()
+
+
+def _as_text(name: str) -> str:
+    """Escape control characters, and prefix an apostrophe to text that a spreadsheet would evaluate as a formula."""
+    cell = terminal.cell(name)
+    return f"'{cell}" if cell.lstrip().startswith(FORMULA_STARTS) else cell

@@ -1,0 +1,48 @@
+"""Tests for the usage report over gRPC and HTTP, including its visibility (S23)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import aiohttp
+import pytest
+from scripted import FixedAuth, served
+
+from ffd.core.pages import UsagePage, UsageReport
+from ffd.errors import Refusal
+from ffd.plugins.ports import Principal
+
+pytestmark = pytest.mark.anyio
+ROWS = (
+    UsagePage(project="team/a", user="ann", model="H100", gpu_hours=3.0, failed_gpu_hours=1.0),
+    UsagePage(project="team/b", user="ann", model="A100", gpu_hours=0.5),
+    UsagePage(project="teammate", user="ann", model="H100", gpu_hours=100.0),
+)
+
+
+async def usage(since_at_ms: int) -> UsageReport:
+    return UsageReport(since_at_ms=since_at_ms, until_at_ms=99, rows=ROWS)
+
+
+async def test_usage_covers_only_the_callers_projects(tmp_path: Path) -> None:
+    async with (
+        served(tmp_path, auth=FixedAuth(Principal("u", projects=("team",)))) as daemon,
+        daemon.client() as client,
+    ):
+        daemon.engine.usage = usage
+        total = UsagePage(user="ann", gpu_hours=3.5, failed_gpu_hours=1.0)
+        assert await client.usage(7, by=["user"]) == UsageReport(since_at_ms=7, until_at_ms=99, rows=(total,))
+        assert [row.project for row in (await client.usage(by=[])).rows] == ["team/a", "team/b"]
+        with pytest.raises(Refusal, match="cannot group usage by 'colour'"):
+            await client.usage(by=["colour"])
+
+
+async def test_usage_over_http(tmp_path: Path) -> None:
+    async with served(tmp_path) as daemon, aiohttp.ClientSession(daemon.http) as session:
+        daemon.engine.usage = usage
+        async with session.get("/api/v1/usage?since_at_ms=5&by=user,model") as reply:
+            rows = (await reply.json())["rows"]
+        assert [(row["model"], row["gpu_hours"]) for row in rows] == [("A100", 0.5), ("H100", 103.0)]
+        for query in ("by=x", "since_at_ms=-1", "since_at_ms=soon"):
+            async with session.get(f"/api/v1/usage?{query}") as reply:
+                assert reply.status == 400
