@@ -323,6 +323,14 @@ class DaemonEngine:
                 raise Refusal(f"{live.row.handle}/{task} has no item {item}", code="not_found", field="item")
             return why.explain(state, workflow, task, item, now_ms, projects, what_if)
 
+        term = self.require_leader()
+        if workflow in term.state.workflows and (outage := term.outage):  # reading the state would wait for the store
+            subject, check = (
+                term.state.workflows[workflow].row.handle,
+                Check(name="storage", verdict="wait", detail=outage),
+            )
+            headline = f"no tasks can start: {outage}"
+            return Explain(subject=subject, state="unknown", headline=headline, reason="storage", checks=(check,))
         page = await self._read_task(workflow, task, explain, may_be_none=item < 0)
         degraded = self.require_leader().degraded
         if not degraded:
@@ -571,7 +579,11 @@ class DaemonEngine:
             self._metrics.gauge(name, text, lambda: read(self.term) if self.term else 0)
 
         gauge("ffd_leading", "1 while this daemon is the leader", lambda term: 1)
-        gauge("ffd_degraded", "1 while the storage or the runtime is failing", lambda term: int(bool(term.degraded)))
+        self._metrics.gauge(
+            "ffd_degraded",
+            "1 while the storage or the runtime is failing",
+            lambda: int(bool(self.term.degraded if self.term else self.obstacle)),
+        )
         gauge("ffd_inbox_depth", "Commands and reports waiting to be processed", lambda term: len(term.inbox))
         gauge("ffd_live_workflows", "Workflows in memory", lambda term: len(term.state.workflows))
         gauge("ffd_live_items", "Items and waiting tasks in active workflows", lambda term: term.state.item_count)

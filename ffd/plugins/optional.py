@@ -115,6 +115,14 @@ def is_shared(store: Store) -> bool:
     return _supports(store, ports.DeclaresSharing) and bool(store.is_shared)
 
 
+def promise_effect_window(store: Store, window_ms: int) -> bool:
+    """Tell the store how long after a renewal this daemon may start effects. Return False if it has no use for that."""
+    if not _supports(store, ports.SupportsFastTakeover):
+        return False
+    store.promise_effect_window(window_ms)
+    return True
+
+
 def is_apart(logs: LogStore) -> bool:
     """Return whether some logs may be missing from this log store because they are on another daemon's machine."""
     return _supports(logs, ports.DeclaresSeparateLogs) and bool(logs.is_apart)

@@ -72,6 +72,7 @@ __all__ = [
     "SupportsChecks",
     "SupportsDegraded",
     "SupportsDemand",
+    "SupportsFastTakeover",
     "SupportsIdentify",
     "SupportsObstacles",
     "SupportsProjectChecks",
@@ -249,8 +250,8 @@ class Store(Protocol):
     A database whose format version is higher than `FORMAT` was written by a newer ffd. Opening it must raise
     `WrongSettings` with the code `newer_format` and a hint for the operator.
 
-    Optional features: `CopiedStore`, `DeclaresDurability`, `DeclaresSharing`, `SupportsChecks` and
-    `SupportsProjectChecks`.
+    Optional features: `CopiedStore`, `DeclaresDurability`, `DeclaresSharing`, `SupportsChecks`,
+    `SupportsFastTakeover` and `SupportsProjectChecks`.
 
     Any method may raise `Unavailable` for a temporary failure that the caller should retry, or `PluginError` for a
     problem that the operator must fix.
@@ -270,7 +271,8 @@ class Store(Protocol):
             owner: The unique name of the caller.
             address: The caller's API addresses, which standbys receive as `LeaseInfo.address`.
             ttl_ms: How long the lease lasts without a renewal.
-            now_ms: The current time on the caller's monotonic clock.
+            now_ms: The current time on the caller's monotonic clock. The daemon stops this clock during the call, so
+                the time is also correct for a read that had to wait.
             epoch: The epoch of the lease to renew, or 0 to acquire a new lease.
 
         Returns:
@@ -830,6 +832,19 @@ class DeclaresSharing(Protocol):
         """True if a daemon on another machine can become the leader. Default: False.
 
         Define this as a class attribute, because `ffd doctor` reads it without creating the store."""
+        ...
+
+
+class SupportsFastTakeover(Protocol):
+    """A store that lets a standby take over from a crashed leader before the lease's TTL has passed."""
+
+    def promise_effect_window(self, window_ms: int) -> None:
+        """Record that the caller starts effects only within `window_ms` of requesting a lease or renewal that succeeds.
+
+        Store this promise with each lease that `hold` grants from now on. Another daemon may take such a lease once it
+        has seen no renewal for longer than the window, if the holder seems to have died. With this feature, the daemon
+        calls `hold` up to ten times per second. Default: takeovers wait for the TTL.
+        """
         ...
 
 

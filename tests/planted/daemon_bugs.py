@@ -54,8 +54,8 @@ BUGS = [
         "a commit to an unavailable store is treated as successful",
         "S4",
         "daemon/controller.py",
-        '                self._deps.log.warning("the store is unavailable; retrying", reason=error.message)\n',
-        "                return 0.0\n",
+        '            self._deps.log.warning("the store is unavailable; retrying", reason=error.message)\n',
+        "            return True\n",
         SIM,
     ),
     Bug(
