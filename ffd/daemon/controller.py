@@ -32,6 +32,7 @@ from ffd.daemon.clock import Backoff
 from ffd.daemon.commits import Commits
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.inbox import Entry, Inbox, resolve_waiter
+from ffd.daemon.poison import CommitRejected
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Batch
@@ -41,6 +42,7 @@ GATHER_MS = 2.0  # while a commit is in flight, wait until the queued inputs amo
 MIN_BATCH_SIZE = 8  # lower bound of the adaptive batch size, however slow the previous step was
 MAX_INLINE_RETRY_TASKS = 1_000  # retrying a finished workflow with more tasks than this runs in a thread
 RETRY_FIRST_MS, RETRY_MAX_MS = 50.0, 2_000.0
+STALL_MS = 10_000.0  # a commit that takes longer than this is reported as a store outage
 CLOSE_COMMIT_S = 10.0  # grace period for an in-flight commit when the leader term ends
 
 
@@ -105,7 +107,7 @@ class Controller:
     the decision is durable.
 
     Attributes:
-        degraded: The reason why commands are being rejected, or "" during normal operation.
+        degraded: The reason why commits are failing, or "" during normal operation.
         suspects: The inputs that the core is processing. If the core raises, one of them triggered a bug.
     """
 
@@ -122,6 +124,7 @@ class Controller:
         self.state = state
         self.degraded = ""
         self.suspects: list[Entry] = []
+        self._is_storage_full = False
         self._deps = parts
         self._epoch = epoch
         self._commits = commits
@@ -135,6 +138,11 @@ class Controller:
         self._slot_filled = asyncio.Event()
         self._slot_freed = asyncio.Event()
         self._committing = anyio.CancelScope()
+
+    @property
+    def outage(self) -> str:
+        """The reason why the store does not confirm commits, so that reads must wait, or "" if it does or is full."""
+        return "" if self._is_storage_full else self.degraded
 
     def close(self, reason: FfdError) -> None:
         """Fail all unanswered requests with `reason` when the leader term ends."""
@@ -226,14 +234,19 @@ class Controller:
     async def commit_all(self) -> None:
         """Write queued decisions to the store, in order, until cancelled.
 
-        Raises Fenced if another daemon has become the leader, or PluginError if the store has failed permanently.
+        Raises Fenced if another daemon has become the leader, CommitRejected if the store cannot take a batch, or
+        PluginError if the store has failed permanently.
         """
         while True:
             prepared = await self._next()
             commit_ms = 0.0
             if prepared.batch is not None:
                 await self._deps.failpoints.reach("commit.before")
-                commit_ms = await self._commit(prepared.batch)
+                try:
+                    commit_ms = await self._commit(prepared.batch)
+                except Refusal as refusal:
+                    self._unacknowledged.remove(prepared)
+                    raise CommitRejected(refusal, prepared.entries) from refusal
                 await self._deps.failpoints.reach("commit.after")
             await self._deps.failpoints.reach("effects.before")
             self._finish(prepared)
@@ -254,22 +267,40 @@ class Controller:
 
         Retrying is safe because the store detects duplicates by commit number.
         """
-        while True:
-            started_ms = self._deps.clock.monotonic_ms()
-            try:
-                with anyio.CancelScope(shield=True) as self._committing:
-                    await self._deps.store.commit(batch)
-                    return self._deps.clock.monotonic_ms() - started_ms
-                # The shutdown deadline expired. Clients never see this error.
-                raise Unavailable("the store did not respond in time")
-            except Unavailable as error:
-                self._deps.log.warning("the store is unavailable; retrying", reason=error.message)
-            except Refusal as error:
-                if error.code != "storage_full":
-                    raise
-                self._degrade(error)
-            self._metrics.retries.labels("commit").inc()
-            await self._deps.clock.sleep_ms(self._backoff.next_ms())
+        clock = self._deps.clock
+        started_ms = clock.monotonic_ms()
+        stall_alarm = clock.call_at(started_ms + STALL_MS, self._on_stall)
+        try:
+            while not await self._try_commit(batch):
+                self._metrics.retries.labels("commit").inc()
+                await clock.sleep_ms(self._backoff.next_ms())
+                started_ms = clock.monotonic_ms()
+        finally:
+            stall_alarm.cancel()
+        return clock.monotonic_ms() - started_ms
+
+    async def _try_commit(self, batch: Batch) -> bool:
+        """Try once to commit `batch`. If the store is unavailable or full, record the reason and return False."""
+        try:
+            with anyio.CancelScope(shield=True) as self._committing:
+                await self._deps.store.commit(batch)
+                return True
+            # The shutdown deadline expired. Clients never see this error.
+            raise Unavailable("the store did not respond in time")
+        except Unavailable as error:
+            self._deps.log.warning("the store is unavailable; retrying", reason=error.message)
+            self.degraded = f"cannot commit changes: {error.message}"
+        except Refusal as error:
+            if error.code != "storage_full":
+                raise
+            self._degrade(error)
+        return False
+
+    def _on_stall(self) -> None:
+        """Report a commit that hangs without an error."""
+        if not self.degraded:
+            self.degraded = f"cannot commit changes: the store has not responded for {STALL_MS / 1000:g} s"
+            self._deps.log.warning("the store has not confirmed a commit", waited_ms=STALL_MS)
 
     def _record_step(self, input_count: int, step_ms: float) -> None:
         self._metrics.step_s.observe(step_ms / 1000)
@@ -281,18 +312,20 @@ class Controller:
         self._metrics.commits.inc()
         self._metrics.events.inc(len(batch.events))
         if self.degraded:
-            self.degraded = ""
+            message = "storage is no longer full" if self._is_storage_full else "the store is available again"
+            self.degraded, self._is_storage_full = "", False
             self._inbox.refuse_commands(None)
-            self._deps.log.info("storage is no longer full", commit=batch.number)
+            self._deps.log.info(message, commit=batch.number)
 
     def _degrade(self, error: Refusal) -> None:
         """Switch to read-only mode because the storage is full.
 
         Client commands are rejected. Task status reports wait in the input queue until commits succeed again.
         """
-        if self.degraded:
-            return
         self.degraded = f"storage full: the daemon is rejecting changes ({error.message})"
+        if self._is_storage_full:
+            return
+        self._is_storage_full = True
         hint = "free disk space for the state directory; the daemon will resume automatically"
         self._inbox.refuse_commands(Refusal("the daemon's storage is full", code="storage_full", hint=hint))
         self._commits.mark_storage_full()

@@ -4,8 +4,11 @@ The daemon stays a standby until it acquires the lease, which it must then renew
 leader term) has an increasing number, its epoch. The store rejects commits with an outdated epoch, so a former leader
 cannot write.
 
-If an error ends a term, the daemon reloads the stored state and starts a new term. The daemon exits if several terms in
-a row fail right after they start.
+If an error ends a term, the daemon reloads the stored state and starts a new term. It retries for as long as the store
+or the runtime is unavailable, but exits if a bug ends several terms in a row right after they start.
+
+With a store that supports a fast takeover, the leader renews its lease more often and starts effects only shortly after
+a renewal (docs/decisions/0022-fast-takeover.md).
 """
 
 from __future__ import annotations
@@ -19,14 +22,18 @@ from ffd.daemon.clock import Backoff
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.leader_term import LeaderTerm
-from ffd.daemon.lease_guard import LeaseGuard
-from ffd.daemon.poison import Poison
+from ffd.daemon.lease_guard import LeaseGuard, LeaseRequests
+from ffd.daemon.poison import CommitRejected, Poison
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable
+from ffd.plugins import optional
 from ffd.plugins.ports import Lease, LeaseInfo
 
 STANDBY_MS = 500.0  # longest polling interval of a standby; failover takes at most the lease TTL plus this
 MAX_FAILED_TERMS = 3  # the daemon exits after this many consecutive terms fail without making progress
 RELEASE_S = 5.0
+MIN_EFFECT_WINDOW_MS = 1_000  # the effect window is a tenth of the lease TTL, but at least this long
+WINDOWS_PER_TTL, RENEWALS_PER_WINDOW, POLLS_PER_WINDOW = 10, 4, 10
+SLOW_RENEWALS = "the store responds too slowly; if this persists, raise daemon.lease_ttl_ms"
 
 TermFactory = Callable[[LeaseGuard, Poison], LeaderTerm]
 
@@ -44,10 +51,20 @@ class LeaderElection:
         self, parts: Dependencies, address: str, new_term: TermFactory, stands_by: Callable[[LeaseInfo | str], None]
     ) -> None:
         self._deps = parts
-        self._address = address
         self._new_term = new_term
         self._on_standby = stands_by
         self._ttl_ms = parts.settings.daemon.lease_ttl_ms
+        self._requests = LeaseRequests(parts.store, parts.clock, parts.owner, address, self._ttl_ms)
+        window_ms = max(MIN_EFFECT_WINDOW_MS, self._ttl_ms // WINDOWS_PER_TTL)
+        if window_ms < self._ttl_ms and optional.promise_effect_window(parts.store, window_ms):
+            self._effect_window_ms = window_ms
+            self._renewal_ms, self._poll_ms = (
+                window_ms / RENEWALS_PER_WINDOW,
+                min(window_ms / POLLS_PER_WINDOW, STANDBY_MS),
+            )
+        else:
+            self._effect_window_ms = self._ttl_ms
+            self._renewal_ms, self._poll_ms = self._ttl_ms / 3, min(self._ttl_ms / 4, STANDBY_MS)
         self._backoff = Backoff(parts.entropy, 200.0, 5_000.0)
         self._poison = Poison()
         self._failures = 0
@@ -78,10 +95,13 @@ class LeaderElection:
             return
         if isinstance(failure, PluginError | Refusal):
             raise failure
-        if isinstance(failure, Unavailable):
+        if isinstance(failure, CommitRejected) and any(entry.waiter for entry in failure.entries):
+            return  # a client's request may be at fault, and no client may stop the daemon by repeating it
+        if isinstance(failure, Unavailable | CommitRejected):
             self._deps.log.warning(
-                "stepped down after a temporary error; trying to become the leader again", reason=failure.message
+                "stepped down after a temporary error; trying to become the leader again", reason=str(failure)
             )
+            self._on_standby(str(failure))
             await self._deps.clock.sleep_ms(self._backoff.next_ms())
             return
         self._failures = 1 if has_progressed else self._failures + 1
@@ -97,63 +117,73 @@ class LeaderElection:
     # ------------------------------------------------------------------------------------------------------ the lease
 
     async def _acquire(self) -> LeaseGuard:
-        logged_reason = ""
+        logged_reason, backoff = "", Backoff(self._deps.entropy, self._poll_ms, 2 * STANDBY_MS)
         while True:
             await self._deps.failpoints.reach("lease.acquire")
             requested_at_ms = self._deps.clock.monotonic_ms()
-            response, reason = await self._request_lease(requested_at_ms, 0)
+            response, reason = await self._request_lease(0)
             if isinstance(response, Lease):
                 self._deps.log.info("leading", epoch=response.epoch)
-                return LeaseGuard(response, requested_at_ms, self._deps.clock)
+                return LeaseGuard(response, requested_at_ms, self._deps.clock, self._effect_window_ms)
             self._on_standby(response or reason)
             if response is not None:
                 reason = f"the leader is {response.owner} at {response.told}"
+                backoff.reset()
             if reason != logged_reason:
-                self._deps.log.info("standing by", reason=reason)
+                log = self._deps.log.info if response is not None else self._deps.log.warning
+                log("standing by", reason=reason)
                 logged_reason = reason
-            await self._deps.clock.sleep_ms(min(self._ttl_ms / 4, STANDBY_MS))
+            await self._deps.clock.sleep_ms(self._poll_ms if response is not None else backoff.next_ms())
 
-    async def _request_lease(self, requested_at_ms: float, epoch: int) -> tuple[Lease | LeaseInfo | None, str]:
+    async def _request_lease(self, epoch: int) -> tuple[Lease | LeaseInfo | None, str]:
         """Ask the store to grant or renew the leader lease.
 
         Returns `(response, "")`. The response is a `Lease` if the request was granted, or a `LeaseInfo` that describes
         the current holder. Returns `(None, reason)` if the store is unavailable or full.
         """
         try:
-            store, owner = self._deps.store, self._deps.owner
-            return await store.hold(owner, self._address, self._ttl_ms, int(requested_at_ms), epoch), ""
-        except Unavailable as error:
-            return None, error.message
-        except Refusal as error:
-            if error.code != "storage_full":
-                raise
-            return None, "storage full"
+            return await self._requests.hold(epoch), ""
+        except (Unavailable, Refusal) as error:
+            return None, "storage full" if error.code == "storage_full" else error.message
 
     async def _renew(self, guard: LeaseGuard, scope: anyio.CancelScope) -> None:
-        """Renew the leader lease three times per lease duration (TTL), and more often after a failed renewal.
+        """Renew the leader lease regularly, and more often after a failed renewal.
 
         If another daemon holds the lease, or the lease has expired by the local clock, step down by cancelling `scope`.
 
         The exception is a renewal that fails because the store's disk is full. No other daemon can acquire the lease
         either, so this daemon stays the leader. It does not launch or stop tasks while the lease is expired.
         """
-        interval_ms = self._ttl_ms / 3
+        clock, pause_ms, was_late = self._deps.clock, self._renewal_ms, False
         while True:
-            await self._deps.clock.sleep_ms(interval_ms)
+            await clock.sleep_ms(pause_ms)
             await self._deps.failpoints.reach("lease.renew")
-            requested_at_ms = self._deps.clock.monotonic_ms()
-            response, reason = await self._request_lease(requested_at_ms, guard.epoch)
+            requested_at_ms = clock.monotonic_ms()
+            response, reason = await self._request_lease(guard.epoch)
             if isinstance(response, Lease) and response.epoch == guard.epoch:
                 guard.renew(requested_at_ms)
-                interval_ms = self._ttl_ms / 3
+                pause_ms = max(0.0, requested_at_ms + self._renewal_ms - clock.monotonic_ms())
+                is_too_slow = not guard.is_valid() and was_late
+                was_late = not guard.is_valid()
+                self._report_renewal(guard, SLOW_RENEWALS if is_too_slow else "")
                 continue
-            interval_ms = self._ttl_ms / 20
-            if response is not None or (not guard.is_valid() and reason != "storage full"):
+            if response is not None or (guard.has_expired() and reason != "storage full"):
                 self._deps.log.error(
                     "lost the lease", epoch=guard.epoch, reason=reason or "another daemon holds the lease"
                 )
+                self._on_standby(response if isinstance(response, LeaseInfo) else reason)
                 scope.cancel()
                 return
+            pause_ms = min(self._renewal_ms, self._ttl_ms / 20)
+            self._report_renewal(guard, reason)
+
+    def _report_renewal(self, guard: LeaseGuard, problem: str) -> None:
+        """Record why the latest renewal failed, or "" if it succeeded, and log any change."""
+        if problem and problem != guard.problem:
+            self._deps.log.warning("cannot renew the lease in time; retrying", reason=problem)
+        elif guard.problem and not problem:
+            self._deps.log.info("renewed the lease again")
+        guard.problem = problem
 
     async def _release(self, guard: LeaseGuard) -> None:
         """Release the lease so that the next leader does not have to wait for it to expire."""

@@ -29,7 +29,7 @@ from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.inbox import Entry, Inbox
 from ffd.daemon.launcher import Launcher
 from ffd.daemon.lease_guard import LeaseGuard
-from ffd.daemon.poison import Poison
+from ffd.daemon.poison import CommitRejected, Poison
 from ffd.daemon.publisher import Publisher
 from ffd.daemon.reads import Reads
 from ffd.daemon.ref_resolver import RefResolver
@@ -94,7 +94,13 @@ class LeaderTerm:
     @property
     def degraded(self) -> str:
         problem = optional.degraded(self._runtime)
-        return self.controller.degraded or self.launcher.degraded or (problem and RUNTIME_DEGRADED + problem)
+        storage_problem = self.controller.degraded or self._lease_guard.degraded or self.launcher.degraded
+        return storage_problem or (problem and RUNTIME_DEGRADED + problem)
+
+    @property
+    def outage(self) -> str:
+        """The reason why the store does not confirm commits, so that reads must wait, or ""."""
+        return self.controller.outage if hasattr(self, "controller") else ""
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         """Return why the runtime cannot start the workflow's launched attempts yet, keyed by attempt.
@@ -220,7 +226,12 @@ class LeaderTerm:
         if self.failure is None:
             self.failure = error
             self._deps.log.error("stepping down as leader because a component failed", part=name, reason=str(error))
-            if name == "controller" and not isinstance(error, FfdError) and self.controller.suspects:
+            if isinstance(error, CommitRejected):
+                if self._poison.step_failed(error.entries, error.refusal):
+                    self._metrics.poisoned.inc()
+                    kind = type(error.entries[0].given).__name__
+                    self._deps.log.error("dropped an input whose result the store cannot take", kind=kind)
+            elif name == "controller" and not isinstance(error, FfdError) and self.controller.suspects:
                 entries, self.controller.suspects = self.controller.suspects, []
                 if self._poison.step_failed(entries):
                     self._metrics.poisoned.inc()

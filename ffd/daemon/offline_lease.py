@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 import anyio
 
 from ffd.daemon.clock import Clock
+from ffd.daemon.lease_guard import LeaseRequests
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Lease, LeaseInfo, Store
@@ -52,9 +53,10 @@ async def hold_offline_lease(store: Store, owner: str, ttl_ms: int, clock: Clock
     holds the lease until it expires. For such a store, wait slightly longer than the lease duration, `ttl_ms`, before
     raising.
     """
-    started_ms = now_ms = clock.monotonic_ms()
-    while isinstance(response := await store.hold(owner, "", ttl_ms, int(now_ms)), LeaseInfo):
-        if not optional.is_shared(store) or now_ms - started_ms > ttl_ms * MAX_WAIT_TTLS:
+    requests = LeaseRequests(store, clock, owner, "", ttl_ms)
+    started_ms, now_ms = requests.now_ms(), clock.monotonic_ms()
+    while isinstance(response := await requests.hold(), LeaseInfo):
+        if not optional.is_shared(store) or requests.now_ms() - started_ms > ttl_ms * MAX_WAIT_TTLS:
             raise _in_use_error(response)
         await clock.sleep_ms(ttl_ms / POLLS_PER_TTL)
         now_ms = clock.monotonic_ms()

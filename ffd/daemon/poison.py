@@ -7,6 +7,8 @@ Suppose that the core raises an exception on a batch with the inputs A, B and C.
 the daemon steps down as the leader. When it becomes the leader again, it reloads the state and processes A, B and C one
 at a time. If B raises again, B is dropped and its caller gets an internal error. If B is a report, it is also filtered
 out whenever the runtime re-sends it.
+
+The same procedure finds an input whose result the store cannot take, such as a value that is too large.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from collections.abc import Hashable, Sequence
 from ffd.core.commands import AnyCommand
 from ffd.core.reports import AnyReport
 from ffd.daemon.inbox import Entry, resolve_waiter
-from ffd.errors import FfdError
+from ffd.errors import FfdError, Refusal
 
 DROPPED_COUNT = 1_000  # number of dropped reports to remember; the oldest is evicted first
 
@@ -24,6 +26,15 @@ INTERNAL = FfdError(
     "the request failed because of an internal error; nothing was changed",
     hint="please report this bug and include the details from the daemon's log",
 )
+
+
+class CommitRejected(Exception):
+    """The store refused the commit that resulted from the inputs `entries`, and a retry would not help."""
+
+    def __init__(self, refusal: Refusal, entries: list[Entry]) -> None:
+        super().__init__(refusal.message)
+        self.refusal = refusal
+        self.entries = entries
 
 
 class Poison:
@@ -41,17 +52,17 @@ class Poison:
         self.suspects: list[Entry] = []
         self._dropped: dict[Hashable, None] = {}
 
-    def step_failed(self, entries: list[Entry]) -> bool:
+    def step_failed(self, entries: list[Entry], error: FfdError = INTERNAL) -> bool:
         """Record that the core raised an exception on a batch of inputs, and return whether the faulty one is known.
 
-        If the batch has only one input, that input is faulty. It is dropped, and its caller gets an internal error.
+        If the batch has only one input, that input is faulty. It is dropped, and its caller gets `error`.
         Otherwise, the inputs are added to `suspects`, to be retried one at a time.
         """
         if len(entries) > 1:
             self.suspects = [*entries, *self.suspects]
             return False
         for entry in entries:
-            resolve_waiter(entry.waiter, INTERNAL)
+            resolve_waiter(entry.waiter, error)
             key = _report_key(entry.given)
             if key is not None:
                 self._dropped[key] = None

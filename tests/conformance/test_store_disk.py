@@ -155,7 +155,9 @@ def _sqlite_error(code: int) -> sqlite3.OperationalError:
         (sqlite3.SQLITE_IOERR_FSYNC, "commit.after", 1, None),
         (sqlite3.SQLITE_FULL, "commit.written", 0, Refusal),
         (sqlite3.SQLITE_BUSY, "commit.written", 0, Unavailable),
-        (sqlite3.SQLITE_READONLY, "commit.written", 0, PluginError),
+        (sqlite3.SQLITE_READONLY, "commit.written", 0, Unavailable),
+        (sqlite3.SQLITE_PROTOCOL, "commit.written", 0, Unavailable),
+        (sqlite3.SQLITE_TOOBIG, "commit.written", 0, Refusal),
         (sqlite3.SQLITE_CORRUPT, "commit.written", 0, PluginError),
     ],
 )

@@ -347,7 +347,7 @@ def open_error(dsn: str, directory: Path) -> PluginError | Unavailable:
 @pytest.mark.parametrize(
     "dsn",
     [
-        "", "host=here password=s3cret", "s3cret", "mysql://u:s3cret@here/db", "postgres://u:/s3cret@here/db",
+        "", "host=here password='s3cret", "s3cret", "mysql://u:s3cret@here/db", "postgres://u:/s3cret@here/db",
         "postgres://u:12/s3cret@here/db", "postgres://u:12#s3cret@here/db", "postgres://u:1?s3cret@here/db",
         "postgres://u:s3cret@here:port/db", "postgres://u:[s3cret@here/db", "postgres://u:s3cret@here/db?sslmode=s3cret",
     ],
@@ -366,7 +366,7 @@ def test_invalid_dsn_is_rejected_without_being_echoed(tmp_path: Path, dsn: str) 
         ("target_session_attrs=rw", "target_session_attrs"),
         ("sslmode=verify-full", "requires a CA certificate"),
         ("sslmode=verify-full&sslrootcert=/nowhere/ca.pem", "cannot read /nowhere/ca.pem"),
-        ("connect_timeout=3", 'unrecognized configuration parameter "connect_timeout"'),
+        ("no_such_option=3", 'unrecognized configuration parameter "no_such_option"'),
     ],
 )
 def test_error_names_the_invalid_dsn_option(

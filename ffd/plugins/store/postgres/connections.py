@@ -1,39 +1,45 @@
-"""Postgres connection management: DSN validation, reconnection, timeouts and pooling.
+"""Postgres connection management: finding the primary, reconnection, timeouts, transactions and pooling.
 
 Each connection serves one caller at a time, in FIFO order and with a timeout. If the server stops responding, the
 connection is dropped and the caller must find out whether its last statement took effect.
 
-Behind a pooler such as PgBouncer, each transaction may use a different server process. The prepared statement cache is
-disabled in that case, and the store needs no other session state.
+Behind a pooler such as PgBouncer, each transaction may use a different server process. The store then uses no session
+state, such as prepared statements or settings.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import ssl
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from urllib.parse import parse_qsl, unquote, urlsplit
 
 import asyncpg
 
 from ffd.errors import FfdError, PluginError, Unavailable, WrongSettings
-from ffd.plugins.store.postgres import errors
+from ffd.plugins.store.postgres import dsn, errors
+from ffd.plugins.store.postgres.dsn import EXPECTED, FILES, SCHEMES, Dsn, Host  # noqa: F401 (compat: defined here in 0.1.0)
 from ffd.plugins.store.postgres.settings import PostgresSettings
 
-CONNECT_S = 10.0
+CONNECT_S = 10.0  # Time limit for connecting to one host, unless the DSN sets a shorter connect_timeout.
+NEXT_HOST_S = 0.25  # If a host has not answered after this long, the next host is tried in parallel.
 CLOSE_S = 2.0
-PING_AFTER_IDLE_S = 0.2  # A connection that has been idle for longer than this is pinged before use.
+PING_AFTER_IDLE_S = 0.3  # A connection that has been idle for longer than this is pinged before use.
+PING_S = 2.0  # A connection that does not answer a ping within this time is replaced.
 STATEMENTS_COUNT = 256  # Size of each connection's prepared statement cache.
 # Limits how long a process that hangs inside a transaction can block other processes.
 IDLE = "SET LOCAL idle_in_transaction_session_timeout = '5s'"
-SCHEMES = ("postgres", "postgresql")
-FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")  # DSN options whose value is a file path.
-EXPECTED = "expected postgres://USER:PASSWORD@HOST:PORT/DATABASE; encode special characters in the password as %XX"
+SYNCHRONOUS_COMMIT = "SELECT current_setting('synchronous_commit')"
+PLANNER_SETTINGS = {
+    "plan_cache_mode": "force_generic_plan",  # Planning a commit takes as long as executing it.
+    "enable_seqscan": "off",  # A plan that was cached while a table was small must not scan it once it is large.
+    "jit": "off",  # With enable_seqscan off, scans of the one-row tables look expensive enough to be compiled.
+}
+# Makes the server abort a statement whose client has disconnected. Needs Postgres 14 or newer.
+DISCONNECT_CHECK = ("client_connection_check_interval", "1s")
 # Maps the prefix of a driver error to a (message, hint) pair. The driver's own text is never shown, because it may
 # contain part of the password.
 DSN_OPTION_ERRORS = {
@@ -54,18 +60,28 @@ Connection = asyncpg.Connection
 
 
 class Server:
-    """A factory for connections to the configured database.
+    """The source of all connections to the configured database.
 
-    `name` describes the host, port and database for use in messages. It never contains the password.
+    Attributes:
+        name: The host, port and database, for use in messages. It never contains the password.
+        is_pooled: Whether connections go through a pooler. True until the server has been inspected, because that mode
+            always works.
+        has_worked: Whether the settings have proved to be usable. From then on, no error is blamed on them.
     """
 
     def __init__(self, settings: PostgresSettings) -> None:
         self._settings = settings
-        self._is_pooled = True  # Assume a pooler until the server is inspected, since that mode always works.
+        self.is_pooled = True
+        self.has_worked = False
         self._has_connected = False
-        self.name = _describe_dsn(self._dsn())
+        self._detects_disconnects = False
+        self._last_host: Host | None = None  # The host that accepted the latest connection.
+        self._read_only_host: Host | None = None  # The host that most recently rejected a write.
+        self._connections: set[Connection] = set()
+        self._cancellations: set[asyncio.Task[None]] = set()
+        self.name = dsn.parse(self._read_dsn()).name
 
-    def _dsn(self) -> str:
+    def _read_dsn(self) -> str:
         settings = self._settings
         if bool(settings.dsn) == bool(settings.dsn_file):
             problem = (
@@ -97,6 +113,8 @@ class Server:
                 field="postgres.dsn_file",
             ) from None
 
+    # ------------------------------------------------------------------------------------------------------- connecting
+
     async def connect(self, timeout_s: float) -> Connection:
         """Open a connection, translating driver errors to ffd errors.
 
@@ -104,28 +122,68 @@ class Server:
         operator may be in the middle of rotating the password or rewriting the DSN file.
         """
         try:
-            db = await self._connect(timeout_s)
+            target = dsn.parse(self._read_dsn())
+            self.name = target.name  # The DSN file may have changed.
+            target.check_files()
+            host, db = await self._connect_to_any(
+                target, min(CONNECT_S, timeout_s, target.connect_timeout_s or timeout_s)
+            )
         except WrongSettings as error:
             if not self._has_connected:
                 raise
             raise Unavailable(error.message, hint=error.hint) from None
-        self._has_connected = True
+        if host != self._last_host:  # After a failover, statements sent to the old primary may never be answered.
+            self.drop_connections()
+        self._has_connected, self._last_host = True, host
+        self._connections.add(db)
         return db
 
-    async def _connect(self, timeout_s: float) -> Connection:
-        dsn = self._dsn()
-        self.name = _describe_dsn(dsn)  # The DSN file may have changed.
-        _check_files(dsn)
-        session_settings = {"plan_cache_mode": "force_generic_plan"}  # Planning a commit takes as long as executing it.
+    async def _connect_to_any(self, target: Dsn, timeout_s: float) -> tuple[Host, Connection]:
+        """Connect to the first host that accepts, starting with the one that worked last.
+
+        A powered-off host neither accepts nor refuses a connection. The attempts therefore overlap: with hosts db1
+        (silent) and db2, the attempt for db2 starts after `NEXT_HOST_S`, and its success cancels the attempt for db1.
+        """
+        untried = sorted(target.hosts, key=lambda host: (host == self._read_only_host, host != self._last_host))
+        attempts: dict[asyncio.Task[Connection], Host] = {}
+        winner = None
         try:
-            return await asyncpg.connect(
-                dsn,
-                timeout=min(CONNECT_S, timeout_s),
-                statement_cache_size=0 if self._is_pooled else STATEMENTS_COUNT,
+            while winner is None and (untried or not all(attempt.done() for attempt in attempts)):
+                if untried:
+                    host = untried.pop(0)
+                    attempts[asyncio.create_task(self._connect_to(target, host, timeout_s))] = host
+                pending = [attempt for attempt in attempts if not attempt.done()]
+                await asyncio.wait(pending, timeout=NEXT_HOST_S if untried else None, return_when="FIRST_COMPLETED")
+                winner = next((attempt for attempt in attempts if attempt.done() and not attempt.exception()), None)
+        finally:
+            for attempt in attempts.keys() - {winner}:
+                attempt.cancel()
+                attempt.add_done_callback(_close_unused)
+        # If all hosts failed, a wrong password or the like explains more than an unreachable host does.
+        chosen = winner or max(attempts, key=lambda attempt: isinstance(attempt.exception(), WrongSettings))
+        return attempts[chosen], chosen.result()
+
+    async def _connect_to(self, target: Dsn, host: Host, timeout_s: float) -> Connection:
+        session_settings = {} if self.is_pooled else dict(PLANNER_SETTINGS)
+        if self._detects_disconnects:
+            session_settings.update([DISCONNECT_CHECK])
+        try:
+            db: Connection = await asyncpg.connect(
+                target.driver_url(),
+                host=host.name or None,
+                port=host.port or None,
+                timeout=timeout_s,
+                statement_cache_size=0 if self.is_pooled else STATEMENTS_COUNT,
                 max_cached_statement_lifetime=0,
                 max_cacheable_statement_size=0,
-                server_settings={"application_name": "ffd", **({} if self._is_pooled else session_settings)},
+                server_settings=session_settings,
             )
+            try:
+                self.check_durability(await db.fetchval(SYNCHRONOUS_COMMIT))
+            except BaseException:
+                db.terminate()
+                raise
+            return db
         except ssl.SSLCertVerificationError as error:  # A subclass of ValueError, so it must be caught first.
             raise Unavailable(
                 f"{self.name} has a certificate that is not trusted: {error.verify_message}",
@@ -139,59 +197,100 @@ class Server:
                 field="postgres.dsn",
                 hint="correct or remove the option",
             ) from None
-        except errors.ERRORS as error:
-            is_in_file = self._settings.dsn_file != ""
-            raise errors.translate(error, self.name, is_in_file) from None
+        except BROKEN as error:
+            raise errors.translate(error, self.name, self._settings.dsn_file != "") from None
 
     async def inspect_server(self, db: Connection) -> None:
-        """Detect a connection pooler, and raise WrongSettings if the server's `synchronous_commit` setting is off.
+        """Find out which session settings later connections can use.
 
-        With that setting off, the server could lose commits that it has acknowledged. A pooler is recognized by the PID
-        in its handshake, which differs from the PID of the actual server process.
+        A pooler is recognized by the PID in its handshake, which differs from the PID of the actual server process.
         """
-        self._is_pooled = await db.fetchval("SELECT pg_backend_pid()") != db.get_server_pid()
-        if await db.fetchval("SELECT current_setting('synchronous_commit')") == "off":
-            raise WrongSettings(
+        self.is_pooled = await db.fetchval("SELECT pg_backend_pid()") != db.get_server_pid()
+        if not self.is_pooled:
+            with contextlib.suppress(asyncpg.UndefinedObjectError, asyncpg.InvalidParameterValueError):
+                await db.execute("SELECT set_config($1, $2, true)", *DISCONNECT_CHECK)
+                self._detects_disconnects = True
+
+    def check_durability(self, synchronous_commit: str) -> None:
+        """Drop all connections and raise an error if the server could lose commits that it has acknowledged."""
+        if synchronous_commit == "off":
+            self.drop_connections()
+            raise (Unavailable if self.has_worked else WrongSettings)(
                 f"{self.name} acknowledges commits before they are on its disk (synchronous_commit = off)",
                 hint="ALTER ROLE ... SET synchronous_commit = on",
                 field="postgres.dsn",
             )
 
+    # ---------------------------------------------------------------------------------------------------- disconnecting
 
-def _describe_dsn(dsn: str) -> str:
-    """Return a description of the database for messages, without the password.
+    def drop_connections(self) -> None:
+        """Close all connections at once, which makes their pending statements fail."""
+        while self._connections:
+            self._connections.pop().terminate()
 
-    Raises WrongSettings if the DSN is malformed, e.g. because the password contains an unescaped special character.
-    """
+    def leave_read_only_host(self) -> None:
+        """Drop all connections because the server has rejected a write, and try the other hosts first from now on."""
+        self._read_only_host = self._last_host
+        self.drop_connections()
+
+    def discard(self, db: Connection) -> None:
+        """Close a connection without waiting, and make sure that its last statement ends on the server too.
+
+        Otherwise each statement that timed out waiting for a lock would keep one of the server's connection slots.
+        """
+        self._connections.discard(db)
+        if self._detects_disconnects or db.is_closed():
+            db.terminate()
+            return
+        task = asyncio.create_task(_close_after_cancellation(db))
+        self._cancellations.add(task)
+        task.add_done_callback(self._cancellations.discard)
+
+    async def wait_closed(self) -> None:
+        """Wait until all discarded connections are closed."""
+        if self._cancellations:
+            await asyncio.wait(self._cancellations)
+
+
+def _close_unused(attempt: asyncio.Task[Connection]) -> None:
+    if not attempt.cancelled() and attempt.exception() is None:
+        attempt.result().terminate()
+
+
+async def _close_after_cancellation(db: Connection) -> None:
+    """Give the driver time to send its cancel request for an interrupted statement, and then close the connection."""
     try:
-        parts = urlsplit(dsn)
-    except ValueError:
-        raise _invalid_dsn_error() from None
-    if parts.scheme not in SCHEMES or "@" in f"{parts.path}{parts.query}{parts.fragment}":
-        raise _invalid_dsn_error()
-    hosts = parts.netloc.rpartition("@")[2] or "this machine"  # A DSN can list several HOST:PORT pairs.
-    return f"the database {unquote(parts.path[1:]) or parts.username or ''} at {hosts}"
+        with contextlib.suppress(*BROKEN):
+            async with asyncio.timeout(CLOSE_S):
+                await db.execute("SELECT")  # The driver first waits until the interrupted statement has ended.
+    finally:
+        db.terminate()
 
 
-def _check_files(dsn: str) -> None:
-    """Check that the TLS files named in the DSN are readable.
-
-    Without this check, the driver's error for a missing file would look like the error for a missing server socket.
-    """
-    for option, path in parse_qsl(urlsplit(dsn).query):
-        if option in FILES and not os.access(path, os.R_OK):
-            raise WrongSettings(
-                f"cannot read {path}, the {option} file in the Postgres DSN",
-                field="postgres.dsn",
-                hint="check that the file exists and that the daemon's user can read it",
-            )
-
-
-def _invalid_dsn_error(driver_message: str = "") -> PluginError:
+def _invalid_dsn_error(driver_message: str) -> PluginError:
     for prefix, (message, hint) in DSN_OPTION_ERRORS.items():
         if driver_message.startswith(prefix):
             return WrongSettings(message, hint=hint, field="postgres.dsn")
-    return WrongSettings("the Postgres DSN is not a valid connection URL", hint=EXPECTED, field="postgres.dsn")
+    return dsn.malformed()
+
+
+@asynccontextmanager
+async def transaction(db: Connection, *, reads: bool = False) -> AsyncIterator[None]:
+    """Run the block in a transaction. If `reads` is set, the transaction is read-only and sees one snapshot.
+
+    Always use this function instead of the driver's, because it sets the idle timeout. Transactions do not nest. Update
+    in-memory state only after the block, because the transaction can still fail when it commits.
+    """
+    await db.execute(f"BEGIN{' ISOLATION LEVEL REPEATABLE READ READ ONLY' if reads else ''}; {IDLE}")
+    try:
+        yield
+    except Exception:  # After a cancellation, the connection is discarded instead.
+        try:
+            await db.execute("ROLLBACK")
+        except BROKEN:
+            db.terminate()
+        raise
+    await db.execute("COMMIT")
 
 
 class ManagedConnection:
@@ -213,53 +312,49 @@ class ManagedConnection:
         async with self._lock:
             if self._is_closed:
                 raise Unavailable("the store is closed")
-            is_usable = False
-            timer = asyncio.get_running_loop().call_later(timeout_s, self._drop)  # Makes a pending query fail.
+            server, is_usable, deadline = self._server, False, asyncio.timeout(timeout_s)
             try:
-                if self._db is None or not await self._is_alive(self._db):
-                    self._db = await self._server.connect(timeout_s)
-                yield self._db
+                async with deadline:
+                    if self._db is None or not await self._is_alive(self._db):
+                        self._discard()
+                        self._db = await server.connect(timeout_s)
+                    yield self._db
                 is_usable = True
             except FfdError:
                 is_usable = True
                 raise
             except BROKEN as error:
-                if timer.when() <= asyncio.get_running_loop().time():
-                    raise Unavailable(f"{self._server.name} did not respond within {timeout_s:.1f} s") from error
+                if deadline.expired():
+                    raise errors.timed_out(server.name, timeout_s) from error
                 is_usable = errors.is_connection_usable(error)
-                raise errors.translate(error, self._server.name) from error
+                if isinstance(error, errors.REPLICA):
+                    server.leave_read_only_host()
+                raise errors.translate(error, server.name, has_worked=server.has_worked) from error
             finally:
-                timer.cancel()
                 self._last_used_s = time.monotonic()
                 if not is_usable:
-                    self._drop()
+                    self._discard()
 
     async def _is_alive(self, db: Connection) -> bool:
         if db.is_closed():
             return False
         if time.monotonic() - self._last_used_s > PING_AFTER_IDLE_S:
             try:
-                await db.execute("SELECT")
+                async with asyncio.timeout(PING_S):
+                    await db.execute("SELECT")
             except BROKEN:
-                if self._db is None:  # The timeout has already dropped the connection.
-                    raise
-                self._drop()
                 return False
         return True
 
     @asynccontextmanager
     async def transaction(self, timeout_s: float, *, reads: bool = False) -> AsyncIterator[Connection]:
-        """Run the block in a transaction. If `reads` is set, the transaction is read-only and sees one snapshot."""
-        async with (
-            self.use(timeout_s) as db,
-            db.transaction(isolation="repeatable_read" if reads else None, readonly=reads),
-        ):
-            await db.execute(IDLE)
+        """Use the connection for one transaction. If `reads` is set, it is read-only and sees one snapshot."""
+        async with self.use(timeout_s) as db, transaction(db, reads=reads):
             yield db
 
-    def _drop(self) -> None:
+    def _discard(self) -> None:
         if self._db is not None:
-            self._db.terminate()
+            self._server.discard(self._db)
             self._db = None
 
     async def close(self) -> None:
@@ -267,9 +362,10 @@ class ManagedConnection:
         async with self._lock:
             self._is_closed = True
             if self._db is not None:
-                with contextlib.suppress(*errors.ERRORS):  # The connection is being discarded anyway.
+                with contextlib.suppress(*BROKEN):  # The connection is being discarded anyway.
                     await self._db.close(timeout=CLOSE_S)
-            self._drop()
+            self._discard()
+            await self._server.wait_closed()
 
 
 class ConnectionPool:

@@ -11,7 +11,7 @@ from ffd.core.storage_format import FORMAT
 from ffd.errors import FfdError
 from ffd.plugins.ports import Finding
 from ffd.plugins.store import event_log
-from ffd.plugins.store.postgres import schema
+from ffd.plugins.store.postgres import schema, tables
 from ffd.plugins.store.postgres.connections import CONNECT_S, ManagedConnection, Server
 from ffd.plugins.store.postgres.errors import read_only_replica_error
 from ffd.plugins.store.postgres.settings import PostgresSettings
@@ -27,6 +27,9 @@ async def check_database(settings: PostgresSettings) -> list[Finding]:
         link = ManagedConnection(server)
         try:
             findings = [await _check_server(server, link)]
+            async with link.use(CONNECT_S) as db:
+                if await db.fetchval(schema.TABLES_EXIST):
+                    findings += await tables.check(db, server.name)
         finally:
             await link.close()
     except FfdError as error:

@@ -16,11 +16,10 @@ import msgspec
 
 from ffd.plugins.store import event_log
 from ffd.plugins.store.postgres import schema
-from ffd.plugins.store.postgres.connections import Connection
+from ffd.plugins.store.postgres.connections import Connection, transaction
 
 SLICE_ROW_COUNT = 5_000  # Rows deleted per transaction, which takes tens of milliseconds.
-# Dropping a partition waits for its readers and blocks other queries meanwhile, so the wait must be short.
-LOCK = "SET LOCAL lock_timeout = '500ms'"
+LOCK = schema.SHORT_LOCK_TIMEOUT
 
 
 class Policy(msgspec.Struct, frozen=True):
@@ -97,12 +96,12 @@ async def drop_weeks(db: Connection) -> None:
         for week in [week for (week,) in await db.fetch(schema.WEEKS, "ffd.commits")][:-1]:
             if await db.fetchval(schema.LAST_OF_WEEK, week) < floor:
                 await _drop_partition(db, "commits", week)
-    except asyncpg.LockNotAvailableError:
-        pass  # The partition is in use. This sweep deletes its rows, and the next sweep drops it.
+    except (asyncpg.LockNotAvailableError, asyncpg.InsufficientPrivilegeError):
+        pass  # The partition is in use or has another owner. This sweep deletes its rows, and a later one drops it.
 
 
 async def _drop_partition(db: Connection, table: str, week: int) -> None:
-    async with db.transaction():
+    async with transaction(db):
         await db.execute(schema.FENCE)
         await db.execute(LOCK)
         if table == "story":

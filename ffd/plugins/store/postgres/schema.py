@@ -17,8 +17,9 @@ LAST_NUMBER = 2**63 - 1  # The highest possible commit number.
 KEPT_WEEK = -1  # The partition that preserves non-workflow events after their week is dropped.
 HISTORY = ("commits", "story")  # The partitioned tables.
 
+# Unlike the first statement, CREATE SCHEMA IF NOT EXISTS needs a privilege on the database even if the schema exists.
 TABLES = f"""
-CREATE SCHEMA IF NOT EXISTS ffd;
+DO $$ BEGIN IF to_regnamespace('ffd') IS NULL THEN CREATE SCHEMA ffd; END IF; END $$;
 CREATE TABLE ffd.commits(
     week integer NOT NULL, number bigint NOT NULL, epoch bigint NOT NULL, at_ms bigint NOT NULL,
     entries integer NOT NULL, payload bytea NOT NULL, digest bytea NOT NULL,
@@ -58,11 +59,24 @@ CREATE TABLE ffd.lease(
     ) WITH (fillfactor = 50);
 CREATE TABLE ffd.fence(epoch bigint NOT NULL);
 CREATE TABLE ffd.format(number integer NOT NULL);
+ALTER TABLE ffd.lease REPLICA IDENTITY FULL;
+ALTER TABLE ffd.fence REPLICA IDENTITY FULL;
+ALTER TABLE ffd.format REPLICA IDENTITY FULL;
 INSERT INTO ffd.lease VALUES(0, '', '', 0, false);
 INSERT INTO ffd.fence VALUES(0);
 """
 TABLES_EXIST = "SELECT to_regclass('ffd.format') IS NOT NULL"
-HAS_CREATE_PRIVILEGE = "SELECT has_database_privilege(current_database(), 'CREATE')"
+HAS_CREATE_PRIVILEGE = """SELECT CASE WHEN to_regnamespace('ffd') IS NULL
+    THEN has_database_privilege(current_database(), 'CREATE') ELSE has_schema_privilege('ffd', 'CREATE') END"""
+# Adding and dropping partitions requires ownership, either directly or as a member of the owning role.
+OTHER_OWNER = """SELECT relowner::regrole::text FROM pg_class
+    WHERE oid IN ('ffd.commits'::regclass, 'ffd.story'::regclass) AND NOT pg_has_role(relowner, 'USAGE') LIMIT 1"""
+# Once a table is published for logical replication, Postgres rejects updates unless it has a replica identity.
+WITHOUT_IDENTITY = """SELECT relname FROM pg_class WHERE relreplident = 'd'
+    AND oid IN ('ffd.lease'::regclass, 'ffd.fence'::regclass, 'ffd.format'::regclass) ORDER BY relname"""
+SET_IDENTITY = "ALTER TABLE ffd.{table} REPLICA IDENTITY FULL"
+# Schema changes wait for other users of a table and block later queries meanwhile, so the wait must be short.
+SHORT_LOCK_TIMEOUT = "SET LOCAL lock_timeout = '500ms'"
 IS_REPLICA = "SELECT pg_is_in_recovery()"
 FORMAT = "SELECT number FROM ffd.format"
 PUT_FORMAT = "INSERT INTO ffd.format VALUES($1)"
@@ -140,15 +154,28 @@ EXISTING = "SELECT id FROM ffd.workflows WHERE id = ANY($1::bigint[])"
 
 # ----------------------------------------------------------------------------------------------------------- the lease
 
-LEASE = """SELECT epoch, owner, address, renewals, held, coalesce((SELECT max(number) FROM ffd.commits), 0) AS number
-    FROM ffd.lease"""
+LEASE = """SELECT epoch, owner, address, renewals, held, coalesce((SELECT max(number) FROM ffd.commits), 0) AS number,
+    current_setting('synchronous_commit') AS synchronous_commit FROM ffd.lease"""
 PUT_LEASE = "UPDATE ffd.lease SET epoch = $1, owner = $2, address = $3, renewals = $4, held = true"
 PUT_FENCE = "UPDATE ffd.fence SET epoch = $1"
-RENEW = """UPDATE ffd.lease SET renewals = renewals + 1, address = $3 WHERE epoch = $1 AND owner = $2 AND held
-    RETURNING coalesce((SELECT max(number) FROM ffd.commits), 0)"""
+# In the column `owner`, a tab and the lease's terms follow the name (see `lease.encode_holder`).
+_IS_HOLDER = "epoch = $1 AND split_part(owner, chr(9), 1) = split_part($2, chr(9), 1)"
+# The key of the advisory lock that the leader's session keeps: "ffd" in ASCII, followed by the epoch.
+_SESSION_KEY = f"{0x666664 << 32} + $1::bigint"
+LOCK_SESSION = f"SELECT pg_advisory_unlock_all(), pg_try_advisory_lock_shared({_SESSION_KEY})"
+IS_SESSION_GONE = f"SELECT pg_try_advisory_xact_lock({_SESSION_KEY})"
+RENEW = f"""UPDATE ffd.lease SET renewals = renewals + 1, owner = $2, address = $3 WHERE {_IS_HOLDER} AND held
+    RETURNING coalesce((SELECT max(number) FROM ffd.commits), 0), current_setting('synchronous_commit')"""
+# The idle timeout does not apply while the server waits for the rest of a statement. This ends the sessions that hang
+# in that state while they lock the lease or the fence.
+END_HUNG_SESSIONS = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE datname = current_database() AND usename = session_user AND state = 'active' AND wait_event = 'ClientRead'
+    AND backend_xid IS NOT NULL AND state_change < now() - interval '5s' AND pid IN (
+        SELECT pid FROM pg_locks WHERE relation IN ('ffd.fence'::regclass, 'ffd.lease'::regclass)
+        AND mode IN ('RowShareLock', 'RowExclusiveLock')) AND query NOT LIKE 'COPY %'"""
 END_LEASE = "UPDATE ffd.lease SET epoch = greatest(epoch, $1), held = false"
 RAISE_FENCE = "UPDATE ffd.fence SET epoch = greatest(epoch, $1)"
-RELEASE = "UPDATE ffd.lease SET held = false WHERE epoch = $1 AND owner = $2"
+RELEASE = f"UPDATE ffd.lease SET held = false WHERE {_IS_HOLDER}"
 
 # ------------------------------------------------------------------------------------------------------------- reading
 

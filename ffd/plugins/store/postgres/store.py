@@ -3,7 +3,7 @@
 A normal commit is a single statement that locks the `fence` row and checks the epoch. The server finishes it without
 further input, so a daemon that crashes or hangs cannot block its successor. If the connection breaks, the commit is
 retried, and its number reveals whether the first try succeeded. Commits, lease renewals and reads use separate
-connections. The store uses neither advisory locks nor notifications.
+connections.
 
 Every daemon, including a standby, records the highest commit that it has seen (`high_water`). This detects lost
 commits, e.g. after a failover to a lagging replica.
@@ -12,7 +12,6 @@ commits, e.g. after a failover to a lagging replica.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
@@ -31,17 +30,18 @@ from typing import TYPE_CHECKING
 
 from ffd.core.model import REMOVED, Listing, Rows
 from ffd.core.storage_format import FORMAT
-from ffd.errors import Fenced, PluginError, Unavailable, WrongSettings
+from ffd.errors import Fenced, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.ports import Batch, Finding, Head, Lease, LeaseInfo, ListQuery, Loaded, Page, StoryEntry, Verdict
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
-from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
+from ffd.plugins.store.lease import Candidate, Claim, LeaseRow, decode_holder, encode_holder
 from ffd.plugins.store.listings import listing_sql, workflow_rows
-from ffd.plugins.store.postgres import copy, retention, schema
-from ffd.plugins.store.postgres.connections import Connection, ConnectionPool, ManagedConnection, Server
+from ffd.plugins.store.postgres import copy, retention, schema, tables
+from ffd.plugins.store.postgres.connections import Connection, ConnectionPool, ManagedConnection, Server, transaction
 from ffd.plugins.store.postgres.doctor import check_database
 from ffd.plugins.store.postgres.errors import read_only_replica_error
 from ffd.plugins.store.postgres.high_water import HighWaterTracker
+from ffd.plugins.store.postgres.liveness import LivenessProbe
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.statedir import HighWater
 
@@ -51,24 +51,20 @@ READERS_COUNT = 4  # Size of the read connection pool.
 WRITE_S = 30.0  # Timeout for a commit or one retention transaction.
 READ_S = 15.0  # Kept short so that clients of a disconnected leader soon look for the new leader.
 LOAD_S = 600.0  # Timeout for `load` and `verify`.
+TAKEOVER_S = 6.0  # Timeout for taking the lease, which may have to wait for the idle timeout of a hung leader.
 COPY_S = 7 * 86_400.0
 RENEWAL_PART, RENEWAL_S = 0.3, 0.5  # Lease renewal timeout: the fraction of the TTL, and the minimum.
 LOOP_EVENTS_COUNT = 2_000  # Commits with more events than this are encoded in a thread.
 AUDIT_PAGE_COUNT = 500  # Number of commits that `verify` reads at a time.
 TRIES_COUNT = 3  # Tries per commit before Unavailable is raised.
 
-
-# The errors raised when another daemon creates the tables concurrently.
-CONCURRENT_CREATE_ERRORS = (
-    asyncpg.DuplicateObjectError, asyncpg.DuplicateSchemaError, asyncpg.DuplicateTableError,
-    asyncpg.UniqueViolationError,
-)  # fmt: skip
+CONCURRENT_CREATE_ERRORS, weeks_of = tables.CONCURRENT_CREATE_ERRORS, tables.weeks_of  # compat: defined here in 0.1.0
 
 
 class NoLock:
     """A placeholder for the leader lock that can never be acquired.
 
-    Daemons on different machines share no file lock, so a standby detects a crashed leader only when its lease expires.
+    Daemons on different machines share no file lock, so a standby must detect a crashed leader by other means.
     """
 
     def acquire(self) -> bool:
@@ -107,8 +103,11 @@ class PostgresStore:
         self._high_water = HighWaterTracker(self._mark)
         self._accept_loss = accept_loss
         self._candidate = Candidate(NoLock())
+        self._liveness = LivenessProbe()
+        self._effect_window_ms = 0
+        self._locked_session: tuple[Connection, int] | None = None  # The connection that has the lock for an epoch.
         self._format = 0  # The database's last known format version.
-        self._weeks: set[int] = set()  # Weeks whose partitions are known to exist.
+        self._partitions = tables.Partitions()
         self._last: LastCommit | None = None  # The cached latest commit. It is read again after a leader change.
         self._pending_writes: set[asyncio.Task[Any]] = set()
         self._is_open = False
@@ -120,9 +119,7 @@ class PostgresStore:
     async def __aenter__(self) -> Self:
         if not self._is_open:
             try:
-                async with self._lease_connection.use(WRITE_S) as db:
-                    await self._server.inspect_server(db)
-                await self._create()
+                await self._prepare()
             except BaseException:
                 await self._disconnect()
                 raise
@@ -139,6 +136,7 @@ class PostgresStore:
         self._is_open = False
         if self._pending_writes:
             await asyncio.wait(self._pending_writes)
+        self._liveness.close()
         self._high_water.close()
         await self._disconnect()
 
@@ -147,18 +145,19 @@ class PostgresStore:
         await self._lease_connection.close()
         await self._readers.close()
 
-    async def _create(self) -> None:
-        """Create the tables if they do not exist. Raise WrongSettings if a newer ffd wrote the database."""
-        async with self._writer.use(WRITE_S) as db:
-            if not await db.fetchval(schema.TABLES_EXIST):
-                # If two daemons create the tables at once, one transaction fails and is rolled back.
-                with contextlib.suppress(*CONCURRENT_CREATE_ERRORS):
-                    async with db.transaction():
-                        await db.execute(schema.TABLES)
-                        await db.execute(schema.PUT_FORMAT, FORMAT)
-            self._format = await db.fetchval(schema.FORMAT)
-        if self._format > FORMAT:
-            raise event_log.newer_format(self._server.name, self._format)
+    async def _prepare(self) -> None:
+        """Inspect the server, and create or upgrade the tables. Raise WrongSettings if a newer ffd wrote them."""
+        link = ManagedConnection(self._server)  # Temporary, because it lacks the settings that the inspection enables.
+        try:
+            async with link.use(WRITE_S) as db:
+                await self._server.inspect_server(db)
+                await tables.create(db)
+                self._format = await db.fetchval(schema.FORMAT)
+                if self._format > FORMAT:
+                    raise event_log.newer_format(self._server.name, self._format)
+                await tables.upgrade(db, self._server.name)
+        finally:
+            await link.close()
 
     def _check_open(self) -> None:
         if not self._is_open:
@@ -182,8 +181,19 @@ class PostgresStore:
 
     # -------------------------------------------------------------------------------------------------------- the lease
 
+    def promise_effect_window(self, window_ms: int) -> None:
+        self._effect_window_ms = window_ms
+
     async def hold(self, owner: str, address: str, ttl_ms: int, now_ms: int, epoch: int = 0) -> Lease | LeaseInfo:
-        return await self._run_shielded(self._hold(Claim(owner, address, ttl_ms, now_ms, epoch)))
+        has_session = self._effect_window_ms > 0 and not self._server.is_pooled
+        claim = Claim(owner, address, ttl_ms, now_ms, epoch, self._effect_window_ms, has_session)
+        try:
+            response = await self._run_shielded(self._hold(claim))
+        except Unavailable:
+            self._candidate.disconnected()
+            raise
+        self._server.has_worked = True
+        return response
 
     async def _hold(self, claim: Claim) -> Lease | LeaseInfo:
         """Acquire or renew the leader lease, and check that the database has not lost commits.
@@ -193,33 +203,58 @@ class PostgresStore:
         operator learns of the loss before a failover.
         """
         async with self._lease_connection.use(_renewal_timeout_s(claim.ttl_ms)) as db:
-            if claim.epoch:
-                highest_seen = self._high_water.number
-                stored_number = await db.fetchval(schema.RENEW, claim.epoch, claim.owner, claim.address)
-                if stored_number is not None and stored_number < highest_seen:
-                    raise Fenced(
-                        f"{self._server.name} ends at commit {stored_number}, but had reached commit {highest_seen}",
-                        hint="the daemon must reload its state from the store",
-                    )
-                if stored_number is not None:
-                    return claim.lease(claim.epoch)
-            row = _lease_row(await db.fetchrow(schema.LEASE))
-            if self._candidate.evaluate_claim(row, claim) is None:
+            if claim.epoch and await self._renew(db, claim):
+                return claim.lease(claim.epoch)
+            row = await self._read_lease(db, schema.LEASE)
+            is_gone = self._candidate.is_overdue(row, claim) and await self._liveness.is_gone(db, row)
+            if self._candidate.evaluate_claim(row, claim, is_holder_gone=is_gone) is None:
                 if not self._high_water.number:  # A new standby should report lost commits now, not during a failover.
                     await self._check_lost_commits(db)
                 if row.commit_number > self._high_water.number:  # Track the leader's progress.
                     self._high_water.observe(head_of(await last_commit(db)))
                 return row.info()
-        async with self._lease_connection.transaction(WRITE_S) as db:
+            if row.held:
+                await db.execute(schema.END_HUNG_SESSIONS)
+        async with self._lease_connection.transaction(TAKEOVER_S) as db:
             await db.execute(schema.FENCE)  # Wait for any commit in flight, which shows that the leader is alive.
-            row = _lease_row(await db.fetchrow(f"{schema.LEASE} FOR UPDATE"))
-            new_row = self._candidate.evaluate_claim(row, claim)
+            row = await self._read_lease(db, f"{schema.LEASE} FOR UPDATE")
+            new_row = self._candidate.evaluate_claim(row, claim, is_holder_gone=is_gone)
             if new_row is None:
                 return row.info()
-            await db.execute(schema.PUT_LEASE, new_row.epoch, new_row.owner, new_row.address, new_row.renewals)
+            await self._lock_session(db, claim, new_row.epoch)
+            holder = encode_holder(new_row.owner, new_row.terms)
+            await db.execute(schema.PUT_LEASE, new_row.epoch, holder, new_row.address, new_row.renewals)
             await db.execute(schema.PUT_FENCE, new_row.epoch)
         self._candidate.won(new_row)
         return claim.lease(new_row.epoch)
+
+    async def _renew(self, db: Connection, claim: Claim) -> bool:
+        """Renew the lease with a single statement, and return False if the caller no longer holds it."""
+        highest_seen = self._high_water.number
+        await self._lock_session(db, claim, claim.epoch)
+        renewed = await db.fetchrow(schema.RENEW, claim.epoch, encode_holder(claim.owner, claim.terms), claim.address)
+        if renewed is None:
+            return False
+        stored_number, synchronous_commit = renewed
+        self._server.check_durability(synchronous_commit)
+        if stored_number < highest_seen:
+            raise Fenced(
+                f"{self._server.name} ends at commit {stored_number}, but had reached commit {highest_seen}",
+                hint="the daemon must reload its state from the store",
+            )
+        return True
+
+    async def _lock_session(self, db: Connection, claim: Claim, epoch: int) -> None:
+        """Take the advisory lock that tells standbys that this daemon is connected. A rollback does not release it."""
+        if claim.has_session and self._locked_session != (db, epoch):
+            ((_, is_locked),) = await db.fetch(schema.LOCK_SESSION, epoch)
+            self._locked_session = (db, epoch) if is_locked else None
+
+    async def _read_lease(self, db: Connection, sql: str) -> LeaseRow:
+        ((epoch, holder, address, renewals, held, commit_number, synchronous_commit),) = await db.fetch(sql)
+        self._server.check_durability(synchronous_commit)
+        owner, terms = decode_holder(holder)
+        return LeaseRow(epoch, owner, address, renewals, held, False, commit_number, terms)
 
     async def release(self, lease: Lease) -> None:
         await self._run_shielded(self._release(lease))
@@ -246,46 +281,54 @@ class PostgresStore:
                 return await self._try_commit(batch, entries)
             except Unavailable:
                 self._last = None  # The next try must check whether this one succeeded.
+                self._partitions.forget()
                 if tries == TRIES_COUNT:
                     raise
 
     async def _try_commit(self, batch: Batch, entries: list[Entry]) -> Head:
+        """Write a batch with a single statement if possible, and otherwise in a transaction that checks each step."""
         async with self._writer.use(WRITE_S) as db:
-            last = self._last
-            can_use_fast_path = (
-                last is not None and last.commit.number + 1 == batch.number and not event_log.reopened(batch)
-            )
-            if can_use_fast_path and await self._write(db, batch, entries, last):
-                assert self._last is not None
-                return self._last.commit.head
-            self._last = None
-        async with self._writer.transaction(WRITE_S) as db:
-            epoch = await db.fetchval(schema.FENCE)
-            if not 0 < batch.epoch == epoch:
-                raise event_log.fenced(batch.epoch, epoch)
-            known = {row[0] for row in await db.fetch(schema.EXISTING, event_log.reopened(batch))}
-            for workflow in event_log.reopened(batch):
-                if workflow not in known:
-                    raise event_log.workflow_deleted_error(workflow)
-            last = await last_commit(db)
-            if last is not None and event_log.is_already_committed(last.commit, batch, entries):
-                self._last = last
-                return last.commit.head
-            event_log.previous_digest(last.commit if last else None, batch)
-            if not await self._write(db, batch, entries, last):
-                raise Unavailable(f"{self._server.name} did not accept commit {batch.number}")
-        assert self._last is not None
-        return self._last.commit.head
+            cached, self._last = self._last, None
+            last = cached or await last_commit(db)
+            week = await self._partitions.week_for(db, batch.at_ms, last.week if last else None)
+            written = None
+            if cached is not None and cached.commit.number + 1 == batch.number and not event_log.reopened(batch):
+                written = await self._write(db, batch, entries, cached, week)
+            if written is None:
+                async with transaction(db):
+                    written = await self._check_and_write(db, batch, entries, week)
+            # Only now is the commit durable. Recording it any earlier would make a rollback look like data loss.
+            self._last, self._format = written, max(self._format, batch.format)
+            self._high_water.observe(written.commit.head)
+            return written.commit.head
 
-    async def _write(self, db: Connection, batch: Batch, entries: list[Entry], last: LastCommit | None) -> bool:
-        """Try to write a batch as the commit that follows `last`, and return whether it was written.
+    async def _check_and_write(self, db: Connection, batch: Batch, entries: list[Entry], week: int) -> LastCommit:
+        """Write a batch in the caller's transaction, unless an earlier try wrote it. Raise Fenced if it is outdated."""
+        epoch = await db.fetchval(schema.FENCE)
+        if not 0 < batch.epoch == epoch:
+            raise event_log.fenced(batch.epoch, epoch)
+        known = {row[0] for row in await db.fetch(schema.EXISTING, event_log.reopened(batch))}
+        for workflow in event_log.reopened(batch):
+            if workflow not in known:
+                raise event_log.workflow_deleted_error(workflow)
+        last = await last_commit(db)
+        if last is not None and event_log.is_already_committed(last.commit, batch, entries):
+            return last
+        event_log.previous_digest(last.commit if last else None, batch)
+        written = await self._write(db, batch, entries, last, max(week, last.week if last else 0))
+        if written is None:
+            raise Unavailable(f"{self._server.name} did not accept commit {batch.number}")
+        return written
 
-        The write is rejected if the batch's lease epoch is outdated or `last` is no longer the latest commit.
+    async def _write(
+        self, db: Connection, batch: Batch, entries: list[Entry], last: LastCommit | None, week: int
+    ) -> LastCommit | None:
+        """Try to write a batch into the partitions of `week`, as the commit that follows `last`.
+
+        Return None if the batch's lease epoch is outdated or `last` is no longer the latest commit.
         """
         previous = last or LastCommit(0, Commit(0, 0, 0, 0, b"", event_log.GENESIS.digest))
         commit = event_log.commit_of(batch, entries, previous.commit.digest)
-        week = max(previous.week, batch.at_ms // schema.WEEK_MS)
-        await self._ensure_partitions(db, week)
         parts = {name: columns for name, columns in _columns(batch, entries, self._format).items() if columns}
         sql = schema.commit_sql(last is None, tuple(parts))
         arrays = [column for columns in parts.values() for column in columns]
@@ -304,26 +347,8 @@ class PostgresStore:
                 *arrays,
             )
         except asyncpg.UniqueViolationError:
-            return False  # An earlier try of this commit was still in flight.
-        if status != "INSERT 0 1":
-            return False
-        self._last, self._format = LastCommit(week, commit), max(self._format, batch.format)
-        self._high_water.observe(commit.head)
-        return True
-
-    async def _ensure_partitions(self, db: Connection, week: int) -> None:
-        """Create the partitions of the event log and commit tables for `week`, unless they exist.
-
-        Weeks are counted from the Unix epoch.
-        """
-        if week in self._weeks:
-            return
-        async with db.transaction():
-            await db.execute(schema.FENCE)
-            for table in schema.HISTORY:
-                if week not in await weeks_of(db, table):
-                    await db.execute(schema.ADD_WEEK.format(table=table, week=week))
-        self._weeks.add(week)
+            return None  # An earlier try of this commit was still in flight.
+        return LastCommit(week, commit) if status == "INSERT 0 1" else None
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
         policy = retention.Policy(now_ms, success_ms, failure_ms, max(0, limit))
@@ -379,6 +404,7 @@ class PostgresStore:
             self._accept_loss = False
         elif loss := await lost_commits(db, self._high_water, self._server.name):
             if await db.fetchval(schema.IS_REPLICA):
+                self._server.leave_read_only_host()
                 raise read_only_replica_error(self._server.name)  # A replica may just be lagging.
             raise WrongSettings(
                 loss,
@@ -404,7 +430,12 @@ class PostgresStore:
         sql, parameters = listing_sql(schema.LISTING, query)
         for number in range(1, len(parameters) + 1):
             sql = sql.replace("?", f"${number}", 1)
-        return [Listing(*row) for row in await self._read(sql, *parameters)]
+        try:
+            return [Listing(*row) for row in await self._read(sql, *parameters)]
+        except Refusal as error:
+            if error.code != "invalid":
+                raise
+            return []  # A filter has a value that the database cannot store, such as a NUL, so nothing matches it.
 
     async def read_story(self, after: tuple[int, int], workflow: int = 0, limit: int = 1000) -> list[StoryEntry]:
         limit = max(0, limit)
@@ -438,7 +469,7 @@ class PostgresStore:
             await copy.fill(db, pages, epoch)
             head = head_of(await last_commit(db))
         self._last = None
-        self._weeks.clear()
+        self._partitions.forget()
         self._high_water.reset(head)
 
     async def verify(self) -> Verdict:
@@ -502,19 +533,9 @@ def _transpose(rows: Iterable[tuple[Any, ...]]) -> list[Any]:
     return list(zip(*rows, strict=True))
 
 
-def _lease_row(row: Any) -> LeaseRow:
-    epoch, owner, address, renewals, held, commit_number = row
-    return LeaseRow(epoch, owner, address, renewals, held, False, commit_number)
-
-
 def _decoded(rows: list[Any], after: tuple[int, int]) -> list[StoryEntry]:
     entries = (event_log.decode_entry(Entry(*row), spec_row, after) for *row, spec_row in rows)
     return [entry for entry in entries if entry is not None]
-
-
-async def weeks_of(db: Connection, table: str) -> list[int]:
-    """Return the weeks for which `table` has a partition."""
-    return [week for (week,) in await db.fetch(schema.WEEKS, f"ffd.{table}")]
 
 
 async def last_commit(db: Connection) -> LastCommit | None:
@@ -561,4 +582,5 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
 
     _copied_store: type[ports.CopiedStore] = PostgresStore
     _declares_sharing: type[ports.DeclaresSharing] = PostgresStore
+    _supports_fast_takeover: type[ports.SupportsFastTakeover] = PostgresStore
     _supports_checks: type[ports.SupportsChecks] = PostgresStore

@@ -1,4 +1,9 @@
-"""Classify SQLite errors and translate them to ffd errors."""
+"""Classify SQLite errors and translate them to ffd errors.
+
+`RULES` decides what the daemon does about each error. It retries after `Unavailable`, which is also the default for
+unknown errors, and reports itself as degraded meanwhile. It exits only if the database is damaged, or is unusable at
+startup.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +11,53 @@ import errno
 import os
 import sqlite3
 from pathlib import Path
+from typing import NamedTuple
 
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable
 
 PRIMARY_MASK = 0xFF  # The primary result code is the low byte of the extended code.
 LITTLE_SPACE_BYTES = 1 << 20  # With less free space than this, an I/O error is treated as a full disk.
+
+
+class Rule(NamedTuple):
+    """The translation of some primary result codes. In `message`, {detail} is SQLite's own text."""
+
+    codes: tuple[int, ...]
+    kind: type[FfdError]
+    message: str
+    hint: str
+    code: str = ""
+
+
+_DAMAGED = Rule(
+    (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB), PluginError, "the database {database} is damaged: {detail}",
+    "run `ffd fsck` for details, or restore a backup", "damaged",
+)  # fmt: skip
+_UNKNOWN = Rule((), Unavailable, "the database {database} reported an error: {detail}", "run `ffd fsck` for details")
+RULES = (
+    Rule(
+        (sqlite3.SQLITE_FULL,), Refusal, "no space is left for the database {database}",
+        "free some disk space and a running daemon will resume; nothing was written", "storage_full",
+    ),
+    Rule(
+        (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED), Unavailable,
+        "another process has locked the database {database}", "close the other program that has it open",
+    ),
+    Rule(
+        (sqlite3.SQLITE_IOERR,), Unavailable, "cannot read or write the database {database}: {detail}",
+        "check the disk",
+    ),
+    Rule(
+        (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM, sqlite3.SQLITE_AUTH), PluginError,
+        "the database {database} cannot be written: {detail}",
+        "make it writable for the user that runs the daemon, or choose another directory (daemon.state_dir)",
+    ),
+    Rule(
+        (sqlite3.SQLITE_TOOBIG,), Refusal, "the database {database} cannot store a value: {detail}",
+        "shorten or correct the value", "invalid",
+    ),
+    _DAMAGED,
+)  # fmt: skip
 
 
 def _code(error: sqlite3.Error) -> int:
@@ -40,36 +87,22 @@ def is_full(error: sqlite3.Error, database: Path) -> bool:
 
 
 def _free_bytes(database: Path) -> int:
-    status = os.statvfs(database.parent)
+    try:
+        status = os.statvfs(database.parent)
+    except OSError:  # The disk is failing or gone, which is not the same as full.
+        return LITTLE_SPACE_BYTES
     return status.f_bavail * status.f_frsize
 
 
-def translate(error: sqlite3.Error, database: Path) -> FfdError | sqlite3.Error:
+def translate(error: sqlite3.Error, database: Path, *, has_worked: bool = False) -> FfdError:
     """Return the ffd error for a SQLite operation that failed without storing anything.
 
-    Errors that indicate a bug in ffd are returned unchanged.
+    Set `has_worked` if this process has already used the database. Only damage is fatal from then on.
     """
-    code = _code(error)
-    if is_full(error, database):
-        return Refusal(
-            f"no space is left for the database {database}",
-            code="storage_full",
-            hint="free some disk space and a running daemon will resume; nothing was written",
-        )
-    if is_busy(error):
-        return Unavailable(
-            f"another process has locked the database {database}", hint="close the other program that has it open"
-        )
-    if code == sqlite3.SQLITE_IOERR:
-        return Unavailable(f"cannot read or write the database {database}: {error}", hint="check the disk")
-    if code in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM, sqlite3.SQLITE_AUTH):
-        return PluginError(
-            f"the database {database} cannot be written: {error}",
-            hint="make it writable for the user that runs the daemon, or choose another directory (daemon.state_dir)",
-        )
-    if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-        return damaged(database, str(error))
-    return error
+    code = sqlite3.SQLITE_FULL if is_full(error, database) else _code(error)
+    rule = next((rule for rule in RULES if code in rule.codes), _UNKNOWN)
+    kind = Unavailable if has_worked and rule.kind is PluginError and rule is not _DAMAGED else rule.kind
+    return kind(rule.message.format(database=database, detail=error), hint=rule.hint, code=rule.code)
 
 
 def translate_os(error: OSError, database: Path) -> FfdError:
@@ -81,8 +114,4 @@ def translate_os(error: OSError, database: Path) -> FfdError:
 
 
 def damaged(database: Path, how: str) -> PluginError:
-    return PluginError(
-        f"the database {database} is damaged: {how}",
-        code="damaged",
-        hint="run `ffd fsck` for details, or restore a backup",
-    )
+    return PluginError(_DAMAGED.message.format(database=database, detail=how), hint=_DAMAGED.hint, code=_DAMAGED.code)

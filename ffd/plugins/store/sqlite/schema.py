@@ -80,7 +80,9 @@ LEASE = """SELECT epoch, owner, address, renewals, held, locked, (SELECT coalesc
     FROM lease"""
 PUT_LEASE = "UPDATE lease SET epoch = ?, owner = ?, address = ?, renewals = ?, held = ?, locked = ?"
 FENCE = "SELECT epoch, (SELECT max(number) FROM commits) FROM lease"
-RELEASE = "UPDATE lease SET held = 0 WHERE epoch = ? AND owner = ?"
+# In the column `owner`, a tab and the lease's terms follow the name (see `lease.encode_holder`).
+RELEASE = """UPDATE lease SET held = 0
+    WHERE epoch = ? AND substr(owner, 1, instr(owner || char(9), char(9)) - 1) = ?"""
 
 LIVE_WORKFLOWS = "SELECT id, row FROM workflows WHERE live = 1 ORDER BY id"
 LIVE_TASKS = """SELECT t.workflow, t.task, t.row FROM workflows w CROSS JOIN tasks t ON t.workflow = w.id

@@ -99,7 +99,7 @@ class SqliteStore:
             self._reader = await aiosqlite.connect(_read_only(self._database), uri=True)
         except sqlite3.Error as error:
             await self._close_writer()
-            raise errors.translate(error, self._database) from error
+            raise self._writer.translate(error) from error
         except BaseException:
             await self._close_writer()
             raise
@@ -159,7 +159,7 @@ class SqliteStore:
         try:
             return list(await self._require_open().execute_fetchall(sql, parameters))
         except sqlite3.Error as error:
-            raise errors.translate(error, self._database) from error
+            raise self._writer.translate(error) from error
 
     def _schedule_checkpoint(self) -> None:
         if self._checkpoint_timer is None:
@@ -182,7 +182,9 @@ class SqliteStore:
         hangs during a commit, it also keeps the database locked. Other processes then get Unavailable until it resumes
         or is killed.
         """
-        return await self._write(self._writer.hold, Claim(owner, address, ttl_ms, now_ms, epoch))
+        response = await self._write(self._writer.hold, Claim(owner, address, ttl_ms, now_ms, epoch))
+        self._writer.has_worked = True
+        return response
 
     async def release(self, lease: Lease) -> None:
         await self._write(self._writer.release, lease)
@@ -199,7 +201,7 @@ class SqliteStore:
             try:
                 return await asyncio.to_thread(_load_read_only, self._database)
             except sqlite3.Error as error:
-                raise errors.translate(error, self._database) from error
+                raise self._writer.translate(error) from error
         loaded = await self._write(self._writer.load, lease, self._accept_loss)
         self._accept_loss = False
         return loaded
@@ -264,7 +266,7 @@ class SqliteStore:
             async for page in copy.pages(_read_only(self._database)):
                 yield page
         except sqlite3.Error as error:
-            raise errors.translate(error, self._database) from error
+            raise self._writer.translate(error) from error
 
     async def has(self, head: Head) -> bool:
         return [(head.digest,)] == await self._read(schema.COMMIT_DIGEST, (head.number,))
@@ -274,7 +276,7 @@ class SqliteStore:
         try:
             await copy.fill(self._database, pages, lease, epoch)
         except sqlite3.Error as error:
-            raise errors.translate(error, self._database) from error
+            raise self._writer.translate(error) from error
         await self._submit(self._writer.mark.write, await self.head())
 
     async def verify(self) -> Verdict:
@@ -283,7 +285,7 @@ class SqliteStore:
         try:
             return await asyncio.to_thread(_verify, self._database, self._writer.mark)
         except sqlite3.Error as error:
-            raise errors.translate(error, self._database) from error
+            raise self._writer.translate(error) from error
 
 
 def _load_read_only(database: Path) -> Loaded:

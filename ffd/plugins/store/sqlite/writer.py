@@ -22,10 +22,10 @@ from msgspec.structs import astuple
 
 from ffd.core.model import REMOVED, Rows
 from ffd.core.storage_format import FORMAT
-from ffd.errors import PluginError, Unavailable, WrongSettings
+from ffd.errors import FfdError, PluginError, Unavailable, WrongSettings
 from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, Loaded
 from ffd.plugins.store import event_log
-from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
+from ffd.plugins.store.lease import Candidate, Claim, LeaseRow, decode_holder, encode_holder
 from ffd.plugins.store.sqlite import errors, schema
 from ffd.plugins.store.sqlite.schema import Put
 from ffd.plugins.store.statedir import FileLock, HighWater, preallocate, prepare
@@ -62,6 +62,7 @@ class Writer:
         self._connection: sqlite3.Connection | None = None
         self._lock = FileLock(database.with_name("leader.lock"))
         self._candidate = Candidate(self._lock)
+        self.has_worked = False  # Whether a request for the lease has ever been answered.
         self._format = 0  # The database's format version as of the last open or commit.
         self._max_parameters = 0  # Maximum number of parameters per statement.
         self._committed: Head | None = None  # This writer's latest durable commit.
@@ -72,9 +73,13 @@ class Writer:
         try:
             return job(*args)
         except sqlite3.Error as error:
-            raise errors.translate(error, self.database) from error
+            raise self.translate(error) from error
         except OSError as error:
             raise errors.translate_os(error, self.database) from error
+
+    def translate(self, error: sqlite3.Error) -> FfdError:
+        """Convert an error from any connection to this database to an ffd error."""
+        return errors.translate(error, self.database, has_worked=self.has_worked)
 
     # ------------------------------------------------------------------------------------------------- connection
 
@@ -187,8 +192,9 @@ class Writer:
     # ------------------------------------------------------------------------------------------------------ lease
 
     def _lease_row(self) -> LeaseRow:
-        epoch, owner, address, renewals, held, locked, commit_number = self.db.execute(schema.LEASE).fetchone()
-        return LeaseRow(epoch, owner, address, renewals, bool(held), bool(locked), commit_number)
+        epoch, holder, address, renewals, held, locked, commit_number = self.db.execute(schema.LEASE).fetchone()
+        owner, terms = decode_holder(holder)
+        return LeaseRow(epoch, owner, address, renewals, bool(held), bool(locked), commit_number, terms)
 
     def hold(self, claim: Claim) -> Lease | LeaseInfo:
         """Acquire or renew the lease. A waiting standby only reads, so it never delays the leader's commits."""
@@ -201,9 +207,9 @@ class Writer:
                 new_row = self._candidate.evaluate_claim(row, claim)
                 if new_row is None:
                     return row.info()
+                holder = encode_holder(new_row.owner, new_row.terms)
                 db.execute(
-                    schema.PUT_LEASE,
-                    (new_row.epoch, new_row.owner, new_row.address, new_row.renewals, 1, new_row.locked),
+                    schema.PUT_LEASE, (new_row.epoch, holder, new_row.address, new_row.renewals, 1, new_row.locked)
                 )
         except (sqlite3.Error, OSError):
             self._candidate.missed()
