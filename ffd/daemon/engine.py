@@ -17,9 +17,10 @@ import msgspec
 
 import ffd
 from ffd.core.cluster.node_capacity import NodeCapacity
-from ffd.core.commands import Accepted, Answer, AnyCommand, Approve, Done, Retry
+from ffd.core.commands import Accepted, Answer, AnyCommand, Approve, Done, Retry, Submit
 from ffd.core.document import cache_file_paths, tasks_with_files
 from ffd.core.handlers.approval import late_approval_error
+from ffd.core.handlers.preconditions import key_scope
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.model import AttemptId, Rows, Workflow
 from ffd.core.pages import (
@@ -52,6 +53,7 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
+from ffd.daemon.reused_keys import DELETED_WARNING, conflict_error
 from ffd.daemon.stale_artifacts import lost_artifacts
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
@@ -120,6 +122,8 @@ class DaemonEngine:
         except Refusal as refusal:
             if isinstance(command, Approve) and refusal.code == "conflict":
                 await self._reject_late_approval(command)
+            if isinstance(command, Submit) and refusal.field == "key" and key_scope(command) in term.state.keys:
+                raise await conflict_error(term.reads, term.state.keys[key_scope(command)][1], command) from None
             raise
         if not isinstance(answer, Accepted | Done) or answer.handle:
             return answer
@@ -210,7 +214,8 @@ class DaemonEngine:
 
     async def _with_handle(self, term: LeaderTerm, answer: Accepted | Done) -> Answer:
         if isinstance(answer, Accepted):
-            return msgspec.structs.replace(answer, handle=await term.names.handle(answer.workflow))
+            handle = await term.names.handle(answer.workflow)
+            return msgspec.structs.replace(answer, handle=handle, warnings=() if handle else (DELETED_WARNING,))
         page = await self.workflow(answer.workflow)
         return Done(answer.workflow, page.handle, page.state, answer.duplicate)
 
