@@ -20,6 +20,7 @@ BENCHES = (
     "idle",  # CPU and memory use of an idle daemon.
     "flood",  # API latency while a task logs 200 MB/s.
     "document",  # Workflow file compilation and expression evaluation.
+    "expansion",  # Time and memory needed to reject small files that would expand beyond a limit.
     "store",  # Commits, recovery and reads in the SQLite store.
     "postgres",  # Throughput, step latency and failover. `postgres 10000000` tests a large history.
     "kubernetes",  # Pod throughput and latency on a real control plane with 1,000 fake nodes.

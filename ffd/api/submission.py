@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 from hashlib import sha256
 from typing import Any
 from weakref import WeakValueDictionary
@@ -26,7 +27,7 @@ from ffd.api.access import Access, Change
 from ffd.api.capability_warnings import capability_warnings
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.core.commands import Accepted, Submit
-from ffd.core.document import Fault, Given, cache_file_paths, render, resolve_params, tasks_with_files
+from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params, tasks_with_files
 from ffd.core.spec import Spec
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
 from ffd.errors import FfdError, Refusal, Unavailable
@@ -36,8 +37,10 @@ from ffd.protocol.problem import DocumentRefusal
 from ffd.protocol.shapes import Submission, SubmitResult
 from ffd.source import compile_source, compile_worker
 
-_USES = re.compile(rb"""\buse["']?\s*:""")
+_EXPANDS = re.compile(rb"""\buse["']?\s*:|[\s\[{,]&\w|^\xff\xfe|^\xfe\xff""")  # `use`, a YAML anchor or UTF-16
 DEFAULT_PROJECT = "default"
+STORED_BYTES = DocumentLimits().stored_bytes
+SMALL_SPEC_BYTES = 32 << 10  # a larger spec is always submitted with its encoded form, so that its size is known
 FORMATS = ("auto", "yaml", "json")
 NO_BASE_DIR_WARNING = "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files"
 
@@ -53,7 +56,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     asked: tenant_policy.RequestedResources  # resources that the project needs permission to use
     cache_files: tuple[str, ...]
     with_files: tuple[str, ...]  # names of the cached tasks that produce file artifacts
-    row: bytes = b""  # the encoded spec; empty for small files that are compiled inline
+    row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
 
 
 class Submitter:
@@ -187,17 +190,15 @@ class Submitter:
         if compiled is not None:
             return compiled
         size = _size(submission)
-        # Sub-workflows can make a small file expensive, so a file with `use:` is never compiled inline.
-        if size <= self._limits.compile_inline_bytes and not _USES.search(submission.source):
+        # Sub-workflows and aliases can make a small file expensive, so it is compiled inline only if it has neither.
+        if size <= self._limits.compile_inline_bytes and not _EXPANDS.search(submission.source):
             return self._cache_put(submission, _compile(submission, digest, self._capabilities))
         is_huge = size > self._limits.compile_thread_bytes
         async with self._compile_slot(is_huge, projects):
             compiled = self._cache_get(submission, digest)  # another request may have compiled it by now
             if compiled is None:
                 worker_output = await _compile_in_subprocess(submission) if is_huge else None
-                compiled = await anyio.to_thread.run_sync(
-                    _compile, submission, digest, self._capabilities, worker_output, True
-                )
+                compiled = await _compile_in_thread(submission, digest, self._capabilities, worker_output)
                 self._cache_put(submission, compiled)
         return compiled
 
@@ -320,12 +321,30 @@ async def _compile_in_subprocess(submission: Submission) -> bytes:
     return process.stdout
 
 
+async def _compile_in_thread(
+    submission: Submission, source_digest: str, capabilities: Capabilities, worker_output: bytes | None
+) -> _Compiled:
+    """Compile the workflow file in a thread, which stops early if the request is cancelled or times out."""
+    has_ended = False
+
+    def checkpoint() -> None:
+        if has_ended:
+            raise Unavailable("the request ended before its workflow file was compiled")
+
+    work = partial(_compile, submission, source_digest, capabilities, worker_output, True, checkpoint)
+    try:
+        return await anyio.to_thread.run_sync(work, abandon_on_cancel=True)
+    finally:
+        has_ended = True
+
+
 def _compile(
     submission: Submission,
     source_digest: str,
     capabilities: Capabilities,
     worker_output: bytes | None = None,
     keeps_row: bool = False,
+    checkpoint: Callable[[], None] | None = None,
 ) -> _Compiled:
     """Compile a submission and build its entry for the cache of compiled workflows.
 
@@ -333,6 +352,7 @@ def _compile(
         worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
         keeps_row: Whether the entry also keeps the workflow definition in encoded form. The daemon can then store the
             definition without encoding it again.
+        checkpoint: Called often during the work, which it can abandon by raising an exception.
     """
     if worker_output is None:
         compiled = compile_source(
@@ -341,6 +361,7 @@ def _compile(
             submission.format,
             given=_compile_params(submission),
             documents=submission.documents,
+            checkpoint=checkpoint,
         )
         spec, faults, warnings, by_params = compiled.spec, compiled.faults, compiled.warnings, compiled.by_params
         row = msgspec.msgpack.encode(spec)
@@ -359,6 +380,11 @@ def _compile(
     templated = tenant_policy.with_adjusted_resources(templated, _project_of(submission, spec), capabilities)
     if templated is not spec:
         spec, row = templated, msgspec.msgpack.encode(templated)
+    if len(row) > STORED_BYTES:
+        message = (
+            f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
+        )
+        raise DocumentRefusal((Fault(message, hint="split the workflow", code="limit"),), submission.filename)
     kept_bytes = max(_size(submission), len(row))  # sub-workflows can make the spec far larger than its source
     return _Compiled(
         spec,
@@ -371,7 +397,7 @@ def _compile(
         tenant_policy.requested_resources(spec),
         cache_file_paths(spec),
         tasks_with_files(spec),
-        row if keeps_row else b"",
+        row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
     )
 
 

@@ -151,7 +151,8 @@ def _print_result(result: SubmitResult, request: WorkflowSubmission, form: str) 
     if request.dry_run and form == "text":
         terminal.say(f"{request.source.filename} is valid; nothing was submitted")
         return
-    output.emit_object(result, form, lambda: terminal.cell(result.handle) + "\n", result.handle)
+    if result.handle or form not in ("text", "name"):  # a repeated key has no handle once its workflow is deleted
+        output.emit_object(result, form, lambda: terminal.cell(result.handle) + "\n", result.handle)
 
 
 async def _follow_all(client: Client, session: Session, results: list[SubmitResult], mode: str) -> int:

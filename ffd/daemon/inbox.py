@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from ffd.core.commands import Answer, AnyCommand
 from ffd.core.reports import AnyReport, Poke
+from ffd.daemon.commit_size import BATCH_BYTES, payload_bytes
 from ffd.daemon.failpoints import Failpoints
 from ffd.errors import FfdError, Unavailable, copy_of
 
@@ -143,8 +144,8 @@ class Inbox:
             await self._filled.wait()
         commands, reports = self._commands, self._reports
         command_count = min(len(commands), max(most - len(reports), (most + 1) // 2))
-        taken = [commands.popleft() for _ in range(command_count)]
-        taken += [reports.popleft() for _ in range(min(most - command_count, len(reports)))]
+        taken = _take_from(commands, command_count)
+        taken += _take_from(reports, most - len(taken))
         if self._is_poked and any(type(entry.given) is Poke for entry in taken):
             self._is_poked = False
         self._not_full.set()
@@ -171,6 +172,17 @@ class Inbox:
         for waiting in (self._commands, self._reports):
             while waiting:
                 resolve_waiter(waiting.popleft().waiter, reason)
+
+
+def _take_from(queue: deque[Entry], count: int) -> list[Entry]:
+    """Remove up to `count` entries from the queue, and stop early once they carry enough data for one commit."""
+    taken, size_bytes = [], 0
+    for _ in range(min(count, len(queue))):
+        taken.append(queue.popleft())
+        size_bytes += payload_bytes(taken[-1].given)
+        if size_bytes >= BATCH_BYTES:
+            break
+    return taken
 
 
 def resolve_waiter(waiter: Waiter | None, answer: Answer | FfdError | None) -> None:

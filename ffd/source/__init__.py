@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import Any, Literal
 
@@ -66,6 +66,7 @@ def compile_source(
     limits: DocumentLimits | None = None,
     given: Given | None = None,
     documents: Mapping[str, bytes] | None = None,
+    checkpoint: Callable[[], None] | None = None,
 ) -> Compiled:
     """Parse and compile a workflow file, returning either its `Spec` or all of its errors.
 
@@ -75,6 +76,7 @@ def compile_source(
         given: The submitted parameter values.
         documents: The contents of the sub-workflow files, by path. For example, `use: train.yaml` in `flows/main.yaml`
             refers to the key `flows/train.yaml`.
+        checkpoint: Called often during the work. An exception that it raises is passed on to the caller.
     """
     limits = limits or DocumentLimits()
     data, name = as_utf8(data), name_of(filename)
@@ -96,6 +98,7 @@ def compile_source(
         default_name=name,
         given=given,
         place=Place(Library(read), filename),
+        checkpoint=checkpoint,
     )
     if not parsed.faults and not parsed.warnings:
         return compiled

@@ -163,9 +163,7 @@ def test_subworkflow_count_size_and_depth_are_limited() -> None:
 def test_dependency_limit_is_checked_before_expansion() -> None:
     waiting = "".join(f"  w{number}: {{run: w, needs: {{a: done}}}}\n" for number in range(50))
     text = f"tasks:\n  a: {{foreach: range(50), use: {{tasks: {{b: {{run: b}}}}}}}}\n{waiting}"
-    assert first_error(text, edges_count=2_000) == (
-        "the sub-workflows add more than 2000 dependencies (limit edges_count)"
-    )
+    assert first_error(text, edges_count=2_000) == ("the workflow has more than 2000 dependencies (limit edges_count)")
 
 
 def test_expanded_expression_size_is_limited() -> None:

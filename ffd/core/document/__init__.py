@@ -18,7 +18,7 @@ from ffd.core.document.params import Given, resolve_params
 from ffd.core.document.raw import RawDocument
 from ffd.core.document.schema import json_schema
 from ffd.core.document.submit_time_fields import has_no_submit_time_expressions
-from ffd.core.document.subworkflow import Library, Place
+from ffd.core.document.subworkflow_library import Library, Place
 from ffd.core.document.summary import Summary, summary
 
 __all__ = [

@@ -6,8 +6,10 @@ Compilation is deterministic and does no I/O. Its cost is linear in the size of 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
+import msgspec
 from msgspec import UNSET
 
 from ffd.core.document.cache import check_caches
@@ -15,6 +17,7 @@ from ffd.core.document.cycles import check_cycles
 from ffd.core.document.decoding import read_as, read_document
 from ffd.core.document.defaults import with_defaults
 from ffd.core.document.diagnostics import Compiled, Diagnostics, Fault, Locate, Nowhere, Path, TooManyErrors, quote
+from ffd.core.document.expansion import Budget, LimitExceeded
 from ffd.core.document.expressions import check_expressions
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.joins import check_joins
@@ -31,8 +34,10 @@ from ffd.core.document.scalars import (
     duration_ms,
 )
 from ffd.core.document.submit_time_fields import SubmitTimeEvaluator
-from ffd.core.document.subworkflow import Document, Library, Place, SubworkflowReader
+from ffd.core.document.subworkflow import SubworkflowReader
+from ffd.core.document.subworkflow_counting import count_subworkflows
 from ffd.core.document.subworkflow_inlining import Subworkflow, inline_subworkflows
+from ffd.core.document.subworkflow_library import Document, Library, Place
 from ffd.core.document.tasks import TaskReader
 from ffd.core.document.volumes import read_volume
 from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
@@ -48,6 +53,7 @@ def compile_document(
     default_name: str = "workflow",
     given: Given | None = None,
     place: Place | None = None,
+    checkpoint: Callable[[], None] | None = None,
 ) -> Compiled:
     """Validate and compile a parsed workflow file. Errors are returned in the result and never raised.
 
@@ -57,20 +63,19 @@ def compile_document(
         default_name: The workflow name to use if the file has no `name`.
         given: The submitted parameter values.
         place: The file's path and the sub-workflow files available to it.
+        checkpoint: Called often during the work. An exception that it raises is passed on to the caller.
     """
     limits = limits or DocumentLimits()
     faults = Diagnostics(locate or Nowhere(), limits.faults_count)
-    spec = None
-    compiler = _Compiler(mapping, faults, limits, locate or Nowhere(), given or Given(), place)
-    try:
-        spec = compiler.compile(default_name)
-    except RecursionError:
-        faults.add((), "the workflow file is nested too deeply", code="limit")
-    except TooManyErrors:
-        pass
-    return Compiled(
-        None if len(faults) else spec, faults.sorted(), faults.sorted_warnings(), by_params=compiler.by_params
+    compiler = _Compiler(
+        mapping, faults, limits, locate or Nowhere(), given or Given(), place, Budget(limits, checkpoint)
     )
+    try:
+        return compiler.run(default_name)
+    except LimitExceeded as error:
+        faults = Diagnostics(compiler.locate, 1)
+        faults.add(error.path, error.message, hint=error.hint, code="limit", key=True)
+        return Compiled(None, faults.sorted())
 
 
 def compile_raw(
@@ -89,8 +94,11 @@ def compile_raw(
     locate = locate or Nowhere()
     compiler = _Compiler(None, Diagnostics(locate, 1, is_strict=True), limits, locate)
     try:
+        if raw.storage is not UNSET:
+            tasks_count = sum(len(group) for group in (raw.tasks, raw.finally_, raw.on_exit) if group is not UNSET)
+            compiler.budget.add("expanded_bytes", len(msgspec.json.encode(raw.storage)) * tasks_count)
         return compiler.build(raw, default_name)
-    except TooManyErrors:
+    except (TooManyErrors, LimitExceeded):
         return None
 
 
@@ -115,6 +123,7 @@ class _Compiler:
         locate: Locate,
         given: Given | None = None,
         place: Place | None = None,
+        budget: Budget | None = None,
     ) -> None:
         self.mapping = mapping
         self.faults = faults
@@ -122,7 +131,19 @@ class _Compiler:
         self.locate = locate
         self.given = given or Given()
         self.place = place or Place(Library())
+        self.budget = budget or Budget(limits)
         self.by_params = False
+
+    def run(self, default_name: str) -> Compiled:
+        """Compile the file and collect its errors. `LimitExceeded` is left to the caller, since it ends all files."""
+        faults, spec = self.faults, None
+        try:
+            spec = self.compile(default_name)
+        except RecursionError:
+            faults.add((), "the workflow file is nested too deeply", code="limit")
+        except TooManyErrors:
+            pass
+        return Compiled(None if len(faults) else spec, faults.sorted(), faults.sorted_warnings(), self.by_params)
 
     def compile(self, default_name: str) -> Spec | None:
         if not isinstance(self.mapping, dict):
@@ -132,7 +153,10 @@ class _Compiler:
         groups = [self.mapping.get(group) for group in ("tasks", "finally", "on_exit")]
         if self.too_many_tasks(sum(len(group) for group in groups if isinstance(group, dict))):
             return None
-        evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits)
+        if not self.place.trail:  # Count everything once, starting from the main file.
+            self.budget.add("expanded_bytes", self.budget.document_size(self.mapping))
+            count_subworkflows(self.mapping, self.given, self.place, self.budget)
+        evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits, self.budget)
         self.mapping = evaluator.evaluate_document()
         self.by_params = evaluator.has_expressions
         raw = read_document(self._merged(), self.faults)
@@ -183,7 +207,7 @@ class _Compiler:
         return (
             spec
             if not subworkflows or len(self.faults)
-            else inline_subworkflows(spec, subworkflows, self.faults, self.limits)
+            else inline_subworkflows(spec, subworkflows, self.faults, self.limits, self.budget)
         )
 
     def _subworkflow_reader(
@@ -200,14 +224,23 @@ class _Compiler:
         if all(task.use is UNSET for task in raw.tasks.values()):
             return None
         return SubworkflowReader(
-            self.faults, self.limits, self.place, self.locate, params, self.given, self._compile_subworkflow
+            self.faults,
+            self.limits,
+            self.place,
+            self.locate,
+            params,
+            self.given,
+            self._compile_subworkflow,
+            self.budget,
         )
 
     def _compile_subworkflow(self, document: Document, given: Given) -> Compiled:
         text = document.text
         if text.mapping is None and text.faults:
             return Compiled(None)  # Parsing failed, and the caller reports the parser's errors.
-        return compile_document(text.mapping, locate=text.locate, limits=self.limits, given=given, place=document.place)
+        faults = Diagnostics(text.locate, self.limits.faults_count)
+        compiler = _Compiler(text.mapping, faults, self.limits, text.locate, given, document.place, self.budget)
+        return compiler.run("workflow")
 
     # --- defaults -----------------------------------------------------------------------------------------------------
 
@@ -280,7 +313,11 @@ class _Compiler:
 
     def _read_tasks(self, tasks: dict[str, RawTask], path: Path, reader: TaskReader) -> tuple[Task, ...]:
         lines = self.locate.lines(path)
-        return tuple([reader.read(name, raw, (*path, name), lines.get(name, 0)) for name, raw in tasks.items()])
+        compiled, checkpoint = [], self.budget.checkpoint
+        for name, raw in tasks.items():
+            checkpoint()
+            compiled.append(reader.read(name, raw, (*path, name), lines.get(name, 0)))
+        return tuple(compiled)
 
     # -------------------------------------------------------------------------------------------- workflow-level fields
 

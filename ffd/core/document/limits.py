@@ -21,6 +21,8 @@ class DocumentLimits(msgspec.Struct, frozen=True, kw_only=True):
     yaml_bytes: int = 8 << 20  # Size of a YAML workflow file. YAML is ten times slower to parse than JSON.
     depth_count: int = 64  # Nesting depth of maps and lists.
     expanded_nodes_count: int = 2_000_000  # Total scalars, lists and maps after YAML aliases are expanded.
+    expanded_bytes: int = 128 << 20  # Size after aliases, `defaults` and sub-workflows are expanded. Values add 8 each.
+    stored_bytes: int = 256 << 20  # Size of the compiled workflow in the database. Only the daemon checks this.
     tasks_count: int = 200_000  # Tasks per workflow, including `finally` tasks.
     edges_count: int = 2_000_000  # Dependencies per workflow, whether declared or inferred from expressions.
     expressions_count: int = 200_000  # Expressions per workflow, counting each `${{ }}`, `when` and `foreach`.

@@ -19,6 +19,7 @@ from typing import Any
 from msgspec import UNSET
 
 from ffd.core.document.diagnostics import Diagnostics, Nowhere, Path, TooManyErrors
+from ffd.core.document.expansion import Budget, count_heirs
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, compile_params, known_values
 from ffd.core.document.raw import RawDocument
@@ -41,12 +42,21 @@ class SubmitTimeEvaluator:
         has_expressions: Whether any expression was found, in which case the result may depend on the parameters.
     """
 
-    def __init__(self, mapping: dict[str, Any], given: Given, faults: Diagnostics, limits: DocumentLimits) -> None:
+    def __init__(
+        self,
+        mapping: dict[str, Any],
+        given: Given,
+        faults: Diagnostics,
+        limits: DocumentLimits,
+        budget: Budget | None = None,
+    ) -> None:
         self.mapping = mapping
         self.given = given
         self.faults = faults
         self.limits = limits
         self.has_expressions = False
+        self._budget = budget or Budget(limits)
+        self._results: dict[str, tuple[Any, int]] = {}  # the value and its size for each evaluated string
 
     def evaluate_document(self) -> dict[str, Any]:
         """Return the workflow with submit-time expressions replaced by their values. The input is not modified."""
@@ -82,7 +92,15 @@ class SubmitTimeEvaluator:
 
     def _evaluate_value(self, value: Any, path: Path) -> Any:
         if isinstance(value, str):
-            return self._evaluate_string(value, path) if "${{" in value else value
+            if "${{" not in value:
+                return value
+            if value not in self._results:
+                result = self._evaluate_string(value, path)
+                self._results[value] = result, self._budget.size(result)
+            result, size_bytes = self._results[value]
+            copies_count = self._heirs_count if path[0] in ("defaults", "storage") else 1
+            self._budget.add("expanded_bytes", size_bytes * copies_count)
+            return result
         if isinstance(value, list):
             return self._evaluate_children([(index, child) for index, child in enumerate(value)], path)
         if isinstance(value, dict):
@@ -147,6 +165,10 @@ class SubmitTimeEvaluator:
                 template=number,
                 offset=max(problem.offset, 0),
             )
+
+    @cached_property
+    def _heirs_count(self) -> int:
+        return max(count_heirs(self.mapping), 1)
 
     @cached_property
     def _declared(self) -> tuple[Param, ...]:

@@ -6,32 +6,34 @@ The value of `lr` is known at submit time, so it becomes the parameter `train__l
 `data` is only known at run time, so its expression replaces each `params.data` in the sub-workflow. A task with
 `foreach` or `matrix` gets one copy of the sub-workflow for each combination of values.
 
-`subworkflow_inlining.py` then adds the tasks to the parent's graph. This module reads no files, because a submission
-includes all of its sub-workflow files.
+`subworkflow_inlining.py` then adds the tasks to the parent's graph.
 """
 
 from __future__ import annotations
 
 import itertools
-import posixpath
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any
 
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from ffd.core.document.diagnostics import Compiled, Diagnostics, Fault, Locate, Path, quote, show_path
+from ffd.core.document.diagnostics import Compiled, Diagnostics, Locate, Path, quote
+from ffd.core.document.expansion import Budget
 from ffd.core.document.interpolation import Site
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, known_values, value_of
 from ffd.core.document.raw import RawTask
 from ffd.core.document.scalars import InvalidScalar
 from ffd.core.document.subworkflow_inlining import Child, Subworkflow, as_cel
+from ffd.core.document.subworkflow_library import FILE_EXTENSIONS as FILE_EXTENSIONS  # re-exported
+from ffd.core.document.subworkflow_library import Document, Place, find_document, with_location
+from ffd.core.document.subworkflow_library import Library as Library  # re-exported
+from ffd.core.document.subworkflow_library import Readable as Readable  # re-exported
 from ffd.core.expr import ExprError, Scope, compile_expr, declared_type, evaluate, nearest, references, render_text
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, OutputType, Param, Spec, Task, Template
 
-FILE_EXTENSIONS = (".yaml", ".yml", ".json")
 _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejected the last three.
     "use", "with_", "needs", "when", "foreach", "matrix", "run", "command", "call",
 )  # fmt: skip
@@ -45,63 +47,6 @@ _WORKFLOW_WIDE_FIELDS = (
     "fail_fast",
     "timeout",
 )  # These top-level fields are ignored in a sub-workflow.
-
-
-class Readable(Protocol):
-    """A parsed workflow file with its source positions and parser errors, as returned by `ffd.source`."""
-
-    @property
-    def mapping(self) -> Any: ...
-    @property
-    def locate(self) -> Locate: ...
-    @property
-    def faults(self) -> tuple[Fault, ...]: ...
-    @property
-    def warnings(self) -> tuple[Fault, ...]: ...
-
-
-class Library:
-    """The sub-workflow files of a submission, with counters that enforce the sub-workflow limits.
-
-    `read` parses the file at a path, or returns None if the submission does not include that file.
-    """
-
-    def __init__(self, read: Callable[[str], Readable | None] = lambda path: None) -> None:
-        self._read = read
-        self._parsed: dict[str, Readable | None] = {}
-        self.uses_count = 0
-        self.tasks_count = 0
-
-    def find(self, path: str) -> Readable | None:
-        if path not in self._parsed:
-            self._parsed[path] = self._read(path)
-        return self._parsed[path]
-
-
-class Place(NamedTuple):
-    """A workflow file's path and the chain of parent files that include it as a sub-workflow.
-
-    Attributes:
-        library: The files available as sub-workflows.
-        file: The path of this file.
-        trail: The file and line of each `use` that led here, outermost first.
-    """
-
-    library: Library
-    file: str = ""
-    trail: tuple[tuple[str, int], ...] = ()
-
-
-class Document(NamedTuple):
-    """A parsed sub-workflow.
-
-    Attributes:
-        within: The field path of an inline sub-workflow in its parent, or () if it has its own file.
-    """
-
-    text: Readable
-    place: Place
-    within: Path = ()
 
 
 class _Unresolved(Exception):
@@ -132,6 +77,7 @@ class SubworkflowReader:
         params: tuple[Param, ...],
         given: Given,
         compile_child: Callable[[Document, Given], Compiled],
+        budget: Budget | None = None,
     ) -> None:
         self.faults = faults
         self.limits = limits
@@ -140,6 +86,7 @@ class SubworkflowReader:
         self._locate = locate
         self._given = given
         self._compile = compile_child
+        self._budget = budget or Budget(limits)
         self._values = {f"params.{name}": value for name, value in known_values(params, given, limits).items()}
         self._scope = Scope(params={param.name: declared_type(param.type) for param in params})
 
@@ -147,25 +94,26 @@ class SubworkflowReader:
         """Compile the sub-workflow that a task includes. Return None if there are errors."""
         errors_before = len(self.faults)
         self._check_fields(task, raw, path)
-        document = self._document(raw.use, (*path, "use"))
+        document = find_document(raw.use, (*path, "use"), self._place, self._locate, self.faults, self.limits)
         bindings = self._bindings(task, path)
         if document is None or bindings is None:
             return None
         children: list[Child] = []
         compiled = None
         for index, binding in enumerate(bindings or [{}]):  # Validate the sub-workflow even for an empty fan-out.
-            prefix = (
-                f"{task.name}_{index}{SUBWORKFLOW_SEPARATOR}"
-                if task.is_fanout
-                else f"{task.name}{SUBWORKFLOW_SEPARATOR}"
-            )
+            prefix = _prefix(task, index)
             known, deferred = self._split_arguments(task, binding, path)
             if compiled is None or compiled.by_params:
+                totals_before = self._budget.totals.copy()
                 compiled = self._compile(document, self._child_params(prefix, known, deferred))
                 self.by_params |= compiled.by_params
                 self._include_diagnostics(compiled, document)
+                growth = self._budget.totals - totals_before
+            else:  # This copy reuses the compiled workflow, including what its nested sub-workflows added.
+                for limit, amount in growth.items():
+                    self._budget.add(limit, amount)
             spec = compiled.spec
-            if spec is None or len(self.faults) > errors_before or not self._count_against_limits(spec, path):
+            if spec is None or len(self.faults) > errors_before:
                 return None
             if not index:
                 self._check_names(task, spec, path)
@@ -176,6 +124,14 @@ class SubworkflowReader:
         source = repr(raw.use) if document.within else document.place.file
         outputs = _output_producers(children[0].spec)
         return Subworkflow(tuple(children) if bindings else (), outputs, task.is_fanout, bindings, source)
+
+    def copies(self, task: Task, raw: RawTask, path: Path) -> Iterator[tuple[Document, Given]]:
+        """Yield the sub-workflow and its arguments for each copy that `read` would make, without compiling it."""
+        document = find_document(raw.use, (*path, "use"), self._place, self._locate, self.faults, self.limits)
+        bindings = self._bindings(task, path)
+        if document is not None and bindings is not None:
+            for index, binding in enumerate(bindings or [{}]):
+                yield document, self._child_params(_prefix(task, index), *self._split_arguments(task, binding, path))
 
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]
@@ -276,76 +232,12 @@ class SubworkflowReader:
                 )
                 self.faults.add((*path, field), f"`{field}` cannot be combined with `use`", hint=hint, key=True)
 
-    # ----------------------------------------------------------------------------------------- loading the sub-workflow
-
-    def _document(self, use: Any, path: Path) -> Document | None:
-        line = self._locate(path, key=True)[0]
-        trail = (*self._place.trail, (self._place.file, line))
-        if len(trail) > self.limits.use_depth_count:
-            message = f"sub-workflows are nested more than {self.limits.use_depth_count} levels deep"
-            self.faults.add(path, f"{message} (limit use_depth_count)", code="limit", key=True)
-            return None
-        if isinstance(use, dict):
-            text = _InlineDocument(use, self._locate, path)
-            return Document(text, self._place._replace(trail=trail), path)
-        if "${{" in use or "://" in use or "\0" in use or not use.endswith(FILE_EXTENSIONS):
-            message = f"expected a workflow file such as ./train.yaml, or an inline workflow, got {quote(use)}"
-            hint = "the file name must end with .yaml, .yml or .json"
-            if "${{" in use or "://" in use:
-                hint = (
-                    "the path cannot contain expressions"
-                    if "${{" in use
-                    else "download the file and use its local path"
-                )
-            self.faults.add(path, message, hint=hint)
-            return None
-        file = posixpath.normpath(posixpath.join(posixpath.dirname(self._place.file), use))
-        files = [posixpath.normpath(ancestor) for ancestor, _ in trail]
-        if file in files:
-            cycle = [
-                f"{ancestor} (line {use_line})" if use_line else ancestor
-                for ancestor, use_line in trail[files.index(file) :]
-            ]
-            message = f"workflow files include each other in a cycle: {' -> '.join([*cycle, file])}"
-            self.faults.add(path, message, hint="remove one of these `use` references", code="cycle")
-            return None
-        parsed = self._place.library.find(file)
-        if parsed is None:
-            hint = "`use` paths are relative to this file; API clients must send sub-workflow files in `documents`"
-            if "\\" in use:
-                hint = "use / as the path separator"
-            self.faults.add(
-                path, f"cannot find the sub-workflow file {quote(file, length=200)}", hint=hint, code="not_found"
-            )
-            return None
-        return Document(parsed, Place(self._place.library, file, trail))
-
     def _include_diagnostics(self, compiled: Compiled, document: Document) -> None:
         """Add a sub-workflow's errors and warnings to those of its parent, recording which file they are in."""
         for fault in (*document.text.faults, *compiled.faults):
-            self.faults.include(_with_location(fault, document))
+            self.faults.include(with_location(fault, document))
         for fault in (*document.text.warnings, *compiled.warnings):
-            self.faults.include(_with_location(fault, document), warning=True)
-
-    def _count_against_limits(self, spec: Spec, path: Path) -> bool:
-        """Add a sub-workflow to the submission's running totals of sub-workflows, tasks and parameters.
-
-        If a total exceeds its limit, report an error and return False.
-        """
-        library = self._place.library
-        library.uses_count += 1
-        library.tasks_count += len(spec.tasks) + len(spec.finally_tasks) + len(spec.params)
-        for count, limit, noun in (
-            (library.uses_count, "uses_count", "sub-workflows"),
-            (library.tasks_count, "used_tasks_count", "tasks and parameters in its sub-workflows"),
-        ):
-            maximum = getattr(self.limits, limit)
-            if count > maximum:
-                self.faults.add(
-                    path, f"the workflow has more than {maximum} {noun} (limit {limit})", code="limit", key=True
-                )
-                return False
-        return True
+            self.faults.include(with_location(fault, document), warning=True)
 
     def _warn_of_ignored_fields(self, spec: Spec, path: Path) -> None:
         ignored = [field for field in _WORKFLOW_WIDE_FIELDS if _is_set(spec, field)]
@@ -488,46 +380,8 @@ class SubworkflowReader:
         return values
 
 
-class _InlineDocument:
-    """An inline sub-workflow, presented with the same interface as a parsed file."""
-
-    faults: tuple[Fault, ...] = ()
-    warnings: tuple[Fault, ...] = ()
-
-    def __init__(self, mapping: Any, locate: Locate, path: Path) -> None:
-        self.mapping = mapping
-        self.locate = _InlineLocator(locate, path)
-
-
-class _InlineLocator:
-    """A source position lookup for paths that are relative to an inline sub-workflow."""
-
-    def __init__(self, whole: Locate, path: Path) -> None:
-        self._whole = whole
-        self._path = path
-
-    @property
-    def is_respelt(self) -> bool:
-        return self._whole.is_respelt
-
-    def __call__(
-        self, path: Path, *, key: bool = False, text: str = "", offset: int = 0, template: int = 0
-    ) -> tuple[int, int]:
-        return self._whole((*self._path, *path), key=key, text=text, offset=offset, template=template)
-
-    def lines(self, path: Path) -> Mapping[str, int]:
-        return self._whole.lines((*self._path, *path))
-
-    def written(self, path: Path) -> str:
-        return self._whole.written((*self._path, *path))
-
-
-def _with_location(fault: Fault, document: Document) -> Fault:
-    if fault.file:
-        return fault
-    if not document.within:
-        return replace(fault, file=document.place.file)
-    return replace(fault, path=".".join(filter(None, (show_path(document.within), fault.path))))
+def _prefix(task: Task, index: int) -> str:
+    return f"{task.name}_{index}{SUBWORKFLOW_SEPARATOR}" if task.is_fanout else f"{task.name}{SUBWORKFLOW_SEPARATOR}"
 
 
 def _param_hint(name: str, declared: Iterable[str]) -> str:

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -27,12 +27,14 @@ from msgspec.structs import replace
 
 from ffd.core.document.cache import has_uncached_dependency, names_used, warn_of_uncached_dependency
 from ffd.core.document.diagnostics import Diagnostics, quote
+from ffd.core.document.expansion import Budget
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.scalars import NAME
 from ffd.core.expr import LIMITS, ExprError, references, renamed
 from ffd.core.spec import Need, NeedOutcome, Param, Spec, SubworkflowCopy, Task, Template, Text
 
 Rename = Callable[[str], str]
+_PARAM = re.compile(rb"params\.(\w+)")
 _NAME = re.compile(r"[\w.]+")
 
 
@@ -70,14 +72,18 @@ class Subworkflow(NamedTuple):
 
 
 def inline_subworkflows(
-    spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics, limits: DocumentLimits
+    spec: Spec,
+    used: Mapping[str, Subworkflow],
+    faults: Diagnostics,
+    limits: DocumentLimits,
+    budget: Budget | None = None,
 ) -> Spec:
     """Return `spec` with its sub-workflows inlined, reporting name conflicts and exceeded limits.
 
     `used` maps the name of each `use` task to its sub-workflow.
     """
     try:
-        inlined = _inline_all(spec, used, _Rewriter(used, limits.edges_count))
+        inlined = _inline_all(spec, used, _Rewriter(used, budget or Budget(limits)))
     except ExprError as error:
         faults.add(("tasks",), error.message, hint=error.hint, code="limit")
         return spec
@@ -136,6 +142,7 @@ def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagno
 
 
 def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -> Spec:
+    names.count_growth(spec)
     tasks: list[Task] = []
     finals: list[Task] = []
     params = list(spec.params)
@@ -174,19 +181,24 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
 class _Rewriter:
     """A rewriter that makes expressions and dependencies refer to a sub-workflow's tasks after inlining.
 
-    Rewriting can add dependencies. `needs_count` is the maximum number that may be added.
+    Rewriting adds dependencies and makes expressions longer. Both count against `budget`.
     """
 
-    def __init__(self, used: Mapping[str, Subworkflow], needs_count: int) -> None:
+    def __init__(self, used: Mapping[str, Subworkflow], budget: Budget) -> None:
         self._used = used
-        self._limit = self._remaining = needs_count
+        self.budget = budget
         self.succeeded_outputs: dict[str, set[str]] = {}  # by task, the outputs read through `tasks.T.succeeded`
 
-    def take(self, needs_count: int) -> None:
-        """Count dependencies added by inlining, and raise `ExprError` if the total exceeds the allowed number."""
-        self._remaining -= needs_count
-        if self._remaining < 0:
-            raise ExprError(f"the sub-workflows add more than {self._limit} dependencies (limit edges_count)")
+    def count_growth(self, spec: Spec) -> None:
+        """Count the dependencies that `needs` will add, and the run-time arguments that will replace params."""
+        for task in spec.tasks:
+            for used, names, _ in self._inner_needs(task):
+                self.budget.add("edges_count", len(used.children) * len(names))
+        for child in (child for used in self._used.values() for child in used.children if child.later):
+            reads = Counter(_PARAM.findall(msgspec.msgpack.encode(child.spec)))
+            self.budget.add(
+                "expanded_bytes", sum(reads[name.encode()] * len(text) for name, text in child.later.items())
+            )
 
     def of(self, name: str) -> str:
         """Return the expression that replaces the variable `name` after inlining.
@@ -194,6 +206,11 @@ class _Rewriter:
         For example, `tasks.train.outputs.loss` becomes `tasks.train__fit.outputs.loss` if the task `fit` in the
         sub-workflow `train` declares that output. Variables that do not refer to a sub-workflow are unchanged.
         """
+        replacement = self._replacement(name)
+        self.budget.add("expanded_bytes", len(replacement) - len(name))
+        return replacement
+
+    def _replacement(self, name: str) -> str:
         root, _, rest = name.partition(".")
         task, _, attribute = rest.partition(".")
         if root != "tasks" or task not in self._used:
@@ -223,6 +240,12 @@ class _Rewriter:
           tasks whose outputs it reads. If it reads no outputs, it depends on every task of the sub-workflow.
         """
         dependencies = list(task.needs)
+        for used, names, outcome in self._inner_needs(task):
+            dependencies += [Need(child.prefix + name, outcome) for child in used.children for name in names]
+        return tuple(dependencies)
+
+    def _inner_needs(self, task: Task) -> Iterator[tuple[Subworkflow, list[str], NeedOutcome]]:
+        """Yield a sub-workflow, the tasks to depend on in each of its copies, and the required outcome."""
         for need in task.needs:
             if need.task not in self._used or (need.outcome != "done" and task.cache is None):
                 continue
@@ -233,10 +256,7 @@ class _Rewriter:
                 read = {name.split(".")[3] for name in names_used(task) if name.startswith(prefixes)}
                 if read and not any(name.startswith(f"tasks.{need.task}.succeeded.") for name in names_used(task)):
                     names = sorted({used.outputs[output][0].name for output in read})
-            self.take(len(used.children) * len(names))
-            outcome: NeedOutcome = "done" if need.outcome == "done" else "not-failed"
-            dependencies += [Need(child.prefix + name, outcome) for child in used.children for name in names]
-        return tuple(dependencies)
+            yield used, names, "done" if need.outcome == "done" else "not-failed"
 
 
 def _state_expression(task: str, children: Iterable[Child]) -> str:
@@ -276,13 +296,14 @@ def _inline_child(
 
     tasks = []
     for task in child.spec.tasks:
+        names.budget.checkpoint()
         reads_outer = False
         prefixed = _prefixed_task(task, child.prefix, rename)
         is_entry = all(need.outcome != "success" for need in task.needs)
         if is_entry:
             prefixed = replace(prefixed, when=_conjunction(outer.when, prefixed.when))
         if is_entry or reads_outer:
-            names.take(len(outer.needs))
+            names.budget.add("edges_count", len(outer.needs))
             prefixed = replace(prefixed, needs=(*prefixed.needs, *outer.needs))
         tasks.append(prefixed)
     finals = [_prefixed_task(task, child.prefix, rename) for task in child.spec.finally_tasks]
@@ -399,7 +420,9 @@ def as_cel(value: Any, binding: Mapping[str, Any]) -> str:
     """
     if isinstance(value, dict) and set(value) == {"$cel"}:
         parts = [
-            renamed(part, lambda name: _literal(binding[name]) if name in binding else name) if index % 2 else part
+            renamed(part, lambda name: _literal(binding[name]) if name in binding else name)
+            if index % 2 and any(name in binding for name in references(part))
+            else part
             for index, part in enumerate(value["$cel"])
         ]
         if len(parts) == 3 and not parts[0] and not parts[2]:
