@@ -913,6 +913,7 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.core.views.workflows": {
         "TELLING": "ffd.core.model:STATE_PRECEDENCE",
+        "has_cache": "is_first_input_read",
         "task_counts": "ffd.compat.removed:task_counts",
         "task_word": "task_display_state",
     },
@@ -1001,7 +1002,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "would_lose": "discarded_results_error",
     },
     "ffd.core.workflow.spec_diff": {
-        "HOW": "EXECUTION_FIELDS",
+        "HOW": "ffd.core.workflow.same_work:EXECUTION_FIELDS",
         "Mended": "SpecDiff",
         "mend": "diff_spec",
     },

@@ -190,7 +190,17 @@ class Engine(Protocol):
 
     async def gpus(self) -> list[GpuPage]: ...
 
-    async def preview_retry(self, workflow: int, mended: Spec | None, given: Mapping[str, Any]) -> RetryPage:
+    async def given_params(self, workflow: int) -> dict[str, Any]:
+        """Return the parameters that a user set, at submission or in a retry."""
+
+    async def preview_retry(
+        self,
+        workflow: int,
+        mended: Spec | None,
+        given: Mapping[str, Any],
+        task: str = "",
+        keep_checkpoints: bool = False,
+    ) -> RetryPage:
         """Report which tasks would run again if the user retried the workflow, without changing anything.
 
         A user can retry with an edited workflow file. The preview then also lists the successful tasks whose results
@@ -199,6 +209,7 @@ class Engine(Protocol):
         Args:
             workflow: The workflow's ID.
             mended: The compiled form of the edited file, or None to keep the original definition.
+            task, keep_checkpoints: As in the `Retry` command.
             given: The parameter values that the user supplied with the edited file.
         """
         ...

@@ -123,6 +123,7 @@ class Submitter:
             base_dir=submission.base_dir if has_files else "",
             no_cache=submission.no_cache,
             file_digests=digests,
+            given=tuple(sorted({*submission.params, *submission.params_text})),
             labels=submission.labels,
             draft=await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, compiled.row)
             if compiled.row

@@ -96,11 +96,13 @@ def read_events(current: Any, self: Any, *args: Any, **kwargs: Any) -> Any:
     return current(self, WatchPage, *scope, *args, **kwargs) if scope else current(self, *args, **kwargs)
 
 
-def watcher(current: Any, self: Any, parts: Any, runtime: Any, inbox: Any, poison: Any, ephemeral: Any = None) -> None:
+def watcher(
+    current: Any, self: Any, parts: Any, runtime: Any, inbox: Any, poison: Any, ephemeral: Any = None, state: Any = None
+) -> None:
     """Start with no barriers or progress reports if the caller does not track them."""
     from ffd.daemon.ephemeral import Ephemeral
 
-    current(self, parts, runtime, inbox, poison, Ephemeral(0) if ephemeral is None else ephemeral)
+    current(self, parts, runtime, inbox, poison, Ephemeral(0) if ephemeral is None else ephemeral, state)
 
 
 def gpus(current: Any, shared_bytes: int = 0) -> Any:

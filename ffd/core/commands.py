@@ -33,6 +33,7 @@ class Submit(Command, frozen=True, kw_only=True):
         file_digests: File information for deciding whether cached results are still valid. It holds the digest of each
             accessible file in `cache.files`. It also holds the change time of each cached artifact that is out of date.
             See `Workflow.file_digests`.
+        given: The names of the params that the user set. A retry with an updated workflow file keeps their values.
     """
 
     spec: Spec
@@ -44,6 +45,7 @@ class Submit(Command, frozen=True, kw_only=True):
     draft: Any = None  # PrebuiltWorkflow | None
     no_cache: bool = False
     file_digests: dict[str, str] = {}
+    given: tuple[str, ...] = ()
 
 
 class Cancel(Command, frozen=True, kw_only=True):
@@ -55,6 +57,14 @@ class Cancel(Command, frozen=True, kw_only=True):
 
     workflow: int
     now: bool = False
+
+
+class CancelItem(Command, frozen=True, kw_only=True):
+    """An idempotent request to fail one item without retrying it. `item` may be -1 if the task is not a fan-out."""
+
+    workflow: int
+    task: str
+    item: int = -1
 
 
 class Suspend(Command, frozen=True, kw_only=True):
@@ -79,9 +89,12 @@ class Retry(Command, frozen=True, kw_only=True):
             large workflow, the daemon passes an already loaded state instead (see `core.state.reload`).
         mended: An updated workflow definition to use from now on.
         given: Parameter values for the updated definition.
-        may_lose: Whether the updated definition may discard successful results by changing or removing tasks. If False,
-            such a retry is rejected.
+        may_lose: Whether the updated definition may discard successful results or checkpoints by changing or removing
+            tasks, or `task` by naming a successful task. If False, such a retry is rejected.
         file_digests: The current file digests, in the same format as for `Submit`.
+        task: Retry only this task and what depends on it, even if it succeeded. If empty, retry all failed tasks.
+        keep_checkpoints: Whether failed tasks resume from their checkpoints although `mended` changes them.
+        groups, is_admin: The sender's identity, as for `Approve`. Only an approver may weaken an approval.
     """
 
     workflow: int
@@ -90,6 +103,10 @@ class Retry(Command, frozen=True, kw_only=True):
     given: dict[str, Any] = {}
     may_lose: bool = False
     file_digests: dict[str, str] = {}
+    task: str = ""
+    keep_checkpoints: bool = False
+    groups: tuple[str, ...] = ()
+    is_admin: bool = False
 
 
 class SetPriority(Command, frozen=True, kw_only=True):
@@ -242,5 +259,16 @@ class TenantSet(msgspec.Struct, frozen=True):
 Answer = Accepted | Done | NodesMarked | TenantSet
 AnyTenantCommand = SetTenant | SetQuota | RemoveTenant
 AnyCommand = (
-    Submit | Cancel | Suspend | Resume | Retry | SetPriority | Approve | Cordon | Uncordon | Drain | AnyTenantCommand
+    Submit
+    | Cancel
+    | CancelItem
+    | Suspend
+    | Resume
+    | Retry
+    | SetPriority
+    | Approve
+    | Cordon
+    | Uncordon
+    | Drain
+    | AnyTenantCommand
 )

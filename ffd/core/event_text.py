@@ -101,6 +101,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.WorkflowEnded: lambda e: _with_cause(e.state, e.cause),
     ev.WorkflowReopened: lambda e: (
         f"retried{_by(e.by)}{' with an updated workflow file' if e.mended else ''}, round {e.round}"
+        + (f"; removed or weakened the approval of {', '.join(e.weakened_gates)}" if e.weakened_gates else "")
     ),
     ev.WorkflowForgotten: lambda e: "unloaded from memory",
     ev.PriorityChanged: lambda e: f"priority set to {e.priority}{_by(e.by)}",

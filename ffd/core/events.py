@@ -59,6 +59,7 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
     labels: dict[str, str]
     no_cache: bool = False
     file_digests: dict[str, str] = {}
+    given: tuple[str, ...] | None = None
 
 
 class WorkflowStarted(Event, frozen=True, gc=False):
@@ -130,6 +131,11 @@ class WorkflowReopened(Event, frozen=True, gc=False):
         notes_round: Whether each reset task records `round`, the number that increases with every manual retry. Stored
             items from an earlier round are then ignored when the task is loaded.
         asks: Partially retried tasks that must be approved again. An `ApprovalAsked` event follows for each.
+        given: The names of the params that a user set, at submission or in a retry.
+        outdated_items, outdated_checkpoints, rejected: The tasks that get `Task.has_outdated_items`,
+            `Task.has_outdated_checkpoints` and `Task.was_rejected`.
+        weakened_gates: The tasks whose approval the new definition removes or weakens.
+        cause: A failure that this retry leaves in place, so that the workflow fails again.
     """
 
     workflow: int
@@ -144,6 +150,12 @@ class WorkflowReopened(Event, frozen=True, gc=False):
     notes_round: bool = False
     file_digests: dict[str, str] = {}
     asks: tuple[str, ...] = ()
+    given: tuple[str, ...] | None = None
+    outdated_items: tuple[str, ...] = ()
+    outdated_checkpoints: tuple[str, ...] = ()
+    rejected: tuple[str, ...] = ()
+    weakened_gates: tuple[str, ...] = ()
+    cause: Cause | None = None
 
 
 class WorkflowForgotten(Event, frozen=True, gc=False):
@@ -301,7 +313,7 @@ class AttemptEnded(Event, frozen=True, gc=False):
 
 
 class InputsRead(Event, frozen=True, gc=False):
-    """An attempt read all params and upstream outputs through the SDK, so they become part of its cache key."""
+    """An attempt read all params and upstream outputs through the SDK, so its result depends on them."""
 
     attempt: AttemptId
 

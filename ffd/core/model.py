@@ -29,6 +29,7 @@ CauseKind = Literal[
     "node-lost", "preempted", "evicted", "gpu-error", "image-pull", "launch",
     # Decisions made by ffd.
     "cancelled", "fail-fast", "leader-done", "queue-timeout", "expression", "need", "workflow-timeout", "rejected",
+    "item-cancelled",
 ]  # fmt: skip
 
 INFRASTRUCTURE_CAUSES: frozenset[str] = frozenset(
@@ -305,6 +306,9 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     again_round: int = 0  # the round in which a retry reruns the task's unsuccessful items in batches
     asked_at_ms: int = -1  # when the task requested approval, or -1 if it did not
     approval: Approval | None = None
+    has_outdated_items: bool = False  # a manual retry kept successful items although `cache.files` had changed
+    has_outdated_checkpoints: bool = False  # a manual retry kept checkpoints although the task's work had changed
+    was_rejected: bool = False  # the task was rejected before a manual retry, and has not been approved since
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -354,6 +358,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     # The digest of each file or directory in `cache.files` at the start of this round. The map also holds the stale
     # artifacts of cached results: each absolute path maps to its last change time, or to "" if it was deleted.
     file_digests: dict[str, str] = {}
+    given: tuple[str, ...] | None = None  # the params that a user set; None if stored before format 4
 
     @property
     def handle(self) -> str:

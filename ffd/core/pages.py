@@ -292,7 +292,11 @@ class RetryPage(Page, frozen=True, kw_only=True):
     Attributes:
         again: The tasks that would run again. At most 1,000 are listed.
         again_count: The total number of tasks that would run again.
-        lost: Successful tasks whose results would be discarded only because the workflow file changed.
+        lost: Successful tasks whose results would be discarded only because the workflow file changed, or
+            because the retry names a successful task.
+        lost_checkpoints: Unsuccessful tasks that would restart without their checkpoints for the same reasons.
+        resumable: The tasks in `lost_checkpoints` that would resume if the retry kept checkpoints.
+        warnings: Other consequences, e.g. for approvals.
     """
 
     workflow: str
@@ -300,6 +304,9 @@ class RetryPage(Page, frozen=True, kw_only=True):
     again_count: int = 0
     kept_count: int = 0
     lost: tuple[str, ...] = ()
+    lost_checkpoints: tuple[str, ...] = ()
+    resumable: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 MAX_RETRY_PREVIEW_TASKS = 1_000

@@ -47,6 +47,8 @@ class ReplicaExited(Report, frozen=True, gc=False):
         metrics: The attempt's last progress and metrics. The daemon fills in this field.
         masks_secrets: Whether the runtime removed the task's secrets from `tail` and `outputs`. If not, the core stores
             neither the tail nor invalid outputs of a task that has secrets.
+        edited_files: The entries of `cache.files` that differ from the submitted ones, or changed during the attempt.
+            The daemon fills in this field.
     """
 
     attempt: AttemptId
@@ -63,6 +65,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     place: Place | None = None
     metrics: dict[str, Any] = {}
     masks_secrets: bool = False
+    edited_files: tuple[str, ...] = ()
 
 
 class LaunchFailed(Report, frozen=True, gc=False):
@@ -125,7 +128,7 @@ class CheckpointReported(Report, frozen=True, gc=False):
 class InputsRead(Report, frozen=True, gc=False):
     """A running task has read its params and upstream outputs through the SDK.
 
-    The task's result may now depend on these values. The report is sent only if they must be added to its cache key.
+    The task's result may now depend on these values. They count for its cache key and for a manual retry.
     """
 
     attempt: AttemptId

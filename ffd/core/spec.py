@@ -254,6 +254,7 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     tasks: tuple[str, ...]  # its main and `finally` tasks, including those of nested sub-workflows
     has_run_dir: bool = False  # whether it has its own $FFD_RUN_DIR instead of sharing its parent's
     late_params: dict[str, str] = {}  # unprefixed name -> expression, for values that are only known at run time
+    label: str = ""  # in a fan-out, identifies the copy by its values instead of its position
 
 
 class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

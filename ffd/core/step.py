@@ -19,6 +19,7 @@ from ffd.core import events as ev
 from ffd.core.decision import Decision
 from ffd.core.expr import Meter
 from ffd.core.handlers import completion, control, launch, nodes, queue_timeouts, report_handlers
+from ffd.core.handlers.cancel_item import cancel_item
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.handlers.submit import submit
 from ffd.core.handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
@@ -33,6 +34,7 @@ Stage = Callable[[StepContext, Any], None]
 HANDLE: dict[type, Stage] = {
     commands.Submit: submit,
     commands.Cancel: control.cancel,
+    commands.CancelItem: cancel_item,
     commands.Suspend: control.suspend,
     commands.Resume: control.resume,
     commands.Retry: control.retry,

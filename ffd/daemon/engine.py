@@ -49,6 +49,7 @@ from ffd.core.state.reload import load_ended
 from ffd.core.views import cluster, tenants, why, workflows
 from ffd.core.views.attempts import Histories
 from ffd.core.views.usage import usage_report
+from ffd.core.workflow.spec_diff import given_params
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
 from ffd.daemon.leader_term import LeaderTerm
@@ -151,9 +152,8 @@ class DaemonEngine:
             if command.workflow not in term.state.workflows:
                 await term.commits.wait_durable()
                 rows = await self._read_ended(command.workflow)
-                digests = await self._current_file_digests(rows, command) | await self._current_stale_artifacts(
-                    rows, command
-                )
+                digests = await self._current_file_digests(_row_of(command.workflow, rows), command.mended)
+                digests |= await self._current_stale_artifacts(rows, command)
                 command = msgspec.structs.replace(command, rows=rows, file_digests=digests)
             answer = await term.inbox.ask(command)
         assert isinstance(answer, Done)
@@ -169,23 +169,17 @@ class DaemonEngine:
         rows = [row for _, row in self.require_leader().state.result_cache]
         return await anyio.to_thread.run_sync(lost_artifacts, rows, tasks) if rows and tasks else {}
 
-    async def _current_file_digests(self, rows: Rows | State, command: Retry) -> dict[str, str]:
+    async def _current_file_digests(self, row: Workflow | None, mended: Spec | None) -> dict[str, str]:
         """Recompute the `cache.files` digests for a retry, because the files may have changed since submission.
 
         An unreadable file gets an empty digest, so the tasks that list it run again.
         """
-        if isinstance(rows, State):
-            live = rows.workflows.get(command.workflow)
-            row = live.row if live is not None else None
-        else:
-            blob = rows.workflows.get(command.workflow)
-            row = None if blob is None else msgspec.msgpack.decode(blob, type=Workflow)
         if row is None or not row.base_dir:
             return {}
         digests: dict[str, str] = {}
         # Skip absolute paths, which record deleted or modified artifacts instead of `cache.files` entries.
         cache_files = [path for path in row.file_digests if not os.path.isabs(path)]
-        for path in cache_files if command.mended is None else cache_file_paths(command.mended):
+        for path in cache_files if mended is None else cache_file_paths(mended):
             try:
                 digests |= await self.file_digests(row.base_dir, [path])
             except Refusal:
@@ -307,10 +301,28 @@ class DaemonEngine:
         plain: dict[str, Any] = msgspec.to_builtins(spec)
         return plain
 
-    async def preview_retry(self, workflow: int, mended: Spec | None, given: Mapping[str, Any]) -> RetryPage:
-        return await self.require_leader().reads.read(
-            workflow, lambda state: workflows.retry_page(state.workflows[workflow], mended, given)
+    async def preview_retry(
+        self,
+        workflow: int,
+        mended: Spec | None,
+        given: Mapping[str, Any],
+        task: str = "",
+        keep_checkpoints: bool = False,
+    ) -> RetryPage:
+        reads = self.require_leader().reads
+        row = await reads.read(workflow, lambda state: state.workflows[workflow].row)
+        command = Retry(
+            workflow=workflow,
+            mended=mended,
+            given=dict(given),
+            file_digests=await self._current_file_digests(row, mended),
+            task=task,
+            keep_checkpoints=keep_checkpoints,
         )
+        return await reads.read(workflow, lambda state: workflows.retry_preview(state.workflows[workflow], command))
+
+    async def given_params(self, workflow: int) -> dict[str, Any]:
+        return await self.require_leader().reads.read(workflow, lambda state: given_params(state.workflows[workflow]))
 
     async def why(
         self,
@@ -487,8 +499,8 @@ class DaemonEngine:
     async def inputs(self, attempt: AttemptId) -> TaskInputs:
         await self.check(attempt)
         term = self.require_leader()
-        if workflows.has_cache(term.state, attempt):
-            # Reading the inputs affects the cache key, so record the read before the task can see them.
+        if workflows.is_first_input_read(term.state, attempt):
+            # Reading the inputs affects the cache key and manual retries, so record it before the task sees them.
             await term.inbox.tell(InputsRead(attempt))
         inputs = TaskInputs(**workflows.task_inputs(term.state, attempt))
         await term.commits.wait_durable()
@@ -612,6 +624,14 @@ class DaemonEngine:
         gauge("ffd_watchers", "Open watch streams", lambda term: len(term.publisher))
         gauge("ffd_timers", "Active timers", lambda term: len(term.timers))
         gauge("ffd_launch_backlog", "Attempts waiting for a launcher worker", lambda term: len(term.launcher))
+
+
+def _row_of(workflow: int, rows: Rows | State) -> Workflow | None:
+    if isinstance(rows, State):
+        live = rows.workflows.get(workflow)
+        return live.row if live is not None else None
+    blob = rows.workflows.get(workflow)
+    return None if blob is None else msgspec.msgpack.decode(blob, type=Workflow)
 
 
 def _superseded(attempt: AttemptId) -> Refusal:

@@ -155,7 +155,7 @@ class LeaderTerm:
         self.attach_state(state, head.number)
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
-        self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral)
+        self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.state)
         self.controller = Controller(
             parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch
         )

@@ -241,6 +241,7 @@ def stop_reason() -> str:
 
     - `preempted`: The scheduler needs the resources for other work.
     - `cancelled`: The workflow was cancelled.
+    - `item-cancelled`: This item was cancelled.
     - `timeout`: A timeout expired.
     - `error`: Another replica of the gang failed.
     - `fail-fast`: Another task of the workflow failed.

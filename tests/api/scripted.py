@@ -351,7 +351,17 @@ class ScriptedEngine:
     async def gpus(self) -> list[GpuPage]:
         return [GpuPage(model="H100", total_count=8, free_count=8, gang_replicas=1, gang_gpus_count=8)]
 
-    async def preview_retry(self, workflow: int, mended: Spec | None, given: Mapping[str, Any]) -> RetryPage:
+    async def given_params(self, workflow: int) -> dict[str, Any]:
+        return dict(self.pages[workflow].params)
+
+    async def preview_retry(
+        self,
+        workflow: int,
+        mended: Spec | None,
+        given: Mapping[str, Any],
+        task: str = "",
+        keep_checkpoints: bool = False,
+    ) -> RetryPage:
         names = [task.name for task in mended.tasks] if mended else [page.name for page in self.task_pages[workflow]]
         again = tuple(RetryTaskPage(task=name, state="failed") for name in names)
         return RetryPage(workflow=self.pages[workflow].handle, again=again, lost=tuple(given))

@@ -102,7 +102,7 @@ BUGS = [
         "a retry keeps the results of downstream tasks",
         "S10",
         "core/workflow/retry_plan.py",
-        "    _add_downstream(dag, rerun)\n    if main:",
+        "    dag.add_downstream(rerun)\n    if main:",
         "    if main:",
         golden("rule_7_retry_behind"),
     ),

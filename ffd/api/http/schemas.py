@@ -181,12 +181,21 @@ class CancelBody(Body):
     now: bool = False
 
 
+class CancelItemBody(Body):
+    """A request to fail one item. `item` is the item's index, which is required if the task is a fan-out."""
+
+    task: str
+    item: int = -1
+
+
 class RetryBody(Body):
     """A request to retry a workflow. All fields are optional.
 
     Attributes:
         source: The contents of an updated workflow file to use for the retry.
-        may_lose: Whether the updated file may rerun or remove tasks that already succeeded.
+        may_lose: Whether the retry may discard checkpoints, and rerun or remove tasks that already succeeded.
+        task: Retry only this task and its downstream tasks, even if it succeeded.
+        keep_checkpoints: Whether failed tasks resume from their checkpoints even if the updated file changes them.
     """
 
     source: str = ""
@@ -195,6 +204,8 @@ class RetryBody(Body):
     params: dict[str, Any] = {}
     may_lose: bool = False
     documents: dict[str, str] = {}
+    task: str = ""
+    keep_checkpoints: bool = False
 
 
 class ApproveBody(Body):

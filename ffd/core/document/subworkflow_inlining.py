@@ -20,6 +20,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from hashlib import blake2b
 from typing import Any, NamedTuple
 
 import msgspec
@@ -157,9 +158,9 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
         subworkflow = used[task.name]
         # Copies of one workflow write the same file names. A single copy shares files with its parent instead.
         has_run_dir = subworkflow.is_fanout or uses[subworkflow.source] > 1
-        for child in subworkflow.children:
-            child_tasks, child_finals, child_copies = _inline_child(child, outer, names, has_run_dir)
-            copies += child_copies
+        for child, label in zip(subworkflow.children, _labels(subworkflow), strict=False):
+            child_tasks, child_finals, (own, *nested) = _inline_child(child, outer, names, has_run_dir)
+            copies += (replace(own, label=label), *nested)
             tasks += child_tasks
             finals += child_finals
             params += [_prefixed_param(param, child) for param in child.spec.params if param.name not in child.later]
@@ -176,6 +177,16 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
     return replace(
         spec, tasks=tuple(tasks), finally_tasks=tuple(finals), params=tuple(params), subworkflows=tuple(copies)
     )
+
+
+def _labels(subworkflow: Subworkflow) -> Iterator[str]:
+    """Yield `SubworkflowCopy.label` for each copy: a hash of its fan-out values, and how often they have occurred."""
+    counts: Counter[str] = Counter()
+    for binding in subworkflow.bindings if subworkflow.is_fanout else ():
+        digest = blake2b(msgspec.json.encode(binding, order="sorted"), digest_size=8).hexdigest()
+        counts[digest] += 1
+        yield f"{digest}.{counts[digest]}"
+    yield ""  # the only copy of a task without a fan-out
 
 
 class _Rewriter:

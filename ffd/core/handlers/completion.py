@@ -194,6 +194,8 @@ def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> boo
     """
     if cause.kind == "preempted":
         return True
+    if cause.kind == "item-cancelled":
+        return False
     if cause.kind == "input" or cause.kind == "expression":
         return False  # evaluating the same expression on the same values would fail again
     code = 128 + cause.signal if cause.signal else cause.exit_code
@@ -242,7 +244,8 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
     live = work.state.workflows[attempt.workflow]
     task = live.tasks[attempt.task]
     if event.state == "failed" and not live.is_finally(attempt.task):
-        _fail_fast(work, live, attempt.task)
+        if event.cause is None or event.cause.kind != "item-cancelled":  # the other items outlive a cancelled one
+            _fail_fast(work, live, attempt.task)
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
         store_result(work, live, task, attempt)
     if task.left == 0 and task.row.state == "open":

@@ -36,9 +36,10 @@ from ffd.core.model import (
 )
 from ffd.core.spec import Task
 from ffd.core.state.indexes import AttemptLookup
-from ffd.core.text import duration_text
+from ffd.core.text import duration_text, some
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.outputs import OutputError, missing_output_warnings, read_outputs, size_bytes
+from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 from ffd.errors import Refusal
 
 FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
@@ -123,6 +124,9 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
             warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
     if report.output_fault:
         warnings[""] = report.output_fault[:WARNING_CHARS]
+    if report.edited_files:
+        edited = some(report.edited_files)
+        warnings[EDITED_FILES_WARNING] = f"{edited} changed after the workflow started, so this result is not cached"
     code = 128 + report.signal if report.signal else report.exit_code
     _replica_ended(work, report.attempt, current, report.rank, code, cause, outputs, warnings, report.metrics)
 

@@ -69,6 +69,7 @@ class State(NodeState):
             accepted_at_ms=at_ms,
             no_cache=e.no_cache,
             file_digests=e.file_digests,
+            given=e.given,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         label = f"{e.project}/{e.name}"
@@ -145,13 +146,21 @@ class State(NodeState):
         self.tenancy.charge(live.tenant, ONE_WORKFLOW)
         row = live.row
         row.round, row.verdict, row.skip_finally, row.finalizing, row.suspensions = e.round, "", False, False, ()
-        row.cause, row.summary, row.started_at_ms, row.ended_at_ms = None, None, at_ms, 0
-        row.file_digests = e.file_digests
+        row.cause, row.summary, row.started_at_ms, row.ended_at_ms = e.cause, None, at_ms, 0
+        row.file_digests, row.given = e.file_digests, e.given
         since_round = row.round if e.notes_round else 0
         if e.mended:
             self._replace_spec(live, e.mended, e.params, since_round)
         for name in e.waiting:
             self._reset_task(live, name, since_round, forgets=e.forgets)
+        for flag, names in (
+            ("has_outdated_items", e.outdated_items),
+            ("has_outdated_checkpoints", e.outdated_checkpoints),
+            ("was_rejected", e.rejected),
+        ):
+            for name in names:
+                setattr(live.tasks[name].row, flag, True)
+                self._dirty_tasks[(row.id, name)] = live.tasks[name].row
         for name in e.asks:
             self._reset_for_approval(live, name)
         for name in dict.fromkeys((*(name for name, _ in e.items), *e.later)):
@@ -281,7 +290,7 @@ class State(NodeState):
 
     def _task_approved(self, e: ev.TaskApproved, at_ms: TimestampMs) -> None:
         row = self.workflows[e.workflow].tasks[e.task].row
-        row.approval = Approval(e.by, at_ms, e.reason)
+        row.approval, row.was_rejected = Approval(e.by, at_ms, e.reason), False
         self._dirty_tasks[(e.workflow, e.task)] = row
 
     def _task_opened(self, e: ev.TaskOpened, at_ms: TimestampMs) -> None:

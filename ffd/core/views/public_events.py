@@ -169,6 +169,7 @@ FORMS: Mapping[type, Form | None] = {
         "A user retried the unsuccessful tasks and their downstream tasks, possibly with an updated workflow file.",
         "by", "round", is_mended=lambda event: bool(event.mended), tasks="waiting",
         items=lambda event: [{"task": task, "item": item} for task, item in event.items], large_tasks="later",
+        weakened_approvals=lambda event: list(event.weakened_gates) or None,
     ),
     ev.PriorityChanged: _form("workflow.priority", "The workflow's priority changed.", "by", "priority"),
     ev.ApprovalAsked: _form(
@@ -276,6 +277,7 @@ FIELDS: Mapping[str, str] = {
     "items": "the fan-out items that run again, as objects with `task` and `item`",
     "kind": "the type of failure, with the same values as `cause.kind`",
     "labels": "labels of the workflow",
+    "weakened_approvals": "tasks whose approval the updated workflow file removed or weakened",
     "large_tasks": "tasks with too many items to list in `items`; each retried item gets an `item.ready` event",
     "metrics": "the progress and metrics that the task reported last, by name",
     "node": "name of the node",

@@ -13,6 +13,7 @@ from typing import Any, get_args
 import msgspec
 
 from ffd.core import events as ev
+from ffd.core.commands import Retry
 from ffd.core.event_text import any_of, event_text, warning_text
 from ffd.core.handlers.preconditions import no_task as no_task  # re-exported
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Cause, Item, Summary, Workflow
@@ -32,8 +33,8 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core.workflow.fanout import binding
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
-from ffd.core.workflow.retry_plan import not_finished_error, plan_retry
-from ffd.core.workflow.spec_diff import diff_spec
+from ffd.core.workflow.retry_plan import not_finished_error
+from ffd.core.workflow.retry_review import review_retry
 from ffd.core.workflow.subworkflows import failed_inner_task
 
 
@@ -244,18 +245,24 @@ def item_pages(
 
 
 def retry_page(live: LiveWorkflow, updated: Spec | None = None, given: Mapping[str, Any] | None = None) -> RetryPage:
-    """Preview which tasks `ffd retry` would run again.
+    """Preview a retry with the `updated` definition and the params in `given`, assuming that no file has changed."""
+    row = live.row
+    return retry_preview(
+        live, Retry(workflow=row.id, mended=updated, given=dict(given or {}), file_digests=row.file_digests)
+    )
 
-    `updated` is the updated workflow definition, if any, and `given` holds the parameter values for it. Raise `Refusal`
-    if the workflow has not ended, a parameter has no value, or there is nothing to retry.
+
+def retry_preview(live: LiveWorkflow, command: Retry) -> RetryPage:
+    """Preview which tasks a `Retry` command would run again.
+
+    Raise `Refusal` if the workflow has not ended, a parameter has no value, or there is nothing to retry.
     """
     row = live.row
     if row.state not in TERMINAL:
         raise not_finished_error(row)
-    change = diff_spec(live, updated, given or {}) if updated else None
-    plan = plan_retry(live, change)
+    review = review_retry(live, command)
+    plan, existing, dag = review.plan, live.tasks, review.diff.dag
     names, counts = plan.names(), dict(plan.partly)
-    existing, dag = live.tasks, change.dag if change else live.dag
     shown = [name for name in dag.names if name in names][:MAX_RETRY_PREVIEW_TASKS]
     pages = [
         RetryTaskPage(
@@ -274,6 +281,9 @@ def retry_page(live: LiveWorkflow, updated: Spec | None = None, given: Mapping[s
         again_count=len(names),
         kept_count=len(dag.names) - len(names),
         lost=plan.lost[:MAX_RETRY_PREVIEW_TASKS],
+        lost_checkpoints=plan.lost_checkpoints[:MAX_RETRY_PREVIEW_TASKS],
+        resumable=review.resumable[:MAX_RETRY_PREVIEW_TASKS],
+        warnings=review.warnings,
     )
 
 
@@ -313,17 +323,17 @@ def _fields(event: ev.AnyEvent) -> dict[str, Any]:
     return {name: getattr(event, name) for name in _FIELDS[type(event)]}
 
 
-def has_cache(state: State, attempt: AttemptId) -> bool:
+def is_first_input_read(state: State, attempt: AttemptId) -> bool:
     """Return whether the daemon must send an `InputsRead` report before it gives the attempt its inputs.
 
-    Inputs that are read through the SDK become part of the cache key. The report is therefore needed if the attempt is
-    active, its task enables `cache`, and no such read has been recorded for the item yet.
+    Inputs that are read through the SDK count for the cache key and for a manual retry. The report is therefore needed
+    if the attempt is active and no such read has been recorded for the item yet.
     """
     current = state.current(attempt)
     if current is None:
         return False
-    _, task, item, _ = current
-    return task.vertex.spec.cache is not None and not item.has_inputs
+    _, _, item, _ = current
+    return not item.has_inputs
 
 
 def _subworkflow_prefixes(live: LiveWorkflow, name: str) -> list[str]:

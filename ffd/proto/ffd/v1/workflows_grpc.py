@@ -61,6 +61,10 @@ class WorkflowsBase(abc.ABC):
         pass
 
     @abc.abstractmethod
+    async def CancelItem(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.workflows_pb2.CancelItemRequest, ffd.proto.ffd.v1.pages_pb2.Done]') -> None:
+        pass
+
+    @abc.abstractmethod
     async def Suspend(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.workflows_pb2.ControlRequest, ffd.proto.ffd.v1.pages_pb2.Done]') -> None:
         pass
 
@@ -162,6 +166,12 @@ class WorkflowsBase(abc.ABC):
                 self.Cancel,
                 grpclib.const.Cardinality.UNARY_UNARY,
                 ffd.proto.ffd.v1.workflows_pb2.CancelRequest,
+                ffd.proto.ffd.v1.pages_pb2.Done,
+            ),
+            '/ffd.v1.Workflows/CancelItem': grpclib.const.Handler(
+                self.CancelItem,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                ffd.proto.ffd.v1.workflows_pb2.CancelItemRequest,
                 ffd.proto.ffd.v1.pages_pb2.Done,
             ),
             '/ffd.v1.Workflows/Suspend': grpclib.const.Handler(
@@ -288,6 +298,12 @@ class WorkflowsStub:
             channel,
             '/ffd.v1.Workflows/Cancel',
             ffd.proto.ffd.v1.workflows_pb2.CancelRequest,
+            ffd.proto.ffd.v1.pages_pb2.Done,
+        )
+        self.CancelItem = grpclib.client.UnaryUnaryMethod(
+            channel,
+            '/ffd.v1.Workflows/CancelItem',
+            ffd.proto.ffd.v1.workflows_pb2.CancelItemRequest,
             ffd.proto.ffd.v1.pages_pb2.Done,
         )
         self.Suspend = grpclib.client.UnaryUnaryMethod(

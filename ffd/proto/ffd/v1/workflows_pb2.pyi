@@ -222,6 +222,20 @@ class CancelRequest(_message.Message):
     now: bool
     def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., now: bool = ...) -> None: ...
 
+class CancelItemRequest(_message.Message):
+    __slots__ = ("ref", "project", "key", "task", "item")
+    REF_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    ITEM_FIELD_NUMBER: _ClassVar[int]
+    ref: str
+    project: str
+    key: str
+    task: str
+    item: int
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ...) -> None: ...
+
 class ControlRequest(_message.Message):
     __slots__ = ("ref", "project", "key")
     REF_FIELD_NUMBER: _ClassVar[int]
@@ -233,32 +247,42 @@ class ControlRequest(_message.Message):
     def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ...) -> None: ...
 
 class RetryWithRequest(_message.Message):
-    __slots__ = ("ref", "project", "key", "document", "may_lose")
+    __slots__ = ("ref", "project", "key", "document", "may_lose", "task", "keep_checkpoints")
     REF_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     DOCUMENT_FIELD_NUMBER: _ClassVar[int]
     MAY_LOSE_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    KEEP_CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     ref: str
     project: str
     key: str
     document: SubmitRequest
     may_lose: bool
-    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., document: _Optional[_Union[SubmitRequest, _Mapping]] = ..., may_lose: bool = ...) -> None: ...
+    task: str
+    keep_checkpoints: bool
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., document: _Optional[_Union[SubmitRequest, _Mapping]] = ..., may_lose: bool = ..., task: _Optional[str] = ..., keep_checkpoints: bool = ...) -> None: ...
 
 class RetryPage(_message.Message):
-    __slots__ = ("workflow", "again", "again_count", "kept_count", "lost")
+    __slots__ = ("workflow", "again", "again_count", "kept_count", "lost", "lost_checkpoints", "resumable", "warnings")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     AGAIN_FIELD_NUMBER: _ClassVar[int]
     AGAIN_COUNT_FIELD_NUMBER: _ClassVar[int]
     KEPT_COUNT_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
+    LOST_CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
+    RESUMABLE_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     again: _containers.RepeatedCompositeFieldContainer[RetryTaskPage]
     again_count: int
     kept_count: int
     lost: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, workflow: _Optional[str] = ..., again: _Optional[_Iterable[_Union[RetryTaskPage, _Mapping]]] = ..., again_count: _Optional[int] = ..., kept_count: _Optional[int] = ..., lost: _Optional[_Iterable[str]] = ...) -> None: ...
+    lost_checkpoints: _containers.RepeatedScalarFieldContainer[str]
+    resumable: _containers.RepeatedScalarFieldContainer[str]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, workflow: _Optional[str] = ..., again: _Optional[_Iterable[_Union[RetryTaskPage, _Mapping]]] = ..., again_count: _Optional[int] = ..., kept_count: _Optional[int] = ..., lost: _Optional[_Iterable[str]] = ..., lost_checkpoints: _Optional[_Iterable[str]] = ..., resumable: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryTaskPage(_message.Message):
     __slots__ = ("task", "state", "item_count", "total_count")
