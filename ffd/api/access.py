@@ -19,6 +19,7 @@ from ffd.api.logs import LogQuery
 from ffd.core.commands import (
     Approve,
     Cancel,
+    CancelItem,
     Cordon,
     Done,
     Drain,
@@ -45,6 +46,7 @@ from ffd.core.pages import (
     WorkflowPage,
 )
 from ffd.core.spec import Spec
+from ffd.core.text import some
 from ffd.core.views import public_events, workflows
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery, Principal, is_within
@@ -54,7 +56,7 @@ ALL = "*"
 VERSIONS = (0, public_events.VERSION)  # event format versions: internal (0) and public
 STATES = get_args(WorkflowState)
 NodeCommand = TypeVar("NodeCommand", Cordon, Uncordon, Drain)
-Control = TypeVar("Control", Cancel, Suspend, Resume, Retry, SetPriority, Approve)
+Control = TypeVar("Control", Cancel, CancelItem, Suspend, Resume, Retry, SetPriority, Approve)
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -248,6 +250,8 @@ class Access(msgspec.Struct, frozen=True):
         check_name(key, "key", self.limits)
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
         payload = msgspec.json.encode([kind.__name__, page.id, sorted(arguments.items())])
+        if kind is Retry:
+            arguments |= {"groups": self.principal.groups, "is_admin": "admin" in self.principal.granted}
         command = kind(
             by=self.principal.name,
             project=page.project,
@@ -260,17 +264,38 @@ class Access(msgspec.Struct, frozen=True):
         assert isinstance(answer, Done)
         return answer
 
-    async def retry(self, ref: str, project: str, key: str, change: Change | None, may_lose: bool = False) -> Done:
+    async def cancel_item(self, ref: str, project: str, key: str, task: str, item: int) -> Done:
+        """Fail one item without retrying it. `item` is -1 for a task that is not a fan-out."""
+        name = check_name(task, "task", self.limits)
+        return await self.control(CancelItem, ref, project, key, task=name, item=max(item, -1))
+
+    async def retry(
+        self,
+        ref: str,
+        project: str,
+        key: str,
+        change: Change | None,
+        may_lose: bool = False,
+        task: str = "",
+        keep_checkpoints: bool = False,
+    ) -> Done:
         """Rerun a workflow's unsuccessful tasks and the tasks downstream of them.
 
         Args:
             key: An idempotency key.
             change: An updated definition and parameters, or None to keep the original ones.
-            may_lose: Whether `change` may discard the results of tasks that already succeeded.
+            may_lose: Whether the retry may discard checkpoints, or the results of tasks that already succeeded.
+            task: Retry only this task and its downstream tasks.
+            keep_checkpoints: Whether failed tasks resume from their checkpoints although `change` modifies them.
         """
-        if change is None:
-            return await self.control(Retry, ref, project, key)
-        arguments = {"mended": change.spec, "given": change.params, "may_lose": may_lose}
+        # Unused options are omitted, so that an idempotency key still matches the digest of an earlier release.
+        arguments: dict[str, Any] = {}
+        if change is not None:
+            arguments |= {"mended": change.spec, "given": change.params, "may_lose": may_lose}
+        if task:
+            arguments |= {"task": check_name(task, "task", self.limits), "may_lose": may_lose}
+        if keep_checkpoints:
+            arguments["keep_checkpoints"] = True
         return await self.control(Retry, ref, project, key, **arguments)
 
     async def approve(
@@ -281,6 +306,7 @@ class Access(msgspec.Struct, frozen=True):
         If the caller is not an approver, raise a `Refusal` (`forbidden`) that lists the approvers.
         """
         check_name(reason, "reason", self.limits)
+        await self._check_only_waiting_run(ref, project)
         return await self.control(
             Approve,
             ref,
@@ -293,22 +319,39 @@ class Access(msgspec.Struct, frozen=True):
             is_admin="admin" in self.principal.granted,
         )
 
-    async def non_default_params(self, ref: str, project: str) -> dict[str, Any]:
-        """Return the workflow's parameters whose values differ from their defaults."""
+    async def _check_only_waiting_run(self, ref: str, project: str) -> None:
+        """Raise `Refusal` (`conflict`) if `ref` is a bare name, and an older run of that name is waiting for approval.
+
+        The name refers to the newest run, which may not be the one that the approver has reviewed.
+        """
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
-        declared = (await self.engine.spec(page.id)).get("params", ())
-        defaults = {param["name"]: param.get("default") for param in declared if not param.get("required")}
-        return {name: value for name, value in page.params.items() if (name, value) not in defaults.items()}
+        if ref != page.name:
+            return
+        query = ListQuery(name=page.name, limit=self.limits.page_count)
+        runs = await self.engine.live_workflows(query, (page.project,), "oldest", 0)
+        waiting = [run.handle for run in runs if run.counts.get("unapproved") and run.id != page.id]
+        if waiting:
+            raise Refusal(
+                f"{ref!r} is ambiguous: it could refer to {some([page.handle, *waiting], 5)}",
+                code="conflict",
+                field="ref",
+                hint=f"include the number of the run that you reviewed, as in {waiting[0]}",
+            )
+
+    async def non_default_params(self, ref: str, project: str) -> dict[str, Any]:
+        """Return the workflow's parameters that a user set, and that therefore do not follow a new default."""
+        return await self.engine.given_params(await self.locate(ref, project, to_change=True))
 
     async def project_of(self, ref: str, project: str) -> str:
         """Return the project that a workflow belongs to."""
         return (await self.engine.workflow(await self.locate(ref, project, to_change=True))).project
 
-    async def preview_retry(self, ref: str, project: str, change: Change | None) -> RetryPage:
+    async def preview_retry(
+        self, ref: str, project: str, change: Change | None, task: str = "", keep_checkpoints: bool = False
+    ) -> RetryPage:
         change = change or Change()
-        return await self.engine.preview_retry(
-            await self.locate(ref, project, to_change=True), change.spec, change.params
-        )
+        workflow, name = await self.locate(ref, project, to_change=True), check_name(task, "task", self.limits)
+        return await self.engine.preview_retry(workflow, change.spec, change.params, name, keep_checkpoints)
 
     # ------------------------------------------------------------------------------------------------ events, queue
 

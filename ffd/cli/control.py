@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import click
-import msgspec
 
 from ffd.cli import exit_codes, output, refs
 from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session
@@ -27,6 +26,7 @@ WAIT_STATES = ("running", "suspended", *ENDED, "ended")
 PRIORITY_MAX = 1000
 
 REFS = click.argument("targets", type=refs.WORKFLOW, metavar="REF...", nargs=-1, required=True)
+TARGETS = click.argument("targets", type=refs.TARGET, metavar="REF[/TASK]...", nargs=-1, required=True)
 
 
 def for_each_workflow(
@@ -67,21 +67,33 @@ def for_each_target(
 
 
 @click.command(cls=ClientCommand)
-@REFS
+@TARGETS
 @click.option("--now", is_flag=True, help="Skip the workflow's `finally` tasks.")
 @KEY
 @pass_session
 def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: str) -> int:
-    """Cancel workflows.
+    """Cancel workflows or single items.
 
     Running tasks are stopped. No new tasks start, except for the cleanup tasks listed under `finally`.
+
+    To cancel one item, such as a bad trial of a sweep, write 'REF/TASK[3]'. The item fails without being retried, and
+    the task's other items continue.
     """
+    for target in targets:
+        if target.attempt or target.rank >= 0:
+            item = refs.format_ref(target.workflow, target.task, target.item)
+            raise click.BadParameter(f"cannot cancel a single attempt or replica; specify the whole item: {item}")
+        if now and target.task:
+            raise click.UsageError("--now applies only to whole workflows")
 
-    async def act(client: Client, ref: str) -> Done:
-        done = await client.cancel(ref, now=now, key=key)
-        return msgspec.structs.replace(done, state=formatting.state(done.state, "cancelled"))
+    async def act(client: Client, target: refs.Target) -> str:
+        if target.task:
+            done = await client.cancel_item(target.workflow, target.task, target.item, key=key)
+            return f"{refs.format_ref(done.handle, target.task, target.item)} cancelled"
+        done = await client.cancel(target.workflow, now=now, key=key)
+        return f"{done.handle} {formatting.state(done.state, 'cancelled')}"
 
-    return for_each_workflow(session, targets, act)
+    return for_each_target(session, targets, act)
 
 
 @click.command(cls=ClientCommand)
@@ -115,7 +127,7 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
     """Approve or reject tasks that require manual approval.
 
     You must be an administrator or be listed under `approve` in the workflow file. Run `ffd why` to see who can approve
-    a task.
+    a task. Include the run number, as in train.3/publish, if several runs are waiting.
     """
     for target in targets:
         if target.item >= 0:

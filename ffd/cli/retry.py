@@ -1,17 +1,18 @@
 """The `ffd retry` command, which previews a retry and then starts it, optionally with an updated workflow file.
 
-`ffd.core.workflow.retry_plan` decides which tasks run again.
+`ffd.core.workflow.retry_review` decides which tasks run again.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from ffd.cli import embedded, exit_codes, output, refs
-from ffd.cli.control import REFS
+from ffd.cli.control import TARGETS
 from ffd.cli.progress import Follower, make_view
 from ffd.cli.run import PRETEND, Run, pretend_usage_error
 from ffd.cli.session import KEY, ClientCommand, Session, pass_session, run_async
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 
 @click.command(cls=ClientCommand)
-@REFS
+@TARGETS
 @click.option(
     "--with",
     "path",
@@ -42,8 +43,11 @@ if TYPE_CHECKING:
     help="Set a parameter of the workflow file given by --with. Can be repeated.",
 )
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would run again.")
+@click.option("--yes", is_flag=True, help="Do not ask before discarding successful results or checkpoints.")
 @click.option(
-    "--yes", is_flag=True, help="Do not ask before discarding results that the updated workflow file invalidates."
+    "--keep-checkpoints",
+    is_flag=True,
+    help="Resume failed tasks from their checkpoints even if the workflow file given by --with changes them.",
 )
 @PRETEND
 @KEY
@@ -57,37 +61,46 @@ def retry(
     yes: bool,
     pretend: str,
     key: str,
+    keep_checkpoints: bool = False,
 ) -> int:
     """Rerun failed or cancelled tasks and their downstream tasks.
 
     Downstream tasks, including `finally` tasks, run again even if they already succeeded, so their side effects are
     repeated. All other tasks keep their results. Use --dry-run to see which tasks would run again.
 
+    With REF/TASK, only that task and its downstream tasks run again, even if the task succeeded. Other failures remain.
+
     Use --with to supply an updated workflow file. Changed tasks and their downstream tasks then run again too, and you
-    are asked before their results are discarded.
+    are asked before their results or checkpoints are discarded.
 
     If no daemon is running, this command starts a temporary daemon and follows the workflow until it finishes.
     """
     if path is None and pairs:
         raise click.UsageError("-p requires --with")
+    if path is None and keep_checkpoints:
+        raise click.UsageError("--keep-checkpoints requires --with")
+    for target in targets:
+        if target.item >= 0 or target.attempt or target.rank >= 0:
+            task = refs.format_ref(target.workflow, target.task)
+            raise click.BadParameter(f"specify the whole task, {task}, to retry its unsuccessful items")
     if path is not None and len(targets) > 1:
         raise click.UsageError("--with can only be used when retrying a single workflow")
     source = Source(b"", "") if path is None else read_source(path)
     document = None if path is None else _submission(source, pairs)
 
-    async def retry_one(client: Client, ref: str) -> tuple[Done | None, int]:
+    async def retry_one(client: Client, target: refs.Target) -> tuple[Done | None, int]:
         """Retry one workflow. Return the daemon's response (None after a dry run or error) and the exit code."""
         try:
-            return await _retry(client, session, ref, document, dry_run, yes, key), exit_codes.OK
+            return await _retry(client, session, target, document, dry_run, yes, keep_checkpoints, key), exit_codes.OK
         except Refusal as refusal:
             if document is not None:
                 return None, report_rejection(refusal, source)
-            for line in exit_codes.format_error(refusal, about=ref):
+            for line in exit_codes.format_error(refusal, about=target.workflow):
                 terminal.say(line)
             return None, exit_codes.code_of(refusal)
 
     async def work(client: Client) -> int:
-        codes = [(await retry_one(client, target.workflow))[1] for target in targets]
+        codes = [(await retry_one(client, target))[1] for target in targets]
         return next(filter(None, codes), exit_codes.OK)
 
     if dry_run:
@@ -98,14 +111,14 @@ def retry(
     if not needs_embedded or not embedded.has_state(session.config):
         return session.call(work)
 
-    def follow(ref: str) -> int:
+    def follow(target: refs.Target) -> int:
         """Retry a workflow on a temporary in-process daemon, show its progress, and return the final exit code."""
 
         async def begin(client: Client) -> Follower | int:
             page = None
             with suppress(Refusal):
-                page = await client.get(ref)
-            done, code = await retry_one(client, ref)
+                page = await client.get(target.workflow)
+            done, code = await retry_one(client, target)
             if done is None or page is None:
                 return code
             updated_path = "" if path in (None, STDIN) else path or ""
@@ -114,7 +127,7 @@ def retry(
 
         return run_async(Run(session, begin, pretend).run_to_completion)
 
-    codes = [follow(target.workflow) for target in targets]
+    codes = [follow(target) for target in targets]
     return next(filter(None, codes), exit_codes.OK)
 
 
@@ -127,22 +140,36 @@ def _submission(source: Source, pairs: tuple[str, ...]) -> Submission:
 
 
 async def _retry(
-    client: Client, session: Session, ref: str, document: Submission | None, dry_run: bool, yes: bool, key: str
+    client: Client,
+    session: Session,
+    target: refs.Target,
+    document: Submission | None,
+    dry_run: bool,
+    yes: bool,
+    keep_checkpoints: bool,
+    key: str,
 ) -> Done | None:
+    preview = partial(client.preview_retry, target.workflow, document=document, task=target.task)
     try:
-        page = await client.preview_retry(ref, document=document)
+        page = await preview(keep_checkpoints=keep_checkpoints)
     except Refusal as refusal:
         if dry_run or not key or refusal.code != "conflict":
             raise
     else:
-        text = formatting.retry(page)
+        lines = formatting.retry_lines(page)
         if dry_run:
-            output.write(terminal.cell(text) + "\n")
+            output.write("".join(terminal.cell(line) + "\n" for line in lines))
             return None
-        terminal.say(text)
-        if page.lost and not yes and session.may_ask():
+        for line in lines:
+            terminal.say(line)
+        may_ask = not yes and session.may_ask()
+        if may_ask and page.resumable and click.confirm("keep the checkpoints and resume from them?", err=True):
+            keep_checkpoints, page = True, await preview(keep_checkpoints=True)
+        if may_ask and (page.lost or page.lost_checkpoints):
             yes = click.confirm("continue?", err=True)
     # For a repeated idempotency key, the daemon returns the original response regardless of the workflow's state.
-    done = await client.retry(ref, key=key, document=document, may_lose=yes)
+    done = await client.retry(
+        target.workflow, key=key, document=document, may_lose=yes, task=target.task, keep_checkpoints=keep_checkpoints
+    )
     output.write(terminal.cell(f"{done.handle} {done.state}") + "\n")
     return done

@@ -418,6 +418,13 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         request = pb.CancelRequest(ref=ref, project=self._project, key=key or new_key(), now=now)
         return from_proto(Done, await self._call_workflows("Cancel", request))
 
+    async def cancel_item(self, ref: str, task: str, item: int = -1, *, key: str = "") -> Done:
+        """Fail one item of a task without retrying it. `item` is required if the task is a fan-out."""
+        request = pb.CancelItemRequest(
+            ref=ref, project=self._project, key=key or new_key(), task=task, item=item if item >= 0 else None
+        )
+        return from_proto(Done, await self._call_workflows("CancelItem", request))
+
     async def suspend(self, ref: str, *, key: str = "") -> Done:
         """Prevent a workflow from starting new tasks until it is resumed. Running tasks continue."""
         return await self._control("Suspend", ref, key)
@@ -427,7 +434,14 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
         return await self._control("Resume", ref, key)
 
     async def retry(
-        self, ref: str, *, key: str = "", document: Submission | None = None, may_lose: bool = False
+        self,
+        ref: str,
+        *,
+        key: str = "",
+        document: Submission | None = None,
+        may_lose: bool = False,
+        task: str = "",
+        keep_checkpoints: bool = False,
     ) -> Done:
         """Rerun the unsuccessful tasks of a finished workflow, and all tasks downstream of them.
 
@@ -438,24 +452,30 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
             key: An idempotency key.
             document: An updated workflow file and parameters to use for the retry. Other submission options, such as
                 the project and priority, are ignored.
-            may_lose: If true, allow the updated file to discard the results of tasks that already succeeded.
+            may_lose: If true, allow the retry to discard checkpoints, and the results of tasks that already succeeded.
+            task: Retry only this task and its downstream tasks, even if it succeeded.
+            keep_checkpoints: If true, failed tasks resume from their checkpoints even if `document` changes them.
 
         Raises:
-            Refusal: If the updated file would discard results and `may_lose` is false (`conflict`).
+            Refusal: If the retry would discard results or checkpoints and `may_lose` is false (`conflict`).
         """
-        if document is None:
+        if document is None and not task:
             return await self._control("Retry", ref, key)
-        request = self._retry_request(ref, document, key or new_key(), may_lose)
+        request = self._retry_request(ref, document, task, keep_checkpoints)
+        request.key, request.may_lose = key or new_key(), may_lose
         return from_proto(Done, await self._call_workflows("RetryWith", request))
 
-    async def preview_retry(self, ref: str, *, document: Submission | None = None) -> RetryPage:
+    async def preview_retry(
+        self, ref: str, *, document: Submission | None = None, task: str = "", keep_checkpoints: bool = False
+    ) -> RetryPage:
         """Report which tasks `retry` would rerun and which results it would discard, without changing anything."""
-        return from_proto(RetryPage, await self._call_workflows("PreviewRetry", self._retry_request(ref, document)))
+        request = self._retry_request(ref, document, task, keep_checkpoints)
+        return from_proto(RetryPage, await self._call_workflows("PreviewRetry", request))
 
     def _retry_request(
-        self, ref: str, document: Submission | None, key: str = "", may_lose: bool = False
+        self, ref: str, document: Submission | None, task: str, keep_checkpoints: bool
     ) -> pb.RetryWithRequest:
-        request = pb.RetryWithRequest(ref=ref, project=self._project, key=key, may_lose=may_lose)
+        request = pb.RetryWithRequest(ref=ref, project=self._project, task=task, keep_checkpoints=keep_checkpoints)
         if document is not None:
             request.document.CopyFrom(self._submit_request(document))
             request.document.source = document.source

@@ -59,7 +59,7 @@ TASK: Final[dict[tuple[str, str], TaskState]] = {
 ITEM: Final[dict[tuple[str, str], ItemState]] = {
     ("ready", "ItemAdmitted"): "admitted",
     ("ready", "ItemEnded.succeeded"): "succeeded",  # cache hit
-    ("ready", "ItemEnded.failed"): "failed",  # the queue timeout expired
+    ("ready", "ItemEnded.failed"): "failed",  # the queue timeout expired, or a user cancelled the item
     ("ready", "ItemEnded.cancelled"): "cancelled",
     ("admitted", "AttemptLaunching"): "launching",
     ("admitted", "AttemptEnded"): "ended",
@@ -68,6 +68,7 @@ ITEM: Final[dict[tuple[str, str], ItemState]] = {
     ("launching", "AttemptEnded"): "ended",
     ("running", "AttemptStopping"): "stopping",
     ("running", "AttemptEnded"): "ended",
+    ("stopping", "AttemptStopping"): "stopping",  # a user cancelled the item, so it must not be retried
     ("stopping", "AttemptEnded"): "ended",
     ("ended", "ItemEnded.succeeded"): "succeeded",  # an item enters and leaves `ended` within one step
     ("ended", "ItemEnded.failed"): "failed",

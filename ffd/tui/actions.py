@@ -76,7 +76,7 @@ async def _retry(client: Client, page: WorkflowPage, typed: str) -> str:
 
 
 async def _preview_retry(client: Client, page: WorkflowPage) -> Sequence[Text]:
-    return [state_styles.line(formatting.retry(await client.preview_retry(str(page.id))))]
+    return [state_styles.line(line) for line in formatting.retry_lines(await client.preview_retry(str(page.id)))]
 
 
 async def _set_priority(client: Client, page: WorkflowPage, typed: str) -> str:

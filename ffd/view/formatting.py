@@ -412,7 +412,19 @@ def retry(page: RetryPage) -> str:
     text = f"{page.workflow}: {page.again_count} of {counted(count, 'task')} run again: {listed}"
     if not page.lost:
         return text
-    return f"{text}; the updated workflow file discards the results of {truncated_list(page.lost, MAX_LISTED_NAMES)}"
+    return f"{text}; the retry discards the results of {truncated_list(page.lost, MAX_LISTED_NAMES)}"
+
+
+def retry_lines(page: RetryPage) -> list[str]:
+    """Format the preview of a retry: its summary, followed by one line for each warning."""
+    warnings = list(page.warnings)
+    if page.lost_checkpoints:
+        resumable = truncated_list(page.resumable, MAX_LISTED_NAMES)
+        warnings.append(
+            f"{truncated_list(page.lost_checkpoints, MAX_LISTED_NAMES)} will restart without checkpoints"
+            + (f"; use --keep-checkpoints to resume {resumable}" if resumable else "")
+        )
+    return [retry(page), *(f"warning: {warning}" for warning in warnings)]
 
 
 def _retried_task_label(task: RetryTaskPage) -> str:

@@ -188,12 +188,15 @@ class Client:
         return await self._done("resume", ref, key=key)
 
     async def retry(
-        self, ref: str, *, key: str = "", document: Submission | None = None, may_lose: bool = False
+        self, ref: str, *, key: str = "", document: Submission | None = None, may_lose: bool = False, **options: Any
     ) -> Done:
         kwargs = {"source": document.source, "may_lose": may_lose} if document else {}
+        kwargs |= {name: value for name, value in options.items() if value}
         return await self._done("retry", ref, key=key, **kwargs)
 
-    async def preview_retry(self, ref: str, *, document: Submission | None = None) -> RetryPage:
+    async def preview_retry(
+        self, ref: str, *, document: Submission | None = None, task: str = "", keep_checkpoints: bool = False
+    ) -> RetryPage:
         self.network._call("preview_retry", ref=ref)
         return self.network.retry_page
 

@@ -86,7 +86,7 @@ def test_retry_first_lists_the_tasks_that_will_rerun(ffd: Ffd, running: Network)
     running.retry_page = RetryPage(workflow="hello.1", again=rerun_tasks, again_count=3, kept_count=2, lost=("merge",))
     summary = (
         "hello.1: 3 of 5 tasks run again: shard (1 of 3 items), merge, new (new); "
-        "the updated workflow file discards the results of merge\n"
+        "the retry discards the results of merge\n"
     )
     result = ffd("retry", "hello.1")
     assert (result.stderr, result.stdout) == (summary, "hello.1 running\n")

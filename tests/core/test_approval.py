@@ -199,7 +199,7 @@ def test_updated_workflow_file_determines_whether_a_retry_needs_approval(before:
     if before:
         approve(cluster)
         cluster.run()
-    cluster.send(Retry(workflow=1, mended=compile_spec(f"tasks: {{t: {{run: a{after}}}}}")))
+    cluster.send(Retry(workflow=1, mended=compile_spec(f"tasks: {{t: {{run: a{after}}}}}"), by="anna"))
     assert cluster.states()["t"] == ("unapproved" if after else "open")
     if after:
         approve(cluster)

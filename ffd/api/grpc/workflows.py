@@ -110,6 +110,11 @@ class Workflows(workflows_grpc.WorkflowsBase):
     async def Cancel(self, access: Access, request: pb.CancelRequest) -> Done:
         return await access.control(Cancel, request.ref, request.project, request.key, now=request.now)
 
+    @unary("cancel")
+    async def CancelItem(self, access: Access, request: pb.CancelItemRequest) -> Done:
+        item = request.item if request.HasField("item") else -1
+        return await access.cancel_item(request.ref, request.project, request.key, request.task, item)
+
     @unary("suspend")
     async def Suspend(self, access: Access, request: pb.ControlRequest) -> Done:
         return await access.control(Suspend, request.ref, request.project, request.key)
@@ -125,11 +130,14 @@ class Workflows(workflows_grpc.WorkflowsBase):
     @unary("retry")
     async def RetryWith(self, access: Access, request: pb.RetryWithRequest) -> Done:
         change = await self._compile_update(access, request)
-        return await access.retry(request.ref, request.project, request.key, change, may_lose=request.may_lose)
+        return await access.retry(
+            request.ref, request.project, request.key, change, request.may_lose, request.task, request.keep_checkpoints
+        )
 
     @unary("preview_retry")
     async def PreviewRetry(self, access: Access, request: pb.RetryWithRequest) -> RetryPage:
-        return await access.preview_retry(request.ref, request.project, await self._compile_update(access, request))
+        change = await self._compile_update(access, request)
+        return await access.preview_retry(request.ref, request.project, change, request.task, request.keep_checkpoints)
 
     async def _compile_update(self, access: Access, request: pb.RetryWithRequest) -> Change | None:
         if not request.HasField("document"):

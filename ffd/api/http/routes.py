@@ -130,6 +130,10 @@ async def cancel(call: Call) -> Done:
     return await call.access.control(Cancel, call.path["id"], call.query.project, call.key, now=now)
 
 
+async def cancel_item(call: Call) -> Done:
+    return await call.access.cancel_item(call.path["id"], call.query.project, call.key, call.body.task, call.body.item)
+
+
 async def suspend(call: Call) -> Done:
     return await call.access.control(Suspend, call.path["id"], call.query.project, call.key)
 
@@ -139,14 +143,17 @@ async def resume(call: Call) -> Done:
 
 
 async def retry(call: Call) -> Done:
-    may_lose = call.body.may_lose
+    body, change = call.body, await _compile_update(call)
     return await call.access.retry(
-        call.path["id"], call.query.project, call.key, await _compile_update(call), may_lose=may_lose
+        call.path["id"], call.query.project, call.key, change, body.may_lose, body.task, body.keep_checkpoints
     )
 
 
 async def preview_retry(call: Call) -> RetryPage:
-    return await call.access.preview_retry(call.path["id"], call.query.project, await _compile_update(call))
+    body, change = call.body, await _compile_update(call)
+    return await call.access.preview_retry(
+        call.path["id"], call.query.project, change, body.task, body.keep_checkpoints
+    )
 
 
 async def _compile_update(call: Call) -> Change | None:
@@ -334,6 +341,10 @@ ROUTES: tuple[Route, ...] = (
     Route("GET", W + "/{id}", "get", "Get a workflow", get, WorkflowPage, shapes.Scope),
     Route("DELETE", W + "/{id}", "cancel", "Cancel a workflow", cancel, Done, shapes.CancelOptions),
     Route("POST", W + "/{id}:cancel", "cancel", "Cancel a workflow", cancel, Done, shapes.Scope, shapes.CancelBody),
+    Route(
+        "POST", W + "/{id}:cancel_item", "cancel", "Fail one item of a task without retrying it", cancel_item, Done,
+        shapes.Scope, shapes.CancelItemBody,
+    ),
     Route("POST", W + "/{id}:suspend", "suspend", "Suspend a workflow", suspend, Done, shapes.Scope, shapes.Body),
     Route("POST", W + "/{id}:resume", "resume", "Resume a workflow", resume, Done, shapes.Scope, shapes.Body),
     Route(

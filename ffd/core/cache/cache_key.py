@@ -3,40 +3,51 @@
 Items with the same cache key can share a result. The key is a hash of:
 
 * The project, and the submission directory if the runtime can access files there.
-* The task definition: `HASHED_FIELDS`, the gang settings, and the fields that `render_task` evaluates.
-* The item's index and fan-out values, unless the task's expressions already use `item` or `matrix`.
-* The digests of the files in `cache.files`.
-* The IDs of the attempts that produced the upstream results, so that rerunning a dependency changes the key.
-  `document.cache.requires_same_result` exempts some dependencies.
-* All params and upstream outputs, if the program read its inputs through the SDK.
+* The item's work, as `workflow.same_work` defines it. An upstream result is identified by the ID of the attempt that
+  produced it, so rerunning a dependency changes the key.
+* Whatever else is needed to tell the item from the other items of its fan-out (see `item_identity`).
 
 If the task sets its own `cache.key`, that value is hashed instead of the directory, the definition, the upstream
 attempts and the inputs read through the SDK. Results are then shared between workflows with the same name.
 
-Changing what this module hashes invalidates all existing cached results.
+Changing what this module hashes invalidates cached results. If the old results are known to be correct, keep them
+reachable through `TaskFingerprint.legacy`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from hashlib import blake2b
 from typing import Any, Final, cast
 
 import msgspec
 
-from ffd.core.document.cache import ITEM, RUN_DIR, mentions, names_used, requires_same_result
+from ffd.core.cache.item_identity import ItemIdentity, identity_values, item_identity
+from ffd.core.document.cache import RUN_DIR, mentions
 from ffd.core.expr import ExprError
 from ffd.core.spec import Task
-from ffd.core.workflow.expr_context import ExprContext, late_params, output_values
+from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.same_work import (
+    PROGRAM_FIELDS,
+    declared_files,
+    encode,
+    program,
+    stable_name,
+    upstream_tasks,
+    visible_params,
+)
 
 # (argv, function arguments, environment, files, working directory, checkpoint path)
 RenderedTask = tuple[tuple[str, ...], dict[str, Any], dict[str, str], dict[str, str], str, str]
-# The task fields that contain no expressions and are hashed as they are.
-HASHED_FIELDS: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
+HASHED_FIELDS: Final = PROGRAM_FIELDS  # the task fields that contain no expressions and are hashed as they are
 # A task does not use the cache if one of its dependencies has one of these outcomes (see `workflow.outcomes`).
 UNCACHEABLE_OUTCOMES: Final = frozenset({"failed", "allowed", "blocked", "cancelled"})
 KEY_BYTES: Final = 16
-_encode = msgspec.msgpack.Encoder(order="deterministic").encode
+# Part of every key with `cache.files`. It excludes the results of earlier releases, which did not check that the files
+# were still unchanged when the task ran.
+VERIFIED_FILES: Final = "verified"
 
 
 def render_task(live: LiveWorkflow, task: LiveTask, item: int, shared: dict[str, str]) -> RenderedTask:
@@ -81,8 +92,11 @@ class TaskFingerprint(msgspec.Struct, gc=False):
     """The part of the cache key that is the same for all instances (items) of a task."""
 
     digest: bytes  # empty if the task can neither use nor produce cached results
-    names_item: bool  # the task's expressions use `item` or `matrix`, so the key needs no item index
-    inputs: bytes = b""  # digest of all params and upstream outputs; computed on first use
+    names_item: bool  # the task's expressions use `item` or `matrix`
+    inputs: bytes = b""  # digest of the params and upstream outputs that the SDK can read; computed on first use
+    identity: ItemIdentity = "expressions"  # what else tells the items apart if `names_item` is set
+    legacy: TaskFingerprint | None = None  # yields the keys of storage format 3, if they differ and can be trusted
+    is_legacy: bool = False
 
 
 def task_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
@@ -122,15 +136,16 @@ def item_cache_key(
             rendered: Any = [values.string(text) for text in spec.cache.key]
         else:
             rendered = render_task(live, task, item, shared)
-        item_values = (item, values.binding()) if spec.is_fanout and not fingerprint.names_item else None
-        encoded = _encode((rendered, item_values))
+        identity = fingerprint.identity if fingerprint.names_item else "index"
+        item_values = identity_values(spec, identity, item, values.binding()) if spec.is_fanout else None
+        encoded = encode((rendered, item_values))
     except (ExprError, ValueError, OverflowError):
         return ""  # the item will fail at launch, or it has a value that cannot be encoded
     return blake2b(fingerprint.digest + encoded, digest_size=KEY_BYTES).hexdigest()
 
 
 def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, item: int, key: str) -> str:
-    """Extend a cache key with all params and upstream outputs, for a task that reads them through the SDK.
+    """Extend a cache key with the params and upstream outputs, for a task that reads them through the SDK.
 
     Return `key` unchanged if it is empty or if the task defines its own `cache.key`.
     """
@@ -139,47 +154,57 @@ def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, ite
         return key
     if not fingerprint.inputs:
         needs = sorted(need.task for need in spec.needs if live.tasks[need.task].row.state == "succeeded")
-        inputs = (live.row.params | late_params(live, name), [(need, output_values(live, need)) for need in needs])
-        fingerprint.inputs = blake2b(_encode(inputs), digest_size=KEY_BYTES).digest()
-    item_values = _encode(ExprContext(live, spec, item).binding())
+        params = live.row.params if fingerprint.is_legacy else visible_params(live.dag, live.row.params, name)
+        rename = str if fingerprint.is_legacy else partial(stable_name, live.dag)
+        inputs = ({**params, **late_params(live, name)}, [(rename(need), output_values(live, need)) for need in needs])
+        fingerprint.inputs = blake2b(encode(inputs), digest_size=KEY_BYTES).digest()
+    item_values = encode(ExprContext(live, spec, item).binding())
     return blake2b(key.encode() + fingerprint.inputs + item_values, digest_size=KEY_BYTES).hexdigest()
 
 
 def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
-    spec, row = task.vertex.spec, live.row
+    spec = task.vertex.spec
     assert spec.cache is not None
-    names_item = any(name.startswith(("item", "matrix.")) for name in names_used(spec))
     # A result that depends on an upstream failure or on the run directory is valid only in this workflow.
-    is_run_specific = any(live.tasks[need.task].outcome in UNCACHEABLE_OUTCOMES for need in spec.needs)
-    if not spec.cache.key:
-        names_item = names_item and not mentions(spec, ITEM)
-        is_run_specific = is_run_specific or mentions(spec, RUN_DIR)
-    if is_run_specific or not all(map(row.file_digests.get, spec.cache.files)):
-        return TaskFingerprint(b"", names_item)
-    files = [(path, row.file_digests[path]) for path in sorted(spec.cache.files)]
-    if spec.cache.key:
-        parts: Any = ("key", row.project, row.name, spec.name, files)
+    is_run_specific = any(live.tasks[need.task].outcome in UNCACHEABLE_OUTCOMES for need in spec.needs) or (
+        not spec.cache.key and mentions(spec, RUN_DIR)
+    )
+    if is_run_specific or not all(map(live.row.file_digests.get, spec.cache.files)):
+        return TaskFingerprint(b"", False)
+    identity = item_identity(spec, foreach_values(live, spec))
+    upstream = [] if spec.cache.key else upstream_tasks(live, spec)
+    digest = _digest(live, spec, upstream, partial(stable_name, live.dag))
+    if identity is None:
+        fingerprint = TaskFingerprint(digest, False)
     else:
-        gang = (spec.gang.replicas, spec.gang.min_replicas, spec.gang.launcher, spec.gang.success)
-        definition = [getattr(spec, field) for field in HASHED_FIELDS]
-        parts = ("all", row.project, row.base_dir, definition, gang, files, _upstream_origins(live, spec))
-    return TaskFingerprint(blake2b(_encode(parts), digest_size=KEY_BYTES).digest(), names_item)
+        fingerprint = TaskFingerprint(digest, True, identity=identity)
+    # Format 3 hashed the real names of sub-workflow tasks, and only the expressions of an item. With a custom key, the
+    # stored result of one item may therefore come from an item with other values.
+    has_other_names = any(name in live.dag.enclosing for name in (spec.name, *(n.task for n in spec.needs), *upstream))
+    if (has_other_names or fingerprint.identity != "expressions") and not (spec.cache.key and identity == "index"):
+        legacy_digest = _digest(live, spec, upstream, str)
+        fingerprint.legacy = TaskFingerprint(legacy_digest, fingerprint.names_item, is_legacy=True)
+    return fingerprint
 
 
-def _upstream_origins(live: LiveWorkflow, spec: Task) -> list[Any]:
-    """Identify the upstream results that a task's cache key covers, so that rerunning a dependency changes the key.
+def _digest(live: LiveWorkflow, spec: Task, upstream: list[str], rename: Callable[[str], str]) -> bytes:
+    """Hash everything that the items of a task have in common. `rename` gives the name under which a task is hashed."""
+    assert spec.cache is not None
+    row, files = live.row, declared_files(spec, live.row.file_digests)
+    if spec.cache.key:
+        parts: tuple[Any, ...] = ("key", row.project, row.name, rename(spec.name), files)
+    else:
+        origins = [(rename(name), live.tasks[name].row.state, _origins(live, name)) for name in upstream]
+        parts = ("all", row.project, row.base_dir, *program(spec, rename(spec.name)), files, origins)
+    return blake2b(encode((*parts, VERIFIED_FILES) if files else parts), digest_size=KEY_BYTES).digest()
 
-    Return one tuple per dependency: its name, its state, and the attempts that produced its outputs. Omit the
-    dependencies that can rerun without invalidating the result (see `requires_same_result`).
-    """
-    workflow, dependencies = live.row.id, []
-    for name in sorted(need.task for need in spec.needs if requires_same_result(need, spec, live.dag.tasks)):
-        task = live.tasks[name]
-        origins = [
-            (workflow, name, number if task.vertex.spec.is_fanout else -1, item.number)
-            if (origin := item.origin) is None
-            else (origin.workflow, origin.task, origin.item, origin.attempt)
-            for number, item in enumerate(task.items)
-        ]
-        dependencies.append((name, task.row.state, origins))
-    return dependencies
+
+def _origins(live: LiveWorkflow, name: str) -> list[tuple[int, str, int, int]]:
+    """Return the ID of the attempt that produced the result of each item of a task, in this or an earlier workflow."""
+    task = live.tasks[name]
+    return [
+        (live.row.id, name, number if task.vertex.spec.is_fanout else -1, item.number)
+        if (origin := item.origin) is None
+        else (origin.workflow, origin.task, origin.item, origin.attempt)
+        for number, item in enumerate(task.items)
+    ]

@@ -31,6 +31,7 @@ ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory d
 _PROGRAM = re.compile(
     r"(?<![\w./$}~-])((?:\./)?[\w-][\w./-]*\.(?:py|sh|bash|R|jl|pl|lua|js|ipynb|ya?ml|toml|cfg|ini))\b"
 )
+_OUTPUT = re.compile(r"tasks\.(\w+)\.(?:succeeded\.)?(?:outputs|artifacts)\.(\w+)")
 _REDIRECTION = re.compile(r">\s{0,4}[\"']?$")  # A shell redirection, which marks the next file name as an output.
 _MODULE = re.compile(r"\bpython[\d.]*\s+-m\s+([\w.]+)")
 _INSTALLED_MODULES = frozenset(
@@ -96,7 +97,12 @@ def sources(task: Task) -> Iterator[str]:
     """Yield the text of each expression that contributes to the task's cache key, e.g. `params.lr`."""
     if task.cache is not None and task.cache.key:
         yield from _expressions_in(task.cache.key)
-        return
+    else:
+        yield from template_sources(task)
+
+
+def template_sources(task: Task) -> Iterator[str]:
+    """Yield the text of each expression in the task's script, arguments, environment, files and paths."""
     yield from task.bindings.values()
     yield from _expressions_in(
         (*task.argv, *task.env.values(), *task.files.values(), *task.file_names.values(), task.workdir)
@@ -150,13 +156,18 @@ def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task]) -> b
     are not plain values, because the data that they point to can change.
     """
     parent = tasks[need.task]
-    if parent.cache is not None:
+    if parent.cache is not None or parent.is_workflow:
         return True
+    outputs = outputs_read(task, parent)
+    return not outputs or any(parent.outputs[name] == "uri" or parent.is_artifact(name) for name in outputs)
+
+
+def outputs_read(task: Task, parent: Task) -> list[str]:
+    """Return the outputs and artifacts of `parent` that the cache key or the `foreach` of `task` uses."""
     foreach_sources = task.foreach.expressions if isinstance(task.foreach, Template) else ()
     names = (name for source in (*sources(task), *foreach_sources) for name in references(source))
-    used = {name.replace(f"tasks.{need.task}.succeeded.", f"tasks.{need.task}.", 1) for name in names}
-    kinds = [kind for output, kind in parent.outputs.items() if f"tasks.{need.task}.outputs.{output}" in used]
-    return not kinds or "uri" in kinds or any(name.startswith(f"tasks.{need.task}.artifacts.") for name in used)
+    matches = filter(None, map(_OUTPUT.match, names))
+    return [match[2] for match in matches if match[1] == parent.name and match[2] in parent.outputs]
 
 
 # ------------------------------------------------------------------------------------------------------------- Warnings

@@ -8,11 +8,14 @@
 
 from __future__ import annotations
 
-from ffd.core.commands import Approve
+from collections.abc import Sequence
+
+from ffd.core.commands import Approve, Retry
 from ffd.core.event_text import any_of
 from ffd.core.handlers.preconditions import no_task
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.outcomes import is_rejected
 from ffd.errors import Refusal
 
 
@@ -66,9 +69,36 @@ def _ago(ms: int) -> str:
     return f"{duration_text(ms - ms % (60_000 if ms >= 3_600_000 else 1_000))} ago"
 
 
-def may_approve(approvers: tuple[str, ...], command: Approve) -> bool:
+def may_approve(approvers: tuple[str, ...], command: Approve | Retry) -> bool:
     identities = (f"user:{command.by}", *(f"group:{group}" for group in command.groups))
     return command.is_admin or not set(identities).isdisjoint(approvers)
+
+
+def check_weakened_gates(live: LiveWorkflow, gates: Sequence[str], command: Retry) -> None:
+    """Raise `Refusal` unless the sender of a retry could approve each task whose approval the retry weakens."""
+    for name in gates:
+        approvers = live.dag.tasks[name].approve
+        if not may_approve(approvers, command):
+            raise Refusal(
+                f"{command.by or 'an unnamed user'} is not allowed to remove or weaken the approval of "
+                f"{live.handle}/{name}",
+                code="forbidden",
+                hint=f"keep the task's approvers and the dependencies on it, or ask "
+                f"{any_of((*approvers, 'an administrator'))} to retry the workflow",
+            )
+
+
+def standing_rejections(live: LiveWorkflow, rerun: Sequence[str], command: Retry) -> tuple[str, ...]:
+    """Return the rejected tasks in `rerun` that must keep blocking their downstream tasks until they are approved.
+
+    An approver can lift a rejection with an updated workflow file, for example to skip the task.
+    """
+    return tuple(
+        name
+        for name in rerun
+        if is_rejected(live.tasks[name].row)
+        and not (command.mended and may_approve(live.dag.tasks[name].approve, command))
+    )
 
 
 def _refuse_by_state(live: LiveWorkflow, task: LiveTask, command: Approve) -> Refusal | None:

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from ffd.core import events as ev
-from ffd.core.cache.cache_key import item_cache_key, task_fingerprint, with_inputs
+from ffd.core.cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
 from ffd.core.cache.result_cache import WILDCARD_PATH, artifact_paths
 from ffd.core.document.cache import has_file_artifacts
 from ffd.core.handlers.step_context import StepContext
@@ -22,8 +22,17 @@ from ffd.core.model import AttemptId, Origin, Result
 from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.spec import Task
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 
 BYTES_PER_WORK_UNIT: Final = 8 << 10  # copying this many output bytes costs one unit of the step's work budget
+OUTPUT_TYPES: Final[dict[str, tuple[type, ...]]] = {
+    "string": (str,),
+    "uri": (str,),
+    "int": (int,),
+    "float": (float,),
+    "bool": (bool,),
+    "json": (str, int, float, bool, list, dict, type(None)),
+}
 
 
 def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
@@ -55,15 +64,19 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
 def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
     """Return a task instance's cached result, or None if there is no usable result.
 
-    A result is unusable if it has expired, or if one of its artifacts was modified or deleted.
+    A result is unusable if it has expired, if it does not fit the declared outputs, or if one of its artifacts
+    was modified or deleted.
     """
     spec, results = task.vertex.spec, work.state.result_cache
     if not len(results) or spec.cache is None:
         return None
     fingerprint = task_fingerprint(live, task)
-    key = item_cache_key(live, fingerprint, spec.name, number, work.contents.setdefault((live.row.id, spec.name), {}))
-    entry = results.find(key) or results.find(with_inputs(live, fingerprint, spec.name, number, key))
-    if entry is None:
+    entry = _find(work, live, fingerprint, spec.name, number)
+    if entry is None and fingerprint.legacy is not None:
+        entry = _find(work, live, fingerprint.legacy, spec.name, number)
+        if entry is not None and fingerprint.identity != "expressions" and entry[0].origin.item != number:
+            return None  # several items shared this key, and another one stored the result
+    if entry is None or not _fits_outputs(spec, entry[0]):
         return None
     result, size_bytes = entry
     if _has_stale_artifact(live, spec, result):
@@ -72,6 +85,24 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
         return None
     work.budget -= size_bytes // BYTES_PER_WORK_UNIT
     return result
+
+
+def _find(
+    work: StepContext, live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, number: int
+) -> tuple[Result, int] | None:
+    """Look up an item's result, which has a longer key if its program read its inputs through the SDK."""
+    results = work.state.result_cache
+    key = item_cache_key(live, fingerprint, name, number, work.contents.setdefault((live.row.id, name), {}))
+    return results.find(key) or results.find(with_inputs(live, fingerprint, name, number, key))
+
+
+def _fits_outputs(spec: Task, result: Result) -> bool:
+    """Return whether a result has the outputs that the task declares now. A custom `cache.key` does not cover them."""
+    outputs, warnings = result.outputs, result.warnings
+    return all(
+        name in outputs and type(outputs[name]) in ((dict,) if spec.is_artifact(name) else OUTPUT_TYPES[kind])
+        for name, kind in spec.outputs.items()
+    ) and (bool(warnings) or outputs.keys() <= spec.outputs.keys())  # an undeclared output comes with a warning
 
 
 def _has_stale_artifact(live: LiveWorkflow, spec: Task, result: Result) -> bool:
@@ -87,11 +118,15 @@ def _has_stale_artifact(live: LiveWorkflow, spec: Task, result: Result) -> bool:
 def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
     """Cache the result of a task instance that ran successfully.
 
-    A result that lacks a declared output is not cached, because another run might produce the output.
+    A result that lacks a declared output is not cached, because another run might produce the output. Neither is
+    a result that its key does not describe, because `cache.files` were edited or the item resumed from a checkpoint of
+    other work.
     """
     spec, item, limits = task.vertex.spec, task.items[attempt.item], work.state.limits
     outputs = item.outputs or {}
     if any(name not in outputs for name in spec.outputs):
+        return
+    if EDITED_FILES_WARNING in (item.warnings or ()) or task.row.has_outdated_checkpoints:
         return
     fingerprint = task_fingerprint(live, task)
     key = item_cache_key(

@@ -21,15 +21,15 @@ from ffd.core.events import (
     WorkflowResumed,
     WorkflowSuspended,
 )
-from ffd.core.handlers.approval import refuse
+from ffd.core.handlers.approval import check_weakened_gates, refuse, standing_rejections
 from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_if_full, refuse_reuse
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Cause
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveWorkflow
-from ffd.core.workflow.retry_plan import discarded_results_error, not_finished_error, plan_retry
-from ffd.core.workflow.spec_diff import diff_spec
+from ffd.core.workflow.retry_plan import discarded_results_error, not_finished_error, remaining_failure
+from ffd.core.workflow.retry_review import RetryReview, review_retry
 from ffd.errors import Refusal, Unavailable
 
 
@@ -39,7 +39,7 @@ def cancel(work: StepContext, command: Cancel) -> None:
     Cancelling again with `ffd cancel --now` also skips the remaining `finally` tasks. If the workflow was suspended
     after it was cancelled, cancelling again lets its `finally` tasks continue.
     """
-    live = _target_workflow(work, command, command.workflow)
+    live = target_workflow(work, command, command.workflow)
     if live is None:
         return
     row = live.row
@@ -47,20 +47,20 @@ def cancel(work: StepContext, command: Cancel) -> None:
         cause = Cause("cancelled", f"cancelled by {command.by or 'an unnamed user'}")
         skip_finally = command.now or row.skip_finally
         work.emit(WorkflowDoomed(command.workflow, "cancelled", skip_finally, cause, command.by))
-    _done(work, command, live)
+    respond_done(work, command, live)
 
 
 def suspend(work: StepContext, command: Suspend) -> None:
-    live = _target_workflow(work, command, command.workflow)
+    live = target_workflow(work, command, command.workflow)
     if live is None:
         return
     if live.row.state != "suspended":
         work.emit(WorkflowSuspended(command.workflow, command.by, stops_clocks=True))
-    _done(work, command, live)
+    respond_done(work, command, live)
 
 
 def resume(work: StepContext, command: Resume) -> None:
-    live = _target_workflow(work, command, command.workflow)
+    live = target_workflow(work, command, command.workflow)
     if live is None:
         return
     if live.row.state == "suspended":
@@ -68,24 +68,24 @@ def resume(work: StepContext, command: Resume) -> None:
             len(live.row.suspensions) % 2 == 1
         )  # false if an older release suspended it without pausing timers
         work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not clocks_paused))
-    _done(work, command, live)
+    respond_done(work, command, live)
 
 
 def set_priority(work: StepContext, command: SetPriority) -> None:
     if not 0 <= command.priority <= 1000:
         work.answer(Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority"))
         return
-    live = _target_workflow(work, command, command.workflow)
+    live = target_workflow(work, command, command.workflow)
     if live is None:
         return
     if live.row.priority != command.priority:
         work.emit(PriorityChanged(command.workflow, command.priority, command.by))
-    _done(work, command, live)
+    respond_done(work, command, live)
 
 
 def approve(work: StepContext, command: Approve) -> None:
     """Approve or reject a task that is waiting for approval. Repeating a decision has no effect."""
-    live = _target_workflow(work, command, command.workflow)
+    live = target_workflow(work, command, command.workflow)
     if live is None:
         return
     refusal = refuse(live, command)
@@ -99,13 +99,13 @@ def approve(work: StepContext, command: Approve) -> None:
             work.emit(TaskEnded(live.row.id, command.task, "failed", cause))
         else:
             work.emit(TaskApproved(live.row.id, command.task, by, command.reason))
-    _done(work, command, live)
+    respond_done(work, command, live)
 
 
 def retry(work: StepContext, command: Retry) -> None:
     """Retry a finished workflow by running its unsuccessful tasks and their downstream tasks as new attempts.
 
-    `core.workflow.retry_plan` selects the tasks.
+    `core.workflow.retry_review` selects the tasks.
     """
     state = work.state
     if _answered_before(work, command, command.workflow):
@@ -129,19 +129,27 @@ def retry(work: StepContext, command: Retry) -> None:
         return
     live = state.take_over(row.id, loaded)
     try:
-        diff = diff_spec(live, command.mended, command.given) if command.mended else None
-        plan = plan_retry(live, diff)
-        if plan.lost and not command.may_lose:
-            raise discarded_results_error(row, plan.lost)
+        review = review_retry(live, command)
+        plan = review.plan
+        check_weakened_gates(live, review.weakened_gates, command)
+        if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
+            raise discarded_results_error(row, plan.lost, plan.lost_checkpoints, review.resumable)
     except Refusal as refusal:
         state.unload_workflow(row.id)
         work.answer(refusal)
         return
+    work.emit(_reopening(live, command, review, state.limits.portion_count))
+    respond_done(work, command, live)
+
+
+def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
+    """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself."""
+    row, diff, plan = live.row, review.diff, review.plan
     waiting = tuple(name for name in plan.waiting if name in live.tasks)
-    tasks = (diff.dag if diff else live.dag).tasks
+    tasks = diff.dag.tasks
     need_approval = tuple(name for name, _ in plan.partly if tasks[name].approve)
     partly = [entry for entry in plan.partly if entry[0] not in need_approval]
-    items, later = _first_items(live, partly, state.limits.portion_count)
+    items, later = _first_items(live, partly, budget)
     event = WorkflowReopened(
         row.id,
         row.round + 1,
@@ -153,11 +161,16 @@ def retry(work: StepContext, command: Retry) -> None:
         notes_round=True,
         file_digests=command.file_digests,
         asks=need_approval,
+        given=diff.given,
+        outdated_items=review.outdated_items,
+        outdated_checkpoints=review.outdated_checkpoints,
+        rejected=standing_rejections(live, (*waiting, *need_approval), command),
+        weakened_gates=review.weakened_gates,
+        cause=remaining_failure(live, diff.dag, plan) if command.task else None,
     )
-    if diff is not None:
-        event = replace(event, mended=msgspec.msgpack.encode(diff.dag.spec), params=diff.params)
-    work.emit(event)
-    _done(work, command, live)
+    if command.mended is None:
+        return event
+    return replace(event, mended=msgspec.msgpack.encode(diff.dag.spec), params=diff.params)
 
 
 def _loaded(command: Retry, state: State) -> State | None:
@@ -195,7 +208,7 @@ def _first_items(
     return tuple(items), tuple(later)
 
 
-def _target_workflow(work: StepContext, command: AnyCommand, workflow: int) -> LiveWorkflow | None:
+def target_workflow(work: StepContext, command: AnyCommand, workflow: int) -> LiveWorkflow | None:
     """Return the unfinished workflow that a command applies to.
 
     If the command is a duplicate, or the workflow is unknown or finished, respond to the client and return None.
@@ -218,7 +231,7 @@ def _answered_before(work: StepContext, command: AnyCommand, workflow: int) -> b
     return True
 
 
-def _done(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
+def respond_done(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
     scope = key_scope(command)
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, live.row.id))

@@ -55,6 +55,7 @@ def submit(work: StepContext, command: Submit) -> None:
             {**spec.labels, **command.labels},
             command.no_cache,
             command.file_digests,
+            command.given,
         )
     )
     state.prebuilt = None

@@ -233,14 +233,18 @@ class Dag:
         These are the tasks with a `failed` or `done` dependency on it, and their downstream tasks.
         """
         if name not in self._after_failure:
-            stack = [child for child, ends in self.vertices[name].children if "failed" in ends]
-            reached = dict.fromkeys(stack)
-            while stack:
-                children = [child for child, _ in self.vertices[stack.pop()].children if child not in reached]
-                reached.update(dict.fromkeys(children))
-                stack.extend(children)
+            reached = dict.fromkeys(child for child, ends in self.vertices[name].children if "failed" in ends)
+            self.add_downstream(reached)
             self._after_failure[name] = frozenset(reached)
         return self._after_failure[name]
+
+    def add_downstream(self, names: dict[str, None]) -> None:
+        """Add every task that depends on one of `names`, directly or indirectly, to `names`."""
+        stack = list(names)
+        while stack:
+            children = [child for child, _ in self.vertices[stack.pop()].children if child not in names]
+            names.update(dict.fromkeys(children))
+            stack.extend(children)
 
     def first_after_failure(self, name: str) -> int:
         """Return the index of the first task, in file order, that still runs after the task `name` fails.

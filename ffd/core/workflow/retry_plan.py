@@ -10,18 +10,24 @@ The first matching case applies:
 A task therefore never keeps a result if an upstream task runs again. A partly failed fan-out reruns only its
 unsuccessful items, unless an upstream task runs again. Tasks that are changed by an updated workflow file are treated
 like failed tasks (see `spec_diff`).
+
+`ffd retry REF/TASK` applies the same rules, but only to the failure of that task (see `select_tasks`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from ffd.core.model import Workflow
-from ffd.core.workflow.dag import Dag
-from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.model import Cause, Workflow
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR
+from ffd.core.text import did_you_mean, some
+from ffd.core.workflow.dag import Dag, is_met
+from ffd.core.workflow.live import RETRYABLE_STATES, LiveTask, LiveWorkflow
 from ffd.core.workflow.spec_diff import SpecDiff
 from ffd.errors import Refusal
 
@@ -35,55 +41,126 @@ class RetryPlan(msgspec.Struct, frozen=True):
         waiting: The tasks that rerun in full, and any new tasks.
         partly: The tasks that rerun only their unsuccessful instances, each with the number of those instances.
         lost: The tasks whose successful results are discarded only because the workflow file changed.
+        lost_checkpoints: The unsuccessful tasks whose checkpoints are discarded for the same reason.
     """
 
     waiting: tuple[str, ...] = ()
     partly: tuple[tuple[str, int], ...] = ()
     lost: tuple[str, ...] = ()
+    lost_checkpoints: tuple[str, ...] = ()
 
     def names(self) -> dict[str, None]:
         """Return the names of all tasks to rerun, in a deterministic order."""
         return dict.fromkeys((*self.waiting, *(name for name, _ in self.partly)))
 
 
-def plan_retry(live: LiveWorkflow, diff: SpecDiff | None = None) -> RetryPlan:
+def plan_retry(live: LiveWorkflow, diff: SpecDiff | None = None, only: Collection[str] | None = None) -> RetryPlan:
     """Plan the retry of a finished workflow. `diff` describes the changes in an updated workflow file.
 
+    If `only` is given, unsuccessful tasks outside it are left as they are, unless they depend on a task that reruns.
     Raise `Refusal` with the code `conflict` if the workflow succeeded and no task needs to run again.
     """
-    plan = _build_plan(live, diff.dag, diff.changed) if diff else _build_plan(live, live.dag, frozenset())
+    unchanged = SpecDiff(live.dag, live.row.params, frozenset(), ())
+    diff = diff or unchanged
+    plan = _build_plan(live, diff, only)
     if live.row.state == "succeeded" and not plan.names():
         message = f"{live.row.handle} succeeded: there is nothing to retry"
         raise Refusal(message, code="conflict", hint="to rerun the whole workflow, submit it again")
-    if diff is None:
+    if diff.dag is live.dag and not diff.changed:
         return plan
-    reset_anyway = _build_plan(live, live.dag, frozenset()).waiting
-    dropped = (name for name in (*plan.waiting, *diff.gone) if name in live.tasks and name not in reset_anyway)
-    lost = tuple(name for name in dropped if _has_results(live.tasks[name]))
-    return RetryPlan(plan.waiting, plan.partly, lost)
+    reset_anyway = set(_build_plan(live, unchanged, only).waiting)
+    dropped = [name for name in (*plan.waiting, *diff.gone) if name in live.tasks and name not in reset_anyway]
+    lost = tuple(name for name in dropped if has_results(live.tasks[name]))
+    lost_checkpoints = tuple(name for name in dropped if name in diff.dag.tasks and has_checkpoints(live.tasks[name]))
+    return RetryPlan(plan.waiting, plan.partly, lost, lost_checkpoints)
 
 
-def _has_results(task: LiveTask) -> bool:
+def select_tasks(live: LiveWorkflow, diff: SpecDiff, name: str) -> tuple[set[str], list[str]]:
+    """Return the tasks that `ffd retry REF/TASK` starts from: (unsuccessful tasks to retry, other tasks to repeat).
+
+    A sub-workflow stands for its tasks. A failed task comes with the tasks that its failure cancelled. A `finally` task
+    comes with the unsuccessful `finally` tasks, so that none of their failures shows in `run.state`.
+    """
+    dag, handle = diff.dag, live.handle
+    if name not in dag.tasks:
+        hint = did_you_mean(name, dag.names) or f"run `ffd get {handle}` to list its tasks"
+        raise Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)
+    named = [name]
+    if dag.tasks[name].is_workflow:
+        named += filter(re.compile(rf"{name}(_\d+)?{SUBWORKFLOW_SEPARATOR}").match, dag.main_names)
+    unsuccessful = {other: task for other, task in live.tasks.items() if task.row.state in RETRYABLE_STATES}
+    only = {other for other in named if other in unsuccessful}
+    repeated = [] if only else named
+    only |= {
+        other
+        for other, task in unsuccessful.items()
+        if (task.row.state == "cancelled" and task.row.cause and task.row.cause.task in only)
+        or (dag.vertices[name].is_final and task.vertex.is_final)
+    }
+    rerun = _build_plan(live, replace(diff, changed=diff.changed.union(repeated)), only).names()
+    for need in dag.tasks[name].needs:
+        if need.task not in rerun and need.task not in named and not is_met(need, live.tasks[need.task].outcome):
+            state = live.tasks[need.task].row.state
+            raise Refusal(
+                f"{handle}/{name} cannot run, because its dependency {need.task} ended as {state}",
+                code="conflict",
+                field="task",
+                hint=f"retry {handle}/{need.task} or the whole workflow instead",
+            )
+    return only, repeated
+
+
+def remaining_failure(live: LiveWorkflow, dag: Dag, plan: RetryPlan) -> Cause | None:
+    """Return why the workflow cannot succeed even if all tasks in `plan` do, or None if it can."""
+    rerun = plan.names()
+    kept = {name: live.tasks[name].row for name in dag.names if name not in rerun}
+    for name, row in kept.items():
+        if row.state == "failed" and row.cause is not None and not dag.is_failure_allowed(name):
+            return replace(row.cause, task=name)
+    cancelled = next((name for name, row in kept.items() if row.state == "cancelled"), "")
+    return Cause("need", "it was cancelled and has not been retried", task=cancelled) if cancelled else None
+
+
+def has_results(task: LiveTask) -> bool:
     return task.row.state == "succeeded" or any(item.state == "succeeded" for item in task.items)
 
 
-def _build_plan(live: LiveWorkflow, dag: Dag, changed: frozenset[str]) -> RetryPlan:
-    """Select the tasks of `dag` to rerun in a manual retry.
+def has_checkpoints(task: LiveTask, *, in_any_path: bool = False) -> bool:
+    """Return whether an unsuccessful item may have a checkpoint that a reset of the task would discard.
 
-    `changed` names the tasks that an updated workflow file adds or modifies. They always rerun in full.
+    A reset leaves the files in the task's own `checkpoint.path` in place. Set `in_any_path` to count them too.
     """
+    checkpoint = task.vertex.spec.checkpoint
+    has_directory = checkpoint is not None and (in_any_path or not checkpoint.path)
+    return any(
+        item.checkpoint is not None or (has_directory and item.number > task.row.attempts_before)
+        for item in task.items
+        if item.state in RETRYABLE_STATES
+    )
+
+
+def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None) -> RetryPlan:
+    """Select the tasks to rerun in a manual retry. The tasks in `diff.changed` always rerun in full."""
+    dag, changed = diff.dag, diff.changed
     states = {name: "changed" if name in changed else live.tasks[name].row.state for name in dag.names}
     candidates = [name for name, state in states.items() if state in ("failed", "cancelled", "changed")]
-    required = [name for name in candidates if states[name] != "failed" or not dag.is_failure_allowed(name)]
-    roots = required or candidates
+    if only is None:
+        required = [
+            name
+            for name in candidates
+            if states[name] != "failed" or not dag.is_failure_allowed(name) or name in diff.resumed
+        ]
+        roots = required or candidates
+    else:
+        roots = [name for name in candidates if name in only or name in changed or name in diff.resumed]
     if not roots:
-        return RetryPlan() if live.row.state == "succeeded" else RetryPlan(dag.finally_names)
+        return RetryPlan() if live.row.state == "succeeded" or only is not None else RetryPlan(dag.finally_names)
     main = [name for name in roots if not dag.vertices[name].is_final]
     rerun = dict.fromkeys(main or roots)
     for name in tuple(rerun):
         if states[name] == "failed":
             rerun.update(dict.fromkeys(_failed_producers(live, dag, name)))
-    _add_downstream(dag, rerun)
+    dag.add_downstream(rerun)
     if main:
         rerun.update(dict.fromkeys(dag.finally_names))
     waiting: list[str] = []
@@ -112,14 +189,6 @@ def _failed_producers(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:
     return [need.task for need in dag.tasks[name].needs if live.tasks[need.task].row.state == "failed"]
 
 
-def _add_downstream(dag: Dag, rerun: dict[str, None]) -> None:
-    stack = list(rerun)
-    while stack:
-        children = [child for child, _ in dag.vertices[stack.pop()].children if child not in rerun]
-        rerun.update(dict.fromkeys(children))
-        stack.extend(children)
-
-
 # --------------------------------------------------------------------------------------------------------------- errors
 
 
@@ -127,12 +196,19 @@ def not_finished_error(row: Workflow) -> Refusal:
     return Refusal(f"{row.handle} is {row.state}: only a finished workflow can be retried", code="conflict")
 
 
-def discarded_results_error(row: Workflow, lost: Sequence[str]) -> Refusal:
-    """Build the error for a retry whose updated workflow file would discard successful results."""
-    more = f" and {len(lost) - 10} more" if len(lost) > 10 else ""
+def discarded_results_error(
+    row: Workflow, lost: Sequence[str], lost_checkpoints: Sequence[str] = (), resumable: Sequence[str] = ()
+) -> Refusal:
+    """Build the error for a retry that would discard successful results or checkpoints without confirmation."""
+    losses = [
+        f"the {kind} of {some(names, 10)}"
+        for kind, names in (("results", lost), ("checkpoints", lost_checkpoints))
+        if names
+    ]
+    resume = f", or with --keep-checkpoints to resume {some(resumable)}" if resumable else ""
     return Refusal(
-        f"{row.handle}: the updated workflow file would discard the results of {', '.join(lost[:10])}{more}",
+        f"{row.handle}: the retry would discard {' and '.join(losses)}",
         code="conflict",
         field="may_lose",
-        hint="repeat the `ffd retry` command with --yes, or leave these tasks unchanged",
+        hint=f"repeat the `ffd retry` command with --yes to confirm{resume}",
     )

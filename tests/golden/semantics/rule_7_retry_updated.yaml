@@ -73,7 +73,7 @@ expected:
       2.200  train[0]#1 failed: error: exit code 1
       2.200  train failed: error: exit code 1
       2.200  failed: shard[1]#1 error: exit code 1
-     10.000  > retry with: conflict, demo.1: the updated workflow file would discard the results of eval, old
+     10.000  > retry with: conflict, demo.1: the retry would discard the results of eval, old
      11.000  > retry with yes
      11.000  retried by ann with an updated workflow file, round 2
      11.000  train is ready with 1 item

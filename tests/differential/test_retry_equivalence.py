@@ -1,0 +1,34 @@
+"""A failed run that is continued by `ffd retry --with` gives the same outputs as a fresh run of the new file."""
+
+from random import Random
+
+import pytest
+from random_workflows import FIXED_FILE, Options, Step, random_project
+
+QUICK_SEEDS = range(8)
+SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(300)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_retry_with_an_updated_file_equals_a_fresh_run(runner, tmp_path, seed):
+    rng = Random(seed)
+    project = random_project(rng, Options(cache=0.5))
+    last = list(project.main.steps.values())[-1]
+    assert isinstance(last, Step)
+    broken = [last, *(step for step in project.steps() if rng.random() < 0.1)]  # the last step always runs
+    for step in broken:
+        step.broken = True
+    workflow = runner.submit(project, tmp_path / "retried")
+    assert runner.results(workflow).state == "failed"
+
+    for step in broken:
+        step.broken = rng.random() < 0.5  # some steps are fixed in the workflow file, and the others outside it
+    project.sources[FIXED_FILE] = ""
+    params = {}
+    for _ in range(rng.randint(1, 4)):
+        params |= project.edit(rng)
+    runner.retry_with(workflow, project, tmp_path / "retried", params)
+    expected = runner.run(project, tmp_path / "fresh", no_cache=True)
+    assert expected.state == "succeeded", expected.causes
+    actual = runner.results(workflow)
+    assert actual.tasks == expected.tasks, actual.causes
