@@ -15,6 +15,9 @@ rules:
     resources: [pods/log]
     verbs: [get]
   - apiGroups: [""]
+    resources: [resourcequotas] # without this rule, a waiting gang must create pods to find out whether it fits
+    verbs: [get]
+  - apiGroups: [""]
     resources: [events] # lets `ffd why` explain pending pods
     verbs: [list, watch]
   - apiGroups: [""]

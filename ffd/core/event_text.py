@@ -146,6 +146,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
         f"weight {e.weight_millis / 1000:g}{_by(e.by)}"
     ),
     ev.UsageNoted: lambda e: f"past usage of {len(e.past)} tenants recorded",
+    ev.StoreIdentified: lambda e: f"the database has the ID {e.store_id}",
     ev.NumbersSkipped: lambda e: (
         f"the store may have lost recent workflows; to avoid reusing their IDs, new IDs start at {e.next_workflow}"
     ),

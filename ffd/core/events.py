@@ -474,6 +474,13 @@ class UsageNoted(Event, frozen=True, gc=False):
     past: dict[str, dict[str, int]]  # tenant path -> resource -> usage, decayed up to `now_ms`
 
 
+class StoreIdentified(Event, frozen=True, gc=False):
+    """The database got the ID with which the runtime marks the replicas of workflow `first_workflow` and later ones."""
+
+    store_id: str
+    first_workflow: int
+
+
 class NumbersSkipped(Event, frozen=True, gc=False):
     """A range of workflow IDs was skipped after a possible data loss in the store.
 
@@ -526,6 +533,7 @@ AnyEvent = (
     | QuotaChanged
     | UsageNoted
     | NumbersSkipped
+    | StoreIdentified
     | ReplicaMoved
     | NodesUpdated
     | ResultKept

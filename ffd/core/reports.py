@@ -143,10 +143,12 @@ class Recovered(Report, frozen=True, gc=False):
     Attributes:
         living: The sorted (attempt, rank) pairs that have a process or pod. Exits are reported as `ReplicaExited`.
         is_after_loss: Whether the store may have lost workflows that the runtime still knows about.
+        store_id: The ID with which the runtime marks this database's replicas, or "" if it does not mark them.
     """
 
     living: tuple[tuple[AttemptId, int], ...]
     is_after_loss: bool = False
+    store_id: str = ""
 
 
 class Poke(Report, frozen=True, gc=False):

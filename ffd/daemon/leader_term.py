@@ -150,8 +150,10 @@ class LeaderTerm:
             not optional.is_durable(parts.store) or optional.outlives_store(runtime)
         )
         self._loss_marker = parts.accepted_loss if parts.accepted_loss and parts.accepted_loss.exists() else None
-        is_after_loss = parts.settings.daemon.accept_loss or self._loss_marker is not None or may_have_lost_state
-        self._recovery_inputs = await recovery.initial_reports(runtime, is_after_loss, self.is_startup)
+        accepts_loss = parts.settings.daemon.accept_loss or self._loss_marker is not None
+        is_after_loss = accepts_loss or may_have_lost_state
+        store_id = recovery.identify_store(parts, state, runtime, accepts_loss)
+        self._recovery_inputs = await recovery.initial_reports(runtime, is_after_loss, self.is_startup, store_id)
         self.attach_state(state, head.number)
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)

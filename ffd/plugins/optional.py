@@ -80,6 +80,11 @@ def degraded(runtime: Runtime | None) -> str:
     return runtime.degraded() if _supports(runtime, ports.SupportsDegraded) else ""
 
 
+def store_setter_of(runtime: Runtime) -> Callable[[ports.StoreIdentity], None] | None:
+    """Return the runtime's optional `set_store` method, or None if it has none."""
+    return runtime.set_store if _supports(runtime, ports.SupportsOwnership) else None
+
+
 def obstacles_of(runtime: Runtime, workflow: int) -> dict[AttemptId, str]:
     """Ask the runtime why a workflow's launched attempts have not started. Return one reason per blocked attempt."""
     return runtime.obstacles(workflow) if _supports(runtime, ports.SupportsObstacles) else {}

@@ -68,6 +68,7 @@ __all__ = [
     "Rows",
     "Runtime",
     "Store",
+    "StoreIdentity",
     "StoryEntry",
     "SupportsChecks",
     "SupportsDegraded",
@@ -75,6 +76,7 @@ __all__ = [
     "SupportsFastTakeover",
     "SupportsIdentify",
     "SupportsObstacles",
+    "SupportsOwnership",
     "SupportsProjectChecks",
     "SupportsProjectStop",
     "TellDemand",
@@ -504,7 +506,8 @@ class Runtime(Protocol):
     `size` and `sha256`. A missing artifact is a failure of kind `error`.
 
     Optional features: `DeclaresCapabilities`, `DeclaresPersistentFiles`, `SupportsChecks`, `SupportsProjectChecks`,
-    `SupportsDegraded`, `SupportsDemand`, `SupportsIdentify`, `SupportsObstacles` and `SupportsProjectStop`.
+    `SupportsDegraded`, `SupportsDemand`, `SupportsIdentify`, `SupportsObstacles`, `SupportsOwnership` and
+    `SupportsProjectStop`.
 
     Attributes:
         runs_images: Whether tasks run in container images. If False, submitting a task with an `image` produces a
@@ -759,6 +762,34 @@ class SupportsDegraded(Protocol):
 
     def degraded(self) -> str:
         """Describe the current problem, or return "" if there is none. `ffd daemon status` and `ffd why` show it."""
+        ...
+
+
+class StoreIdentity(msgspec.Struct, frozen=True):
+    """The identity of the daemon's database. Standby daemons share it, and `ffd store copy` preserves it.
+
+    Attributes:
+        id: A random hexadecimal string.
+        first_workflow: The first workflow ID after the database got its ID. Earlier workflows may have replicas that
+            are not marked with the ID.
+        is_new: Whether the ID was created just now, so that no replica is marked with it yet.
+        accepts_loss: Whether the operator passed `--accept-loss`.
+    """
+
+    id: str
+    first_workflow: int
+    is_new: bool = False
+    accepts_loss: bool = False
+
+
+class SupportsOwnership(Protocol):
+    """A runtime whose backend can be shared, by mistake, with a daemon that has another database."""
+
+    def set_store(self, store: StoreIdentity, /) -> None:
+        """Mark new replicas with the database's ID, and never report or stop the replicas of another database.
+
+        The daemon calls this before any other method.
+        """
         ...
 
 

@@ -235,10 +235,15 @@ class FakeApi:
         if request.method == "GET" and path not in self.objects and path.rsplit("/", 1)[1] in COLLECTIONS:
             items = [item for _, item in self._collection_items(path) if selects(query, item)]
             return web.json_response({"metadata": {"resourceVersion": str(self._version)}, "items": items})
+        if path.endswith("/resourcequotas/few"):
+            used = len(self._collection_items(path.replace("/resourcequotas/few", "/pods")))
+            return web.json_response({"status": {"hard": {"pods": str(self.quota)}, "used": {"pods": str(used)}}})
         object_path = path.removesuffix("/status")
         if object_path not in self.objects:
             return error_response(404, "NotFound", f"{object_path} not found")
         if request.method == "PATCH":
+            if body.get("metadata", {}).get("uid") not in (None, self.objects[object_path]["metadata"].get("uid")):
+                return error_response(409, "Conflict", "the UID in the precondition does not match")
             is_strategic = "strategic" in request.headers["Content-Type"]
             self.change(object_path, merged(self.objects[object_path], body, is_strategic))
         elif request.method == "DELETE":

@@ -202,6 +202,8 @@ def recovered(work: StepContext, report: Recovered) -> None:
     for attempt, rank in report.living:
         if not work.state.is_live(attempt):
             work.effect(effects.Stop(attempt, rank + 1, 0, "cancelled"))
+    if report.store_id and work.state.store_identity is None:
+        work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
     if report.is_after_loss:
         # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
         next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)

@@ -79,6 +79,10 @@ class State(NodeState):
         self._add_workflow(row)
         self._touch(row.id)
 
+    def _store_identified(self, e: ev.StoreIdentified, at_ms: TimestampMs) -> None:
+        self.store_identity = (e.store_id, e.first_workflow)
+        self._dirty_meta["store"] = _encode(self.store_identity)
+
     def _numbers_skipped(self, e: ev.NumbersSkipped, at_ms: TimestampMs) -> None:
         self.next_workflow, self.first_number = e.next_workflow, e.first_number
         self._dirty_meta["next_workflow"] = _encode(self.next_workflow)
@@ -592,6 +596,7 @@ _APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.QuotaChanged: State._quota_changed,
     ev.UsageNoted: State._usage_noted,
     ev.NumbersSkipped: State._numbers_skipped,
+    ev.StoreIdentified: State._store_identified,
     ev.ReplicaMoved: State._replica_moved,
     ev.NodesUpdated: State._nodes_updated,
 }

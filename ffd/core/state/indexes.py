@@ -95,6 +95,7 @@ class IndexedState(EligibilitySource):
         self.key_ring: dict[int, str] = {}  # ring buffer of idempotency keys: slot -> scope
         self.key_count = 0
         self.numbers: dict[str, int] = {}  # "project/name" -> last assigned run number
+        self.store_identity: tuple[str, int] | None = None  # the fields of the `StoreIdentified` event
         self.first_number = 1  # minimum N for new `name.N` handles
         self.next_workflow = 1
         self.item_count = 0  # items and waiting tasks in memory, limited by `limits.live_tasks_count`

@@ -130,6 +130,8 @@ class PersistentState(IndexedState):
             self.next_workflow = msgspec.msgpack.decode(blob, type=int)
         elif kind == "first_number":
             self.first_number = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "store":
+            self.store_identity = msgspec.msgpack.decode(blob, type=tuple[str, int])
         elif kind == "number":
             self.numbers[rest] = msgspec.msgpack.decode(blob, type=int)
         elif kind == "nodes":

@@ -247,6 +247,7 @@ FORMS: Mapping[type, Form | None] = {
         "tenant.quota", "The tenant's quota for one resource changed. If `quota` is absent, the quota was removed.",
         "tenant", "resource", "by", quota=_quota,
     ),
+    ev.StoreIdentified: None,
     ev.NumbersSkipped: _form(
         "log.truncated",
         "The store may have lost its latest commits, so ffd skipped some workflow numbers to avoid reusing them.",
