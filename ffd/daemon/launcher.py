@@ -26,6 +26,7 @@ from ffd.plugins import optional
 from ffd.plugins.ports import Runtime
 
 RETRY_FIRST_MS, RETRY_MAX_MS = 100.0, 30_000.0
+QUEUED_RETRY_MAX_MS = 2_000.0  # limit for the error code `queued`: the attempt is waiting for its turn
 YIELD_INTERVAL_MS = 5.0  # a busy worker yields to the event loop after this long
 FORGET_MS = 50.0  # delay for batching `Runtime.forget` calls, which are not urgent and are cheaper in bulk
 FORGET_COUNT = 1_000  # maximum number of attempts per `Runtime.forget` call
@@ -184,15 +185,18 @@ class Launcher:
         if queue.is_full and not self._has_logged_full_disk:
             self._has_logged_full_disk = True
             self._deps.log.error("storage is full; tasks cannot start until space is freed", reason=str(error))
-        self._schedule_retry(attempt, queue, str(error))
+        self._schedule_retry(attempt, queue, error)
         return False
 
-    def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, reason: str) -> None:
+    def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
         queue.backoff = queue.backoff or Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
-        at_ms = self._deps.clock.monotonic_ms() + queue.backoff.next_ms()
+        delay_ms = queue.backoff.next_ms()
+        if isinstance(error, Unavailable) and error.code == "queued":
+            delay_ms = min(delay_ms, QUEUED_RETRY_MAX_MS)
+        at_ms = self._deps.clock.monotonic_ms() + delay_ms
         queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._resume(attempt))
         self._metrics.retries.labels("runtime").inc()
-        self._deps.log.debug("the runtime is unavailable; retrying", attempt=attempt.label(), reason=reason)
+        self._deps.log.debug("the runtime is unavailable; retrying", attempt=attempt.label(), reason=str(error))
 
     def _resume_after_full_disk(self) -> None:
         """Retry the launch and stop requests that failed because the disk was full, now that space is available."""

@@ -16,7 +16,8 @@ from ffd.core.state.apply import State
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.inbox import Entry
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.ports import Head, Lease, Runtime
+from ffd.plugins import optional
+from ffd.plugins.ports import Head, Lease, Runtime, StoreIdentity
 
 
 async def load(parts: Dependencies, lease: Lease | None) -> tuple[State, Head]:
@@ -58,7 +59,22 @@ def exempt_from_gc() -> Iterator[None]:
             gc.enable()
 
 
-async def initial_reports(runtime: Runtime, is_after_loss: bool, is_startup: bool = True) -> list[Entry]:
+def identify_store(parts: Dependencies, state: State, runtime: Runtime, accepts_loss: bool) -> str:
+    """Give the database's ID to a runtime that marks its replicas, and return the ID. Return "" for other runtimes.
+
+    A new ID is stored by the term's first commit, which precedes every launch.
+    """
+    set_store = optional.store_setter_of(runtime)
+    if set_store is None:
+        return ""
+    store_id, first_workflow = state.store_identity or (parts.entropy.random_bytes(8).hex(), state.next_workflow)
+    set_store(StoreIdentity(store_id, first_workflow, state.store_identity is None, accepts_loss))
+    return store_id
+
+
+async def initial_reports(
+    runtime: Runtime, is_after_loss: bool, is_startup: bool = True, store_id: str = ""
+) -> list[Entry]:
     """Ask the runtime which nodes and replicas exist, and return the reports that a new leader must process first.
 
     `is_after_loss` tells the core that the store may have lost workflows that the runtime still knows about. Unless
@@ -74,4 +90,4 @@ async def initial_reports(runtime: Runtime, is_after_loss: bool, is_startup: boo
             raise
         raise Unavailable(f"{error.message}; {error.hint}" if error.hint else error.message) from None
     living = tuple((replica.attempt, replica.rank) for replica in replicas)
-    return [Entry(InventoryReported(nodes), None), Entry(Recovered(living, is_after_loss), None)]
+    return [Entry(InventoryReported(nodes), None), Entry(Recovered(living, is_after_loss, store_id), None)]

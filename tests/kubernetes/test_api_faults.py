@@ -108,13 +108,14 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @asynccontextmanager
 async def running_daemon(
-    world: KubernetesWorld, state: str = "d", **daemon_settings: object
+    world: KubernetesWorld, state: str = "d", postgres: dict[str, str] | None = None, **daemon_settings: object
 ) -> AsyncIterator[tuple[bootstrap.Running, Client]]:
     """Run a daemon in this process. If it exits, the block ends with its error."""
     directory = world.directory / state
     daemon = {"runtime": "kubernetes", "state_dir": str(directory), "listen": [f"unix:{directory}/s"]}
     kubernetes = {"kubeconfig": world.settings_table.kubeconfig, "image": "any"}
     tables = {"daemon": daemon | daemon_settings, "kubernetes": kubernetes, "telemetry": {"log_level": "error"}}
+    tables["postgres"] = postgres or {}
     world.nodes.behave = lambda pod: Life(waits=pod["spec"]["containers"][0]["command"] == ["serve"], log=("hi",))
     async with bootstrap.running(build(tables, "test")) as running, await Client.connect(running.address) as client:
         yield running, client

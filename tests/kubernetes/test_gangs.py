@@ -57,15 +57,17 @@ def test_conformance(check: Test, backend: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_no_replica_starts_until_all_pods_exist(backend: str, tmp_path: Path) -> None:
+    async def reject(request: web.Request) -> web.StreamResponse:
+        return error_response(503, "ServiceUnavailable", "not now")
+
     async def scenario(world: KubernetesWorld) -> None:
         add_backend(world)
-        world.api.quota = 2
+        world.api.on_request("POST", "/pods", reject)
         async with opened(world) as watched:
             launch = world.order(A, Wish(), 3)
-            with pytest.raises(Unavailable, match="the namespace's resource quota is exhausted"):
+            with pytest.raises(Unavailable, match="not now"):
                 await watched.launch(launch)
             assert len(list(world.api.pods())) == 2 and not world.nodes.started
-            world.api.quota = 3
             await watched.launch(launch)
             await watched.exits(A, 3)
             assert [world.starts(A, rank) for rank in range(3)] == [1, 1, 1]

@@ -191,24 +191,6 @@ async def test_unavailable_api_server_is_reported_as_pending_reason(world: Kuber
 
 
 @in_cluster
-async def test_gang_starts_once_all_pods_exist(world: KubernetesWorld) -> None:
-    """The namespace quota allows only two of the three pods, so none start until the quota is raised."""
-    world.api.quota = 2
-    async with opened(world) as watched:
-        launch = world.order(A, Wish(), 3)
-        with pytest.raises(Unavailable, match="the namespace's resource quota is exhausted"):
-            await watched.launch(launch)
-        assert "quota" in watched.runtime.obstacles(7)[A]  # type: ignore[attr-defined]
-        assert len(list(world.api.pods())) == 2 and not world.nodes.started
-        world.api.quota = 3
-        await watched.launch(launch)
-        assert not watched.runtime.obstacles(7)  # type: ignore[attr-defined]
-        await watched.exits(A, 3)
-        assert [world.starts(A, rank) for rank in range(3)] == [1, 1, 1]
-        assert "/api/v1/namespaces/ffd/services/ffd" in world.api.objects, "replicas need the Service for DNS"
-
-
-@in_cluster
 async def test_partially_ungated_gang_is_fully_ungated_after_restart(world: KubernetesWorld) -> None:
     """The daemon stops after removing only the first pod's scheduling gate, and that replica succeeds."""
 
@@ -231,7 +213,9 @@ async def test_partially_ungated_gang_is_fully_ungated_after_restart(world: Kube
 @in_cluster
 async def test_attempt_waiting_for_quota_can_be_stopped(world: KubernetesWorld) -> None:
     """The exhausted quota also prevents the runtime from creating a tombstone pod."""
-    world.api.quota = 1
+    world.api.quota = 2
+    for name in ("one", "two"):
+        await world.nodes.call("POST", PODS, {"metadata": {"name": name}, "spec": {}})
     async with opened(world) as watched:
         with pytest.raises(Unavailable):
             await watched.launch(world.order(A, Wish(), 2))
@@ -240,7 +224,7 @@ async def test_attempt_waiting_for_quota_can_be_stopped(world: KubernetesWorld) 
             "the replica was stopped before it started"
         ] * 2
         await watched.runtime.forget([A])
-        assert not list(world.api.pods()) and not world.nodes.started
+        assert len(list(world.api.pods())) == 2 and not world.nodes.started
 
 
 @in_cluster

@@ -213,6 +213,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.QuotaChanged("research", "gpus", None, "me"),
     ev.UsageNoted(1_700_000_000_000, {"research": {"gpus": 1 << 40}}),
     ev.NumbersSkipped(1_000_000_001),
+    ev.StoreIdentified("0123456789abcdef", 1),
     ev.ItemQueued(_ATTEMPT),
     ev.ReplicaMoved(_ATTEMPT, 1, Place("n3", (2,))),
     ev.AttemptEnded(_ATTEMPT, "succeeded", None, {"loss": 0.25}, metrics={"step": 100, "lr": 0.1}),

@@ -3,11 +3,14 @@
 * `runtime` manages the lifecycle of each `replica`.
 * `pod_spec` builds pod manifests, `pod_client` submits them, and `pod_status` interprets their status.
 * `gang` and the `gang_*` backends start the pods of an attempt together.
+* `resource_quota` makes gangs take turns under a ResourceQuota.
+* `ownership` tells this daemon's pods from those of a daemon with another database.
 * `logs` and `log_resume` collect pod logs.
 * `nodes` maintains the node inventory.
 * `reflector` lists and watches objects, whose fields are declared in `objects`.
 * `api`, `api_errors`, `api_discovery` and `kubeconfig` form the API client.
-* `error_policy` decides how each API error is handled, and `health` tracks the errors that persist.
+* `error_policy` decides how each API error is handled, `retries` repeats operations, and `health` tracks those that
+  keep failing.
 * `pod_tokens` authenticates calls from pods, and `sdk_volume` provides them with the SDK.
 * `previous_namespaces` keeps track of pods after the namespace setting changes.
 * `settings` defines the `[kubernetes]` settings, and `doctor` implements the checks for `ffd doctor`.

@@ -33,7 +33,7 @@ def classify_error(error: Refused) -> Exception:
 
 def _over_quota_error(quota: re.Match[str]) -> Refused | None:
     """Return a permanent error if the pod requests more than the namespace's entire quota, or None otherwise."""
-    requested, limits = _parse_resources(quota["asked"]), _parse_resources(quota["most"])
+    requested, limits = parse_resources(quota["asked"]), parse_resources(quota["most"])
     for name, amount in requested.items():
         if quantity(amount) > quantity(limits.get(name, amount)):
             message = (
@@ -43,7 +43,7 @@ def _over_quota_error(quota: re.Match[str]) -> Refused | None:
     return None
 
 
-def _parse_resources(text: str) -> dict[str, str]:
+def parse_resources(text: str) -> dict[str, str]:
     """Parse a resource list such as `pods=1,requests.cpu=2`."""
     return dict(part.split("=", 1) for part in text.split(",") if "=" in part)
 

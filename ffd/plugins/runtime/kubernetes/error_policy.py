@@ -39,12 +39,13 @@ class Rule(NamedTuple):
 
 
 DENIED_BY_POLICY = r"admission webhook .* denied the request|ValidatingAdmissionPolicy .* denied request"
+REPLACED = r"UID in (the )?precondition|metadata\.uid: Invalid value"  # A newer object has the same name.
 RULES = (
     Rule("", (429,), "", "retry"),
     Rule("POST pods|PATCH pods", (), DENIED_BY_POLICY, "fail task"),  # A policy can choose any status code.
     Rule("POST .*", (409,), "^AlreadyExists", "done"),
     Rule("DELETE .*|PATCH .*", (404,), "", "done"),
-    Rule("DELETE .*", (409,), "UID in (the )?precondition", "done"),  # A newer object has the same name.
+    Rule("DELETE .*|PATCH .*", (409, 422), REPLACED, "done"),
     Rule("", (409,), "", "retry"),  # For example, concurrent requests updated the usage of one ResourceQuota.
     Rule("POST .*", (403,), "status unknown for quota|not yet ready to handle request", "retry"),
     Rule("POST pods", (403,), "exceeded quota: ", "wait for quota"),

@@ -113,6 +113,8 @@ class Pods:
 
         If the pod is deleted twice, the shorter grace period applies.
         """
+        if not pod.metadata.uid:  # The pod was never created, and its name may belong to another pod.
+            return
         body = {"gracePeriodSeconds": grace_s, "preconditions": {"uid": pod.metadata.uid}}
         try:
             await self._api.call("DELETE", path_of(pod), Any, body)
@@ -125,6 +127,9 @@ class Pods:
 
         Raises Refused if an admission policy forbids the change.
         """
+        if not pod.metadata.uid:
+            return
+        change = {**change, "metadata": {**change.get("metadata", {}), "uid": pod.metadata.uid}}
         try:
             await self._api.call("PATCH", path_of(pod), Any, change, STRATEGIC_PATCH)
         except Refused as error:
@@ -132,6 +137,11 @@ class Pods:
                 raise
             if error.action != "done":
                 raise self.isolate_error(permission_error(error)) from None
+
+    async def remove(self, pod: Pod) -> None:
+        """Delete a pod that never ran, and remove its finalizer."""
+        await self.delete(pod, 0)
+        await self.patch(pod, NO_FINALIZERS)
 
     def isolate_error(self, error: PluginError) -> PluginError | Unavailable:
         """Convert an error about one pod to the retryable Unavailable, so that it does not stop the daemon."""

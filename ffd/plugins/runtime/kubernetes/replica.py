@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from typing import Any, cast
 
-from ffd.core.reports import AnyReport, LaunchFailed
+from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import Key
-from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome
+from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, outputs_of
 
 WAITING = PodOutcome("waiting")
 
@@ -25,6 +26,7 @@ class Replica:
         is_start_reported: Whether the replica's start has been reported.
         is_over: Whether the replica has ended.
         is_forgotten: Whether the exit has been committed and the pod is being removed.
+        is_removed: Whether the pod object no longer exists.
         verdict: The launch failure for which ffd deleted the pod. It is reported instead of the pod's own status.
         final_report: The final report, which is set once the log has been collected.
         patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
@@ -44,8 +46,32 @@ class Replica:
     final_report: AnyReport | None = None
     patience: asyncio.TimerHandle | None = None
     pending: asyncio.TimerHandle | None = None
+    is_removed: bool = False
 
     def cancel_timers(self) -> None:
         for timer in (self.patience, self.pending):
             if timer is not None:
                 timer.cancel()
+
+    def exit_report(self, tail: str, now_ms: int) -> AnyReport:
+        """Build the report of the replica's end. `tail` is the end of its log."""
+        outcome = self.outcome
+        at_ms = outcome.ended_at_ms or now_ms
+        if self.verdict is not None and not outcome.has_run:
+            return self.verdict
+        if outcome.has_failed:
+            return LaunchFailed(*self.key, cast(Any, outcome.kind), outcome.message, at_ms)
+        outputs = outputs_of(outcome)
+        kind, message = ("error", outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
+        return ReplicaExited(
+            *self.key,
+            outcome.exit_code,
+            outcome.signal,
+            kind,
+            message,
+            outputs.pairs,
+            outputs.fault,
+            tail,
+            at_ms,
+            outputs.are_json,
+        )

@@ -6,7 +6,7 @@ A finalizer keeps the pod object until its exit is committed, even if a user del
 therefore recover the status after a crash, and a stopped pod cannot be created again. If a replica is stopped before
 its pod exists, the runtime creates a tombstone pod that has the same name and never starts.
 
-The runtime modifies only pods that have its label and annotation. It receives all updates through watches and never
+The runtime modifies only pods that have its labels and annotation. It receives all updates through watches and never
 polls.
 
 Only the first call can raise PluginError. After that, errors from the cluster are handled as `error_policy` prescribes:
@@ -20,7 +20,7 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Hashable, Iterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -29,20 +29,21 @@ import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node, Place
-from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
+from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaStarted
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports
+from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
 from ffd.plugins.runtime.exit_report import tail_of
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins.runtime.kubernetes.doctor import check_cluster
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name
+from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name, is_gated
 from ffd.plugins.runtime.kubernetes.health import Health
 from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
 from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
 from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes.ownership import SEPARATE, Ownership
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
 from ffd.plugins.runtime.kubernetes.pod_events import PodEvents
 from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OWNER, Key, key_of, pod_of, tombstone_pod
@@ -51,12 +52,13 @@ from ffd.plugins.runtime.kubernetes.pod_status import (
     classify_pod,
     classify_removed_pod,
     cleanup_grace_s,
-    outputs_of,
 )
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_error
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.replica import Replica
+from ffd.plugins.runtime.kubernetes.resource_quota import QuotaLine
+from ffd.plugins.runtime.kubernetes.retries import Retries, gather_all
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
 from ffd.plugins.runtime.launch import Unstartable
@@ -94,7 +96,9 @@ class KubernetesRuntime:
         self._log_bytes = log_bytes
         self._open_lock = asyncio.Lock()
         self._api: Api | None = None
-        self._health = Health()
+        self._retries = Retries(Health(), self._spawn)
+        self._ownership = Ownership()
+        self._withdrawn: set[str] = set()  # The UIDs of pods that were deleted only to free their quota.
         self._attempts: dict[AttemptId, dict[int, Replica]] = {}
         self._attempts_by_pod_uid: dict[str, AttemptId] = {}
         self._create_errors: dict[AttemptId, str] = {}  # The reason why an attempt's pods could not be created yet.
@@ -137,6 +141,7 @@ class KubernetesRuntime:
                 settings = self._settings
                 access = await find_access(settings.kubeconfig, settings.context)
                 api = Api(access)
+                self._retries = Retries(api.health, self._spawn)
                 pods = Pods(api, settings, access.namespace)
                 self._nodes = Nodes(api, settings, self._report_inventory, self._on_node_lost, pods.rule)
                 self._events = PodEvents(api, self._spawn)
@@ -150,7 +155,7 @@ class KubernetesRuntime:
                     await api.close()
                     raise
                 self._api, self._pods, self._tokens = api, pods, PodTokens(api)
-                self._health = api.health
+                self._quota_line = QuotaLine(api)
                 self._collector = LogCollector(
                     api, self._store, self._root, self._log_bytes, settings.log_streams_count, self._is_shared
                 )
@@ -174,12 +179,13 @@ class KubernetesRuntime:
                 for reflector in self._reflectors:
                     await reflector.is_synced.wait()
         except TimeoutError:
-            raise Unavailable(self._health.summary() or "the Kubernetes API server is not responding") from None
+            raise Unavailable(self._retries.health.summary() or "the Kubernetes API server is not responding") from None
         if self._failure is not None:
             raise self._failure
         if self._is_adopting:
             with contextlib.suppress(TimeoutError):  # In a large cluster, the other workloads' pods may arrive later.
                 await asyncio.wait_for(self._nodes.wait_for_details(), FOREIGN_PODS_TIMEOUT_S)
+            self._ownership.check_start(bool(self._attempts))
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
 
@@ -196,27 +202,6 @@ class KubernetesRuntime:
             for event in (self._wakeup, *[reflector.is_synced for reflector in self._reflectors]):
                 event.set()
 
-    @contextlib.contextmanager
-    def _tracked(self, operation: Hashable, kind: str) -> Iterator[None]:
-        """Record whether an operation succeeds, and raise any error from the cluster as Unavailable."""
-        try:
-            yield
-        except NoQuota:
-            self._health.clear(operation)
-            raise
-        except (PluginError, Refused, Unavailable) as error:
-            retryable = as_retryable(error)
-            self._health.failed(operation, kind, retryable.message)
-            raise retryable from None
-        self._health.clear(operation)
-
-    async def _retry(self, call: Callable[[], Awaitable[None]], kind: str) -> None:
-        """Repeat a call with backoff until it succeeds."""
-        while True:
-            with contextlib.suppress(Unavailable), self._tracked(call, kind):
-                return await call()
-            await self._health.back_off(call)
-
     # ----------------------------------------------------------------------------------------------------- watch events
 
     def _on_pod(self, pod: Pod, exists: bool) -> None:
@@ -224,7 +209,14 @@ class KubernetesRuntime:
         key = key_of(pod.metadata.annotations)
         if key is None:
             return
-        replica = self._replica(key)
+        replica, uid = self._replica(key), pod.metadata.uid
+        if uid in self._withdrawn:
+            if not exists:
+                self._withdrawn.remove(uid)
+            return
+        if (replica is None or replica.pod.metadata.uid != uid) and not self._ownership.owns(pod, key):
+            self._ownership.track_foreign(pod, exists and not _is_forgotten(pod), self._retries.health)
+            return
         if replica is None:
             if not exists or _is_forgotten(pod):
                 return
@@ -233,6 +225,7 @@ class KubernetesRuntime:
         elif replica.is_forgotten and not exists:
             self._drop(replica)
             return
+        replica.is_removed = not exists
         if replica.is_over:
             return
         replica.pod = pod
@@ -274,7 +267,7 @@ class KubernetesRuntime:
                 wait_s = self._settings.pending_ms / 1000
                 replica.pending = asyncio.get_running_loop().call_later(wait_s, self._on_pending_timeout, replica)
             if replica.node and not replica.is_ungated and self._gangs.release(replica.pod, replica.node):
-                self._spawn(self._retry(lambda: self._release(replica), "start pods"))
+                self._spawn(self._retries.until_done(lambda: self._release(replica), "start pods"))
 
     def _on_start_error(self, replica: Replica) -> None:
         """Handle an error that keeps a pod from starting, because Kubernetes would leave the pod pending forever.
@@ -318,7 +311,7 @@ class KubernetesRuntime:
     def _fail_launch(self, replica: Replica, kind: str, reason: str) -> None:
         if replica.verdict is None:
             replica.verdict = LaunchFailed(*replica.key, cast(Any, kind), reason, _now_ms())
-            self._spawn(self._retry(lambda: self._delete(replica, 1), "stop pods"))
+            self._spawn(self._retries.until_done(lambda: self._delete(replica, 1), "stop pods"))
 
     def _on_node_lost(self, node: str, reason: str) -> None:
         """Mark all replicas on a deleted or unreachable node as lost, and delete their pods.
@@ -335,7 +328,7 @@ class KubernetesRuntime:
                     self._spawn(self._finalize_lost(replica))
 
     async def _finalize_lost(self, replica: Replica) -> None:
-        await self._retry(lambda: self._delete(replica, 1), "stop pods")
+        await self._retries.until_done(lambda: self._delete(replica, 1), "stop pods")
         await self._collector.finish(replica.key, wait_s=0)
         self._report_exit(replica, "")
 
@@ -353,27 +346,7 @@ class KubernetesRuntime:
         self._report_exit(replica, tail)
 
     def _report_exit(self, replica: Replica, tail: str) -> None:
-        outcome, key = replica.outcome, replica.key
-        at_ms = outcome.ended_at_ms or _now_ms()
-        if replica.verdict is not None and not outcome.has_run:
-            replica.final_report = replica.verdict
-        elif outcome.has_failed:
-            replica.final_report = LaunchFailed(*key, cast(Any, outcome.kind), outcome.message, at_ms)
-        else:
-            outputs = outputs_of(outcome)
-            kind, message = ("error", outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
-            replica.final_report = ReplicaExited(
-                *key,
-                outcome.exit_code,
-                outcome.signal,
-                kind,
-                message,
-                outputs.pairs,
-                outputs.fault,
-                tail,
-                at_ms,
-                outputs.are_json,
-            )
+        replica.final_report = replica.exit_report(tail, _now_ms())
         self._report(replica.final_report)
 
     def _resend_status(self, replica: Replica) -> None:
@@ -404,7 +377,7 @@ class KubernetesRuntime:
     async def launch(self, order: Launch, credentials: Credentials) -> None:
         await self._open()
         try:
-            with self._tracked(order.attempt, "start pods"):
+            with self._retries.tracked(order.attempt, "start pods"):
                 await self._launch_attempt(order, credentials)
         except Unavailable as error:
             if isinstance(error, NoQuota) and order.attempt not in self._create_errors:
@@ -419,13 +392,45 @@ class KubernetesRuntime:
         for replica in list(ranks.values()):
             self._resend_status(replica)
         if order.report_only:
-            await _gather([self._create_tombstone((order.attempt, rank), "lost", order.project) for rank in missing])
+            await gather_all([self._create_tombstone((order.attempt, rank), "lost", order.project) for rank in missing])
             return
         if missing:
-            pod_credentials = self._pod_credentials(credentials())
-            await self._pods.provide_sdk(self._pods.namespace_of(order.project))
-            await _gather([self._launch(order, rank, pod_credentials) for rank in missing])
+            create = self._create_gang if len(order.places) > 1 else self._create_pods
+            await create(order, missing, credentials)
+        self._quota_line.leave(order.attempt)
         await self._assemble(order)
+
+    async def _create_pods(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+        pod_credentials = self._pod_credentials(credentials())
+        await self._pods.provide_sdk(self._pods.namespace_of(order.project))
+        await gather_all([self._launch(order, rank, pod_credentials) for rank in ranks])
+
+    async def _create_gang(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+        """Create a gang's missing pods. If the namespace's quota has no room for all of them, keep none."""
+        namespace = self._pods.namespace_of(order.project)
+        try:
+            try:
+                await self._quota_line.check_turn(order, namespace, len(ranks))
+                await self._create_pods(order, ranks, credentials)
+            except NoQuota as error:
+                await self._withdraw(order.attempt)
+                self._quota_line.record_rejection(order, namespace, error)
+                raise
+        except Unstartable as error:
+            for rank in range(len(order.places)):
+                self._report(LaunchFailed(order.attempt, rank, "error", str(error), _now_ms()))
+
+    async def _withdraw(self, attempt: AttemptId) -> None:
+        """Delete the pods of an incomplete gang without reporting their end, so that they can be created again."""
+        replicas = list(self._attempts.get(attempt, {}).values())
+        if any(each.is_over or each.is_delete_requested or each.node or not is_gated(each.pod) for each in replicas):
+            return
+        for replica in replicas:
+            self._withdrawn.add(replica.pod.metadata.uid)
+            self._drop(replica)
+        await gather_all(
+            [self._retries.now_or_later(partial(self._pods.remove, each.pod), "free quota") for each in replicas]
+        )
 
     async def _launch(self, launch: Launch, rank: int, credentials: dict[str, str]) -> None:
         key = (launch.attempt, rank)
@@ -458,7 +463,7 @@ class KubernetesRuntime:
             return
         for rank, replica in ranks.items():
             replica.node = launch.places[rank].node
-        await _gather([self._release(replica) for replica in ranks.values()])
+        await gather_all([self._release(replica) for replica in ranks.values()])
 
     async def _release(self, replica: Replica) -> None:
         """Let Kubernetes schedule a pod, by removing its scheduling gate.
@@ -497,8 +502,9 @@ class KubernetesRuntime:
         await self._open()
         grace_s = max(1, math.ceil(grace_ms / 1000))
         self._create_errors.pop(attempt, None)
-        with self._tracked(attempt, "stop pods"):
-            await _gather([self._stop((attempt, rank), grace_s, project) for rank in range(ranks)])
+        self._quota_line.leave(attempt)
+        with self._retries.tracked(attempt, "stop pods"):
+            await gather_all([self._stop((attempt, rank), grace_s, project) for rank in range(ranks)])
 
     async def _stop(self, key: Key, grace_s: int, project: str) -> None:
         replica = self._replica(key)
@@ -516,7 +522,13 @@ class KubernetesRuntime:
         others = self._attempts.get(key[0], {}).values()
         gang_namespace = next((member.pod.metadata.namespace for member in others), "")
         pod["metadata"]["namespace"] = gang_namespace or self._pods.namespace_of(project)
+        self._ownership.label(pod)
         created = await self._pods.make(key, pod)
+        if created.metadata.uid in self._withdrawn:
+            raise NoQuota("the pods that the gang gave back to the namespace's resource quota are still being deleted")
+        if not self._ownership.owns(created, key):
+            message = f"an ffd daemon with another database has a pod named {created.metadata.name}; {SEPARATE}"
+            raise Refused(409, "AlreadyExists", message, "fail task")
         if self._replica(key) is None:  # The watch may already have delivered a newer version of the pod.
             self._on_pod(created, True)
 
@@ -557,8 +569,11 @@ class KubernetesRuntime:
             if reports:
                 yield reports
 
+    def set_store(self, store: StoreIdentity) -> None:
+        self._ownership.store = store
+
     def degraded(self) -> str:
-        return self._health.summary()
+        return self._retries.health.summary()
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         reasons = {attempt: reason for attempt, reason in self._create_errors.items() if attempt.workflow == workflow}
@@ -588,16 +603,13 @@ class KubernetesRuntime:
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         await self._open()
-        await _gather([self._forget_or_defer(attempt) for attempt in attempts])
-
-    async def _forget_or_defer(self, attempt: AttemptId) -> None:
-        """Clean up an attempt. If that fails, retry in the background, so that other attempts are not delayed."""
-        self._health.clear(attempt)
-        self._create_errors.pop(attempt, None)
-        try:
-            await self._forget(attempt)
-        except (PluginError, Refused, Unavailable):
-            self._spawn(self._retry(partial(self._forget, attempt), "remove finished pods"))
+        for attempt in attempts:
+            self._retries.health.clear(attempt)
+            self._create_errors.pop(attempt, None)
+            self._quota_line.leave(attempt)
+        await gather_all(
+            [self._retries.now_or_later(partial(self._forget, each), "remove finished pods") for each in attempts]
+        )
 
     async def _forget(self, attempt: AttemptId) -> None:
         """Clean up a finished attempt: delete its pods and gang objects, and then remove the pods' finalizers.
@@ -611,10 +623,13 @@ class KubernetesRuntime:
         for replica in ranks:
             replica.is_forgotten = True
         is_whole_gang = len(ranks) == len(self._attempts[attempt])
-        await _gather([self._delete(replica, cleanup_grace_s(replica.pod)) for replica in ranks])
+        await gather_all([self._delete(replica, cleanup_grace_s(replica.pod)) for replica in ranks])
         if is_whole_gang:
             await self._gangs.dissolve(attempt, ranks[0].pod)
-        await _gather([self._pods.patch(replica.pod, NO_FINALIZERS) for replica in ranks])
+        await gather_all([self._pods.patch(replica.pod, NO_FINALIZERS) for replica in ranks])
+        for replica in ranks:
+            if replica.is_removed or not replica.pod.metadata.uid:  # No watch event will arrive for this pod.
+                self._drop(replica)
 
     async def close(self) -> None:
         """Stop watching the cluster and leave the pods running."""
@@ -635,13 +650,6 @@ def _is_forgotten(pod: Pod) -> bool:
     return bool(pod.metadata.deletion_timestamp) and FINALIZER not in pod.metadata.finalizers
 
 
-async def _gather(calls: Sequence[Coroutine[Any, Any, None]]) -> None:
-    """Run coroutines concurrently, wait for all of them, and then raise the first exception, if any."""
-    for outcome in await asyncio.gather(*calls, return_exceptions=True):
-        if outcome is not None:
-            raise outcome
-
-
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
@@ -655,5 +663,6 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _supports_degraded: type[ports.SupportsDegraded] = KubernetesRuntime
     _supports_identify: type[ports.SupportsIdentify] = KubernetesRuntime
     _supports_obstacles: type[ports.SupportsObstacles] = KubernetesRuntime
+    _supports_ownership: type[ports.SupportsOwnership] = KubernetesRuntime
     _supports_project_checks: type[ports.SupportsProjectChecks] = KubernetesRuntime
     _supports_project_stop: type[ports.SupportsProjectStop] = KubernetesRuntime

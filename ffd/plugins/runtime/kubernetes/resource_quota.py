@@ -1,0 +1,117 @@
+"""Let gangs wait for a ResourceQuota in order of arrival, without holding any of it.
+
+Kubernetes charges a pod to the quota when the pod is created, even if it has a scheduling gate. Suppose that the quota
+is 32 GPUs and that gangs A and B each need four pods of 8 GPUs:
+
+1. Each gang gets two pods, and its other pods are rejected. Keeping these pods would be a deadlock.
+2. The runtime withdraws (deletes) all four pods, and both gangs join the namespace's line.
+3. A is older, so only A tries again. It first reads the quota, and creates its pods once all of them fit.
+4. B is now first in line, and starts when A has finished.
+
+Single pods do not join the line, because they cannot hold part of what they need.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field
+
+from ffd.core.effects import Launch
+from ffd.core.model import AttemptId
+from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes.api_errors import QUOTA, NoQuota, parse_resources
+from ffd.plugins.runtime.kubernetes.nodes import quantity
+from ffd.plugins.runtime.kubernetes.objects import KubeStruct
+from ffd.plugins.runtime.kubernetes.pod_client import API, collection
+from ffd.plugins.runtime.launch import Unstartable
+
+ACCELERATOR = re.compile(r"requests\..*(/gpu|/mig-.*)")
+QUEUED = "queued"  # The error code that tells the daemon that a retry is cheap, so it need not back off far.
+
+
+class QuotaStatus(KubeStruct, frozen=True, gc=False):
+    hard: dict[str, str] = {}
+    used: dict[str, str] = {}
+
+
+class ResourceQuota(KubeStruct, frozen=True, gc=False):
+    status: QuotaStatus = QuotaStatus()
+
+
+@dataclass(slots=True)
+class Shortage:
+    """What a gang lacks.
+
+    Attributes:
+        quota: The name of the ResourceQuota that last rejected one of the gang's pods, or "" if none has.
+        per_pod: One pod's request for each resource of which that quota has had too little.
+    """
+
+    quota: str = ""
+    per_pod: dict[str, str] = field(default_factory=dict)
+
+    def blocks(self, other: Launch) -> bool:
+        """Return whether a younger gang needs a resource for which this gang is waiting."""
+        uses_gpus = other.resources.gpu_count or other.resources.mig_count
+        return any(uses_gpus or not ACCELERATOR.fullmatch(name) for name in self.per_pod)
+
+
+class QuotaLine:
+    """The gangs whose pods have not all been created yet, oldest first."""
+
+    def __init__(self, api: Api) -> None:
+        self._api = api
+        self._lines: dict[str, dict[AttemptId, Shortage]] = {}  # By namespace.
+
+    async def check_turn(self, gang: Launch, namespace: str, missing_count: int) -> None:
+        """Add a gang to the line if it is new, and return if it may create its missing pods now.
+
+        Raises NoQuota if the gang must wait, or Unstartable if it is larger than the whole quota.
+        """
+        line = self._lines.setdefault(namespace, {})
+        shortage = line.setdefault(gang.attempt, Shortage())
+        for attempt, older in line.items():
+            if attempt == gang.attempt:
+                break
+            if older.blocks(gang):
+                raise NoQuota(f"an older gang is waiting for the namespace's resource quota {older.quota}", code=QUEUED)
+        if not shortage.quota:
+            return
+        path = f"{collection(API, namespace, 'resourcequotas')}/{shortage.quota}"
+        try:
+            status = (await self._api.call("GET", path, ResourceQuota)).status
+        except Refused:  # The quota was deleted or ffd may not read it. Creating the pods also shows whether they fit.
+            return
+        _check_size(gang, shortage, status.hard)
+        for name in sorted(shortage.per_pod.keys() & status.hard.keys()):
+            needed = quantity(shortage.per_pod[name]) * missing_count
+            if needed + quantity(status.used.get(name, "0")) > quantity(status.hard[name]):
+                raise NoQuota(
+                    f"the namespace's resource quota is exhausted: the gang needs {missing_count} x "
+                    f"{shortage.per_pod[name]} {name}, and {status.used.get(name, '0')} of the {status.hard[name]} "
+                    f"in quota {shortage.quota} are in use",
+                    code=QUEUED,
+                )
+
+    def record_rejection(self, gang: Launch, namespace: str, error: NoQuota) -> None:
+        """Remember what a gang lacks. Raises Unstartable if the gang is larger than the whole quota."""
+        match = QUOTA.search(error.message)
+        if match is not None:
+            shortage = self._lines[namespace][gang.attempt]
+            known = shortage.per_pod if shortage.quota == match["name"] else {}
+            shortage.quota, shortage.per_pod = match["name"], known | parse_resources(match["asked"])
+            _check_size(gang, shortage, parse_resources(match["most"]))
+
+    def leave(self, attempt: AttemptId) -> None:
+        """Remove a gang that has all its pods or will never need them."""
+        for line in self._lines.values():
+            line.pop(attempt, None)
+
+
+def _check_size(gang: Launch, shortage: Shortage, limits: dict[str, str]) -> None:
+    for name, amount in shortage.per_pod.items():
+        if name in limits and quantity(amount) * len(gang.places) > quantity(limits[name]):
+            raise Unstartable(
+                f"the gang requests {len(gang.places)} x {amount} {name}, "
+                f"but the namespace quota {shortage.quota} allows only {limits[name]}"
+            )
