@@ -143,6 +143,8 @@ class Waiting(msgspec.Struct, frozen=True, gc=False):
     gang: Gang
     gang_count: int
     duration_ms: int = 0  # estimated run time of each gang, or 0 if unknown
+    pool: str = ""  # the node pool that should grow for these gangs, if the runtime has reported pools
+    closed_nodes: tuple[str, ...] = ()  # the pool's nodes that ffd will not use, e.g. because of a quarantine
 
 
 AnyEffect = Launch | Stop | Settled | SetTimer | ClearTimers | Forget | Again

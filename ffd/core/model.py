@@ -173,6 +173,20 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     unreachable_claims: tuple[str, ...] = ()
 
 
+class NodePool(msgspec.Struct, frozen=True):
+    """A group of identical nodes that an autoscaler can add. Pools are reported by the runtime and are not stored.
+
+    Attributes:
+        node: A description of a new node in the pool.
+        selector: The labels that identify the pool's existing nodes.
+    """
+
+    name: str
+    node: Node
+    max_nodes_count: int
+    selector: dict[str, str]
+
+
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A tenant's quota for one resource, in the resource's unit (see `core.resources`).
 

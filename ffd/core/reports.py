@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core.model import AttemptId, Node, Place, Timer
+from ffd.core.model import AttemptId, Node, NodePool, Place, Timer
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -93,6 +93,12 @@ class InventoryReported(Report, frozen=True, gc=False):
     nodes: tuple[Node, ...]
 
 
+class NodePoolsReported(Report, frozen=True, gc=False):
+    """The node pools that can grow, in order of preference. The list replaces the previous one."""
+
+    pools: tuple[NodePool, ...]
+
+
 class TimerFired(Report, frozen=True, gc=False):
     """A timer has expired.
 
@@ -160,6 +166,7 @@ AnyReport = (
     | ReplicaExited
     | LaunchFailed
     | InventoryReported
+    | NodePoolsReported
     | TimerFired
     | OutputsReported
     | InputsRead

@@ -50,6 +50,7 @@ HANDLE: dict[type, Stage] = {
     reports.ReplicaExited: report_handlers.replica_exited,
     reports.LaunchFailed: report_handlers.launch_failed,
     reports.InventoryReported: report_handlers.inventory_reported,
+    reports.NodePoolsReported: queue_timeouts.node_pools_reported,
     reports.TimerFired: report_handlers.timer_fired,
     reports.OutputsReported: report_handlers.outputs_reported,
     reports.CheckpointReported: report_handlers.checkpoint_reported,

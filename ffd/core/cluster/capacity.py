@@ -21,7 +21,7 @@ from typing import Any, Self
 from ffd.core.cluster.node_capacity import NodeCapacity, could_host, mismatch_reason, without_others
 from ffd.core.cluster.request_mix import Mix
 from ffd.core.cluster.topology import Topology, domain_of
-from ffd.core.model import Node, Place
+from ffd.core.model import Node, NodePool, Place
 from ffd.core.policy import Policy
 from ffd.core.spec import Resources
 
@@ -62,6 +62,7 @@ class ClusterCapacity:
         "nodes",
         "order",
         "policy",
+        "pools",
         "topology",
         "unhealthy",
         "version",
@@ -81,6 +82,7 @@ class ClusterCapacity:
         self.inventory_version = 0  # increases when the inventory changes or a node reopens
         self.memo: Any = None
         self.mix = Mix()
+        self.pools: tuple[NodePool, ...] = ()  # the node pools that an autoscaler can grow
         self.feasibility_cache: dict[Hashable, str] = {}
         self._emptied: ClusterCapacity | None = None
         self._trials: list[Trial] = []

@@ -51,6 +51,7 @@ from ffd.core.scheduler.feasibility import (
     closed_hosts,
     infeasible_reason,
     infeasible_reason_on_open_nodes,
+    needs_new_nodes,
     unfit_counts,
 )
 from ffd.core.scheduler.fit_index import Models
@@ -164,7 +165,7 @@ class _Examination:
         is_queued = all(check.verdict == "pass" for check in checks[:3])
         ahead = ahead_of(state, self.lane, subject, self.visibility) if is_queued and not self.is_brief else None
         checks += [self._order(ahead), self._cluster(), self._capacity()]
-        if is_queued and all(check.verdict != "fail" for check in checks):
+        if is_queued and all(check.verdict != "fail" for check in checks) and not needs_new_nodes(state, subject.task):
             checks += [self._reservation(), self._preemption()]
         if not state.ready_queue.journal.is_open and not self.is_brief:
             state.ready_queue.drop_empty()  # remove the temporary lane created for an item that is not queued
@@ -217,6 +218,8 @@ class _Examination:
     def _cluster(self) -> Check:
         """Check whether the gang would fit if nothing else were running on the cluster."""
         state, subject = self.state, self.subject
+        if needs_new_nodes(state, subject.task):
+            return Check(name="cluster", verdict="wait", detail="needs nodes that the autoscaler must add")
         infeasible = infeasible_reason(state, subject.task)
         if self.is_brief and not infeasible and not (state.capacity.closed or state.capacity.unhealthy):
             return Check(name="cluster", verdict="pass", detail="")

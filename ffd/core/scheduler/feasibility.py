@@ -15,6 +15,7 @@ import numpy as np
 from ffd.core.cluster.capacity import NodeCapacity, could_host, mismatch_reason
 from ffd.core.cluster.node_capacity import condition_text, without_others
 from ffd.core.cluster.node_health import closed_text
+from ffd.core.cluster.node_pools import pool_fits
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.quota.admission import permanent_quota_block
 from ffd.core.quota.tenant_tree import Tenant
@@ -35,8 +36,18 @@ def unschedulable_reason(state: State, tenant: Tenant, task: Task) -> str:
 
 
 def infeasible_reason(state: State, task: Task) -> str:
-    """Explain why the task would not fit even if every node were empty and schedulable, or return ""."""
-    return _cached_reason(state, task, (task.resources, task.gang), ())
+    """Explain why the task would not fit even if every node were empty and schedulable, or return "".
+
+    A task that fits on the nodes that an autoscaler can add is feasible.
+    """
+    return "" if needs_new_nodes(state, task) else _cached_reason(state, task, (task.resources, task.gang), ())
+
+
+def needs_new_nodes(state: State, task: Task) -> bool:
+    """Return whether the task can run only after a node pool has grown."""
+    ask, gang = task.resources, task.gang
+    fits = pool_fits(state.capacity, ask, gang, gang.min_replicas or gang.replicas)
+    return bool(fits and _cached_reason(state, task, (ask, gang), ()))
 
 
 def infeasible_reason_on_open_nodes(state: State, task: Task) -> str:

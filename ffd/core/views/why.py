@@ -16,6 +16,7 @@ from ffd.core.explain.checks import CheckResults, examine
 from ffd.core.explain.what_if import HYPOTHETICAL_NODE_PREFIX, parse_changes, suggest_changes, try_changes
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import Check, Explain, HolderPage, WaitPage, WhatIfPage
+from ffd.core.scheduler.demand import scale_up_text
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, label, subject_of, time_until_text
 from ffd.core.spec import Need
@@ -299,10 +300,13 @@ def _waiting_page(
     start_ms = results.reservation.start_at_ms if results.reservation else FOREVER_MS
     is_blocked = check is not None and check.verdict == "wait" and results.reason in CONTENTION_REASONS
     holders = results.holders if is_blocked else ()
+    headline = check.detail if check else "nothing is blocking it, so it is about to start"
+    if results.reason in ("cluster", "space", "reservation"):
+        headline = "; ".join(filter(None, (headline, scale_up_text(state, pending))))
     return Explain(
         subject=label(pending.live, pending.name, pending.number),
         state="ready",
-        headline=check.detail if check else "nothing is blocking it, so it is about to start",
+        headline=headline,
         checks=results.checks,
         position=results.ahead.position if results.ahead else 0,
         hints=tuple(_hints(what_ifs, holders, visibility, now_ms)),

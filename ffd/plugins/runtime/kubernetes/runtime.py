@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
-from ffd.core.effects import Launch
+from ffd.core.effects import Launch, Waiting
 from ffd.core.model import AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaStarted
 from ffd.errors import PluginError, Unavailable
@@ -35,6 +35,7 @@ from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports
 from ffd.plugins.runtime.exit_report import tail_of
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
+from ffd.plugins.runtime.kubernetes.autoscaling import Placeholders
 from ffd.plugins.runtime.kubernetes.doctor import check_cluster
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name, is_gated
@@ -108,6 +109,7 @@ class KubernetesRuntime:
         self._failure: BaseException | None = None
         self._is_adopting = True  # True during the initial sync, which lists the pods that already exist.
         self._has_warned_unreachable = False
+        self.demand = self._request_nodes if self._settings.pools else None  # See `ports.SupportsDemand`.
 
     @staticmethod
     def capabilities(settings: KubernetesSettings | None) -> Capabilities:
@@ -170,6 +172,9 @@ class KubernetesRuntime:
                     self._spawn(reflector.run())
                 self._spawn(self._nodes.watch_foreign_pods())
                 self._spawn(self._nodes.watch_volumes())
+                self._placeholders = Placeholders(api, settings, self._nodes, self._report, self._awaited_nodes)
+                if settings.pools:
+                    self._spawn(self._placeholders.run())
             await self._wait_for_sync()
 
     async def _wait_for_sync(self) -> None:
@@ -586,6 +591,15 @@ class KubernetesRuntime:
     def _pending_reason(self, replica: Replica) -> str:
         """Return a human-readable reason why a replica's pod is pending."""
         return self._gangs.obstacle(replica.pod, replica.node) or self._events.explain(replica.pod, replica.outcome)
+
+    async def _request_nodes(self, waiting: tuple[Waiting, ...]) -> None:
+        await self._open()
+        self._placeholders.set_demand(waiting)
+
+    def _awaited_nodes(self) -> set[str]:
+        """Return the nodes on which a task's pod is about to be scheduled."""
+        replicas = (replica for ranks in self._attempts.values() for replica in ranks.values())
+        return {replica.node for replica in replicas if not (replica.pod.spec.node_name or replica.is_over)} - {""}
 
     async def identify(self, token: str) -> AttemptId:
         await self._open()
