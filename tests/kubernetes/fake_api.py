@@ -266,6 +266,8 @@ class FakeApi:
         if object_path in self.objects:
             return error_response(409, "AlreadyExists", f"{object_path} already exists")
         if is_dry_run:
+            for webhook in self.webhooks if path.endswith("/pods") else ():
+                webhook(body)
             return web.json_response(body, status=201)
         namespace = {"namespace": path.split("/namespaces/")[1].split("/")[0]} if "/namespaces/" in path else {}
         body["metadata"] |= {"uid": f"uid-{self._version}", **namespace}

@@ -15,6 +15,7 @@ from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Timer
+from ffd.core.reports import NodePoolsReported
 from ffd.core.scheduler.feasibility import unschedulable_reason
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.live import LiveWorkflow
@@ -103,6 +104,11 @@ def recheck_feasibility(work: StepContext, cause: object) -> None:
     """
     for live in work.state.workflows.values():
         check_workflow_feasibility(work, live)
+
+
+def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
+    work.state.capacity.pools = report.pools
+    recheck_feasibility(work, report)
 
 
 def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:

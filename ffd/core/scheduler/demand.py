@@ -4,46 +4,142 @@ For example, four gangs of 2 x 8 H100 GPUs are pending, and their tenant has quo
 gangs, because more nodes would not help the other two. Gangs of suspended workflows and disabled tenants are not
 counted.
 
+If the runtime has reported node pools, each gang is also assigned to the first pool that has room for all of it. With
+room for three more nodes, the demand in the example is one gang.
+
 `daemon.demand` passes the result to runtimes that can add nodes.
 """
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator
+from fractions import Fraction
 from itertools import islice
+from typing import NamedTuple
 
+from ffd.core.cluster.node_pools import PoolFit, members, part_of, pool_fits, room
 from ffd.core.effects import Waiting
-from ffd.core.queue.groups import (
-    ENTRY_WORKFLOW,
-    Shape,
-)
-from ffd.core.quota.admission import check_gang
+from ffd.core.queue.groups import ENTRY_WORKFLOW, Entry, Lane, Shape, item_key
+from ffd.core.quota.admission import check_gang, check_quota
 from ffd.core.quota.tenant_tree import Tenant
+from ffd.core.resources import amounts_on
+from ffd.core.scheduler.pending_item import PendingItem
 from ffd.core.scheduler.queue_order import head_of, in_order
 from ffd.core.state.apply import State
+from ffd.core.text import counted, some
 
-MAX_GROUPS = 1_000  # Later groups are reported once earlier groups have started.
-MAX_GANGS_PER_GROUP = 10_000  # limit per group when each gang needs its own quota check
+# Limits on the work of one call. Later gangs are reported once earlier gangs have started.
+MAX_GROUPS = 1_000
+MAX_GANGS_PER_GROUP = 10_000
+MAX_ENTRIES = 20_000  # queue entries examined in full; after that, only the front of each group is examined
+FRONT_ENTRIES = 16
+MAX_REQUESTED_PARTS = 2_000  # no further gang is assigned to a pool once this many pods are requested
+
+
+class Group(NamedTuple):
+    """One project's pending gangs with the same resource request, most urgent first."""
+
+    lane: Lane
+    tenant: Tenant
+    entries: list[Entry]
+
+
+class PoolRequest(NamedTuple):
+    """The gangs of one group for which a pool should grow."""
+
+    fit: PoolFit
+    lane: Lane
+    entries: list[Entry]
 
 
 def demand(state: State) -> tuple[Waiting, ...]:
     """Return the groups of pending gangs that have enough quota and are waiting only for capacity, in queue order.
 
-    Earlier gangs count against the quota that is available to later gangs.
+    Earlier gangs count against the quota that is available to later gangs. If there are node pools, each result counts
+    the parts of gangs that must share a node (see `cluster.node_pools`).
     """
-    order = list(islice(in_order(state), MAX_GROUPS))
-    groups: list[Waiting] = []
+    capacity = state.capacity
+    if capacity.pools:
+        closed = {
+            pool.name: tuple(member.node.name for member in members(capacity, pool) if member.is_closed)
+            for pool in capacity.pools
+        }
+        return tuple(
+            Waiting(
+                lane.kind.shape.ask,
+                part_of(fit),
+                len(entries) * fit.parts_count,
+                lane.kind.duration_ms,
+                fit.pool.name,
+                closed[fit.pool.name],
+            )
+            for fit, lane, entries in _pool_requests(state)
+        )
+    groups, waiting = list(_pending_groups(state)), []
     with state.tenancy.trial():
-        for lanes in order:
-            heads = (head_of(state, lane) for lane in lanes)
-            for candidate in sorted((head for head in heads if head is not None), key=lambda head: head.urgency):
-                lane, shape = candidate.lane, candidate.lane.kind.shape
-                tenant = state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
-                count = _allowed_count(state, tenant, shape, lane.count)
+        for lane, tenant, entries in groups:
+            shape = lane.kind.shape
+            count = _allowed_count(state, tenant, shape, len(entries))
+            if count:
+                waiting.append(Waiting(shape.ask, shape.gang, count, lane.kind.duration_ms))
+    return tuple(waiting)
+
+
+def scale_up_text(state: State, pending: PendingItem) -> str:
+    """Say whether nodes were requested for a pending gang, for `ffd why`. Return "" if no pool could hold it."""
+    task, live = pending.task, pending.live
+    fits = pool_fits(state.capacity, task.resources, task.gang, task.gang.min_replicas or task.gang.replicas)
+    if not fits:
+        return ""
+    for fit, _, entries in _pool_requests(state):
+        if (live.row.id, live.dag.vertices[pending.name].order, pending.number) in map(item_key, entries):
+            return f"requested {counted(math.ceil(fit.nodes_count), 'node')} from the node pool {fit.pool.name}"
+    pools = some([fit.pool.name for fit in fits])
+    return f"no nodes are requested yet: it would exceed the quota or the maximum size of the node pool {pools}"
+
+
+def _pending_groups(state: State) -> Iterator[Group]:
+    """Yield the groups of pending gangs in queue order, leaving out stale and duplicate queue entries."""
+    order = list(islice(in_order(state), MAX_GROUPS))
+    remaining_count, groups_count = MAX_ENTRIES, 0
+    for lanes in order:
+        heads = (head_of(state, lane) for lane in lanes)
+        for head in sorted((head for head in heads if head is not None), key=lambda head: head.urgency):
+            lane = head.lane
+            front = list(islice(lane.entries(), min(MAX_GANGS_PER_GROUP, max(FRONT_ENTRIES, remaining_count))))
+            remaining_count -= len(front)
+            valid = {item_key(entry): entry for entry in (head.entry, *front) if state.is_eligible(entry, lane)}
+            yield Group(lane, state.workflows[head.entry[ENTRY_WORKFLOW]].tenant, sorted(valid.values()))
+            groups_count += 1
+            if groups_count >= MAX_GROUPS:
+                return
+
+
+def _pool_requests(state: State) -> list[PoolRequest]:
+    """Assign whole gangs to node pools in queue order, as far as the quotas and the pools' size limits allow."""
+    capacity, groups = state.capacity, list(_pending_groups(state))
+    existing = {pool.name: members(capacity, pool) for pool in capacity.pools}
+    assigned = dict.fromkeys(existing, Fraction(0))  # nodes taken by earlier gangs
+    requests, parts_count = [], 0
+    with state.tenancy.trial():
+        for lane, tenant, entries in groups:
+            shape = lane.kind.shape
+            size = shape.sizes()[-1]
+            for fit in pool_fits(capacity, shape.ask, shape.gang, size):
+                name, asked = fit.pool.name, amounts_on(shape.ask, size, (fit.pool.node.gpu_type,))
+                if not entries or assigned[name] >= fit.pool.max_nodes_count or check_quota(tenant, asked):
+                    continue
+                most = min(len(entries), (room(fit, existing[name], shape.ask) - assigned[name]) // fit.nodes_count)
+                count = 0
+                while count < most and parts_count < MAX_REQUESTED_PARTS and check_quota(tenant, asked) is None:
+                    state.tenancy.charge(tenant, asked)
+                    count, parts_count = count + 1, parts_count + fit.parts_count
                 if count:
-                    groups.append(Waiting(shape.ask, shape.gang, count, lane.kind.duration_ms))
-                if len(groups) >= MAX_GROUPS:
-                    return tuple(groups)
-    return tuple(groups)
+                    assigned[name] += count * fit.nodes_count
+                    requests.append(PoolRequest(fit, lane, entries[:count]))
+                    entries = entries[count:]
+    return requests
 
 
 def _allowed_count(state: State, tenant: Tenant, shape: Shape, max_count: int) -> int:
@@ -55,7 +151,7 @@ def _allowed_count(state: State, tenant: Tenant, shape: Shape, max_count: int) -
     if not tenant.may_be_limited(shape.resources):
         return max_count
     count, size = 0, shape.sizes()[-1]
-    while count < min(max_count, MAX_GANGS_PER_GROUP) and check_gang(state.tenancy, tenant, shape.ask, size) is None:
+    while count < max_count and check_gang(state.tenancy, tenant, shape.ask, size) is None:
         state.tenancy.charge(tenant, shape.asked)
         count += 1
     return count

@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from typing import Any
+
 import msgspec
 
-from ffd.core.model import NOTHING_USED, AttemptId
+from ffd.core.effects import Waiting
+from ffd.core.model import NOTHING_USED, Node
+from ffd.core.spec import Gang, Resources
 from ffd.errors import FfdError, PluginError
 from ffd.plugins.ports import Finding
+from ffd.plugins.runtime.kubernetes.admission_report import (
+    CPU_LIMIT_HINT,
+    REQUIRED_CPU_LIMIT,
+    admission_findings,
+    sample_pod,
+)
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import classify_error
+from ffd.plugins.runtime.kubernetes.autoscaling import placeholder_pod, placeholders_path
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
-from ffd.plugins.runtime.kubernetes.nodes import LEVELS, node_of
+from ffd.plugins.runtime.kubernetes.nodes import LEVELS, node_of, pool_node
 from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
-from ffd.plugins.runtime.kubernetes.pod_spec import tombstone_pod
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.tenant_policy import TENANT, expand_tenant
@@ -22,6 +33,7 @@ from ffd.plugins.tenant_policy import TENANT, expand_tenant
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 NAMESPACE = "ffd"  # The namespace that config/kubernetes creates.
 HINT = "kubectl apply -k config/kubernetes"
+REAPPLY_HINT = "reapply config/kubernetes, and config/kubernetes/tenant for each tenant namespace"
 # The (verb, resource) pairs required in the pods' namespace. A resource may include its API group, as in
 # `workloads.kueue.x-k8s.io`.
 NAMESPACE_PERMISSIONS = (
@@ -78,6 +90,8 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
                 findings += [finding for finding in checks if pods.namespace or finding.verdict != "ok"]
             findings += await _check_pod_admission(api, settings, pods, projects)
             findings += await _check_sdk(api, namespaces)
+            findings += await _check_details(api, settings, namespaces)
+            findings += await _check_autoscaling(api, settings) if settings.pools else []
             findings += await _check_tokens(api) if settings.pod_tokens else []
             findings += await _check_nodes(api, settings)
         return findings
@@ -159,21 +173,59 @@ async def _check_pod_admission(
     """Check that the cluster accepts task pods, using a server-side dry run.
 
     This finds problems that permission checks miss, such as a missing service account or a policy that forbids root.
+    It also shows what admission changes in the pods that it accepts.
     """
-    targets = {(pods.namespace_of(project), expand_tenant(settings.service_account, project)) for project in projects}
+    targets = {
+        (pods.namespace_of(project), expand_tenant(settings.service_account, project)): project for project in projects
+    }
     if pods.namespace and TENANT not in settings.service_account:
-        targets = {(pods.namespace, settings.service_account)}
+        targets = {(pods.namespace, settings.service_account): "default"}
     findings = []
-    for namespace, account in sorted(targets)[:MAX_TENANTS]:
-        pod = tombstone_pod(settings, (AttemptId(0, "doctor", 0, 1), 0), "stopped")
-        pod["spec"]["serviceAccountName"] = account
+    for (namespace, _), project in sorted(targets.items())[:MAX_TENANTS]:
+        pod = sample_pod(settings, project)
         try:
-            await api.call("POST", f"{collection(API, namespace, 'pods')}?dryRun=All", Pod, pod)
+            admitted = await api.call("POST", f"{collection(API, namespace, 'pods')}?dryRun=All", dict[str, Any], pod)
         except Refused as error:
             # Skip exhausted quotas, which are temporary, and permission errors, which have their own check.
             if isinstance(classify_error(error), Refused):
-                findings.append(Finding("pods", "warn", f"tasks cannot start in {namespace}: {error.message}"))
+                hint = CPU_LIMIT_HINT if REQUIRED_CPU_LIMIT in error.message else ""
+                findings.append(Finding("pods", "warn", f"tasks cannot start in {namespace}: {error.message}", hint))
+            continue
+        changes = admission_findings(pod["spec"], admitted["spec"], namespace)
+        findings += [finding for finding in changes if len(targets) == 1 or finding.verdict != "ok"]
     return findings
+
+
+async def _check_details(api: Api, settings: KubernetesSettings, namespaces: tuple[str, ...]) -> list[Finding]:
+    """Warn about the missing permissions that only make placement or `ffd why` less accurate."""
+    findings = []
+    usable = [namespace for namespace in namespaces if await _is_allowed(api, "create", "pods", namespace)]
+    if denied := [namespace for namespace in usable if not await _is_allowed(api, "watch", "events", namespace)]:
+        detail = (
+            f"ffd lacks permission to watch events in {', '.join(denied)}, so `ffd why` omits mount and network errors"
+        )
+        findings.append(Finding("events", "warn", detail, REAPPLY_HINT))
+    has_claims = settings.claims or settings.run_claim or settings.checkpoint_claim
+    if has_claims and not await _is_allowed(api, "watch", "persistentvolumes", ""):
+        detail = "ffd lacks permission to watch persistentvolumes, so it may choose nodes that cannot mount a volume"
+        findings.append(Finding("volumes", "warn", detail, HINT))
+    return findings
+
+
+async def _check_autoscaling(api: Api, settings: KubernetesSettings) -> list[Finding]:
+    """Check that ffd can manage placeholder pods, using a server-side dry run."""
+    hint, namespace = "kubectl apply -k config/kubernetes/autoscaling", settings.placeholder_namespace
+    needed = [(verb, "pods") for verb in ("create", "list", "watch", "delete")]
+    if missing := [permission for permission in needed if not await _is_allowed(api, *permission, namespace)]:
+        detail = f"ffd lacks permission to {_format_permissions(missing)} in {namespace}, so it cannot request nodes"
+        return [Finding("autoscaling", "warn", detail, hint)]
+    pod = placeholder_pod(settings, Waiting(Resources(), Gang(), 1, pool=next(iter(settings.pools))))
+    try:
+        await api.call("POST", f"{placeholders_path(settings)}?dryRun=All", Pod, pod)
+    except Refused as error:
+        return [Finding("autoscaling", "warn", f"ffd cannot request nodes: {error.message}", hint)]
+    sizes = ", ".join(f"{name} (up to {pool.max_nodes_count})" for name, pool in settings.pools.items())
+    return [Finding("autoscaling", "ok", f"ffd can request nodes from the pools {sizes}")]
 
 
 async def _check_sdk(api: Api, namespaces: tuple[str, ...]) -> list[Finding]:
@@ -191,8 +243,7 @@ async def _check_sdk(api: Api, namespaces: tuple[str, ...]) -> list[Finding]:
         f"ffd lacks permission to create configmaps in {', '.join(affected)}, "
         "so `call` tasks and `import ffd` work there only if the image has ffd installed"
     )
-    hint = "reapply config/kubernetes, and config/kubernetes/tenant for each tenant namespace"
-    return [Finding("sdk", "warn", detail, hint)] if affected else []
+    return [Finding("sdk", "warn", detail, REAPPLY_HINT)] if affected else []
 
 
 def _format_permissions(permissions: list[tuple[str, str]]) -> str:
@@ -222,9 +273,12 @@ async def _check_tokens(api: Api) -> list[Finding]:
 async def _check_nodes(api: Api, settings: KubernetesSettings) -> list[Finding]:
     kube_nodes = (await api.call("GET", "/api/v1/nodes", NodeList)).items
     nodes = [node_of(node, NOTHING_USED, settings) for node in kube_nodes]
-    schedulable = [node for node in nodes if not node.taints]
+    schedulable = [node for node in nodes if not node.taints and settings.node_selector.items() <= node.labels.items()]
+    if not schedulable and settings.pools:
+        return [Finding("nodes", "ok", "no node accepts task pods until the autoscaler adds one")]
     if not schedulable:
         hint = "to use tainted nodes, add their taints to kubernetes.tolerate"
+        hint += ", and check kubernetes.node_selector" if settings.node_selector else ""
         return [Finding("nodes", "fail", f"0 of {len(nodes)} nodes accept task pods", hint)]
     gpu_count = sum(node.gpu_count for node in schedulable)
     findings = [
@@ -235,6 +289,7 @@ async def _check_nodes(api: Api, settings: KubernetesSettings) -> list[Finding]:
         hint = "install NVIDIA GPU Feature Discovery to set the labels nvidia.com/gpu.product and nvidia.com/gpu.memory"
         detail = f"{unlabeled} of {len(schedulable)} nodes have GPUs but no GPU model label"
         findings.append(Finding("gpu-labels", "warn", detail, hint))
+    findings += _check_gpu_kinds(settings, kube_nodes, schedulable) + _check_pools(settings, schedulable)
     levels = [level for level in LEVELS if all(level in node.labels for node in schedulable)]
     topology = (
         f"nodes are labeled with {', '.join(levels)}"
@@ -242,4 +297,36 @@ async def _check_nodes(api: Api, settings: KubernetesSettings) -> list[Finding]:
         else f"each topology label ({', '.join(LEVELS)}) is missing from at least one node"
     )
     findings.append(Finding("topology", "ok", topology))
+    return findings
+
+
+def _check_gpu_kinds(settings: KubernetesSettings, kube_nodes: list[KubeNode], nodes: list[Node]) -> list[Finding]:
+    """Report the GPUs that a task cannot request with `gpus`: slices, and those with another resource name."""
+    findings = []
+    if slices := sum((Counter(node.mig) for node in nodes), Counter[str]()):
+        counts = ", ".join(f"{count} x {profile}" for profile, count in sorted(slices.items()))
+        findings.append(Finding("gpu-slices", "ok", f"tasks can request these slices with `mig`, not `gpus`: {counts}"))
+    advertised = {name for node in kube_nodes for name, amount in node.status.allocatable.items() if amount != "0"}
+    if others := sorted(
+        name for name in advertised - {settings.gpu_resource} if name.endswith(("/gpu", "/gpu.shared"))
+    ):
+        detail = f"ffd uses only {settings.gpu_resource}, and ignores the GPUs that are offered as {', '.join(others)}"
+        findings.append(Finding("gpu-resource", "warn", detail, "kubernetes.gpu_resource selects one kind of GPU"))
+    return findings
+
+
+def _check_pools(settings: KubernetesSettings, nodes: list[Node]) -> list[Finding]:
+    """Warn about a pool whose settings promise more than its nodes offer, because tasks would wait there forever."""
+    findings = []
+    for name, pool in settings.pools.items():
+        declared = pool_node(pool, settings)
+        for node in (node for node in nodes if pool.node_selector.items() <= node.labels.items()):
+            wrong = [key for key, value in pool.labels.items() if node.labels.get(key) != value]
+            wrong += ["cpu"] * (node.cpu_millis < declared.cpu_millis)
+            wrong += ["memory"] * (node.memory_bytes < declared.memory_bytes)
+            wrong += [settings.gpu_resource] * (node.gpu_count < declared.gpu_count)
+            if wrong:
+                detail = f"node {node.name} does not match kubernetes.pools.{name} in {', '.join(wrong)}"
+                findings.append(Finding("pools", "warn", detail, f"compare with `kubectl describe node {node.name}`"))
+                break
     return findings

@@ -16,20 +16,30 @@ from decimal import Decimal
 
 from msgspec.structs import replace
 
-from ffd.core.model import Node, Use
+from ffd.core.model import NOTHING_USED, Node, NodePool, Use
 from ffd.errors import PluginError
 from ffd.plugins.runtime.kubernetes import gpu_labels
 from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.objects import ForeignPod, ForeignSpec, KubeNode
+from ffd.plugins.runtime.kubernetes.objects import (
+    Condition,
+    ForeignPod,
+    ForeignSpec,
+    KubeNode,
+    Meta,
+    NodeSpec,
+    NodeStatus,
+    Taint,
+)
 from ffd.plugins.runtime.kubernetes.objects import quantity as quantity
 from ffd.plugins.runtime.kubernetes.optional_watch import watch_optional
-from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER
+from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER, PLACEHOLDER
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PoolSettings
 from ffd.plugins.runtime.kubernetes.task_resources import derived_labels
 from ffd.plugins.runtime.kubernetes.volume_topology import VolumeTopology
 
 DEBOUNCE_S = 0.2  # Changes within this interval are reported together.
+DEFAULT_PODS = "110"  # The kubelet's default limit on the pods of a node.
 NOT_READY = "node.kubernetes.io/not-ready"
 UNREACHABLE = "node.kubernetes.io/unreachable"
 # Descriptions of temporary taints. The core shows a node as lost if a description starts with "lost".
@@ -162,6 +172,17 @@ def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
     )
 
 
+def pool_node(pool: PoolSettings, settings: KubernetesSettings) -> Node:
+    """Describe a node that the autoscaler would add to a pool."""
+    allocatable = {"pods": DEFAULT_PODS} | {name: str(amount) for name, amount in pool.allocatable.items()}
+    node = KubeNode(
+        Meta(labels=pool.labels | pool.node_selector),
+        NodeSpec(tuple(map(Taint, pool.taints))),
+        NodeStatus(allocatable, (Condition("Ready", "True"),)),
+    )
+    return node_of(node, NOTHING_USED, settings)
+
+
 class Nodes:
     """The cluster's node inventory, kept up to date by watching nodes and other workloads' pods.
 
@@ -189,7 +210,7 @@ class Nodes:
         self.volumes = VolumeTopology(api, settings, namespace or settings.namespace, self._on_volumes_changed)
         self.reflector = Reflector(api, "/api/v1/nodes", KubeNode, self._on_node)
         query = {
-            "labelSelector": f"{OWNER}!={settings.name}",
+            "labelSelector": f"{OWNER}!={settings.name},{PLACEHOLDER}!={settings.name}",
             "fieldSelector": "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed",
         }
         self.others = Reflector(api, "/api/v1/pods", ForeignPod, self._on_foreign_pod, query)
@@ -222,6 +243,15 @@ class Nodes:
         """Return the current nodes, sorted by name."""
         self._refresh()
         return tuple(self._inventory[name] for name in sorted(self._inventory))
+
+    def pools(self) -> tuple[NodePool, ...]:
+        """Return the node pools that can grow, with the volume claims that their new nodes could not mount."""
+        pools = []
+        for name, pool in self._settings.pools.items():
+            node = pool_node(pool, self._settings)
+            node = replace(node, unreachable_claims=self.volumes.unreachable_from("", node.labels))
+            pools.append(NodePool(name, node, pool.max_nodes_count, pool.node_selector))
+        return tuple(pools)
 
     def labels_of(self, name: str) -> dict[str, str]:
         """Return a node's Kubernetes labels, or an empty dict if the node is unknown."""

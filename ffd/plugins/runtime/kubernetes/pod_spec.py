@@ -44,6 +44,7 @@ from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"
+PLACEHOLDER = "ffd/placeholder"  # Labels the pods that request nodes from an autoscaler. The value is kubernetes.name.
 NAME_CHARS = 63  # Maximum length of a host name.
 PORT = 29_500  # The rendezvous port can be fixed because each pod has its own IP address.
 NODE_PORTS = range(15_000, 29_000)  # With host networking, each attempt hashes to a port. Collisions are rare.
@@ -119,9 +120,9 @@ def tombstone_pod(settings: KubernetesSettings, key: Key, why: str, project: str
         "schedulingGates": [{"name": TOMBSTONE}],
         "automountServiceAccountToken": False,
         "containers": [
-            {"name": CONTAINER, "image": "none", "securityContext": _container_security_context(settings.user_id)}
+            {"name": CONTAINER, "image": "none", "securityContext": container_security_context(settings.user_id)}
         ],
-        "securityContext": _pod_security_context(settings.user_id),
+        "securityContext": pod_security_context(settings.user_id),
     }
     if settings.cpu_limit_factor:  # The namespace may reject a pod without a CPU limit.
         pod["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "100m"}}
@@ -160,7 +161,7 @@ def pod_of(
         "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": mounts,
-        "securityContext": _container_security_context(user_id, template.capabilities),
+        "securityContext": container_security_context(user_id, template.capabilities),
     }
     if order.workdir:
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
@@ -175,7 +176,7 @@ def pod_of(
         "shareProcessNamespace": True,  # Otherwise the program would be PID 1, which ignores unhandled signals.
         "containers": [container],
         "volumes": volumes,
-        "securityContext": _pod_security_context(user_id),
+        "securityContext": pod_security_context(user_id),
         "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *order.resources.tolerate)],
         "imagePullSecrets": [{"name": name} for name in settings.pull_secrets],
     }
@@ -242,7 +243,7 @@ def _base_manifest(settings: KubernetesSettings, key: Key, project: str, templat
 # ---------------------------------------------------------------------------------------------------------- security
 
 
-def _pod_security_context(user_id: int) -> dict[str, Any]:
+def pod_security_context(user_id: int) -> dict[str, Any]:
     context: dict[str, Any] = {"seccompProfile": {"type": "RuntimeDefault"}}
     if user_id:
         context |= {"runAsNonRoot": True, "runAsUser": user_id, "fsGroup": user_id}
@@ -250,7 +251,7 @@ def _pod_security_context(user_id: int) -> dict[str, Any]:
     return context
 
 
-def _container_security_context(user_id: int, added_capabilities: tuple[str, ...] = ()) -> dict[str, Any]:
+def container_security_context(user_id: int, added_capabilities: tuple[str, ...] = ()) -> dict[str, Any]:
     """Build a container's security context.
 
     If `user_id` is 0, the container keeps the default Linux capabilities, because images that run as root rely on them.

@@ -24,6 +24,7 @@ QUALIFIED_NAME, LABEL_VALUE = re.compile(rf"([a-z0-9.-]+/)?{_WORD}"), re.compile
 VARIABLE = re.compile(r"(?!FFD_)[A-Za-z_][A-Za-z0-9_]*")
 EXTENDED_RESOURCE = re.compile(rf"hugepages-\w+|[a-z0-9.-]+/{_WORD}")
 AMOUNT = re.compile(r"[1-9][0-9]*([kMGT]|[KMGT]i)?")
+QUANTITY = re.compile(r"[0-9]+([mkMGT]|[KMGT]i)?")
 Ratio = Annotated[float, msgspec.Meta(ge=0, le=1_000)]
 
 
@@ -65,6 +66,29 @@ class PodTemplate(msgspec.Struct, frozen=True, kw_only=True):
         return Offer(self.tenants, tuple(self.node_selector.items()), self.tolerate)
 
 
+class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """A node pool that the cluster's autoscaler can grow, defined in `[kubernetes.pools.NAME]`."""
+
+    node_selector: dict[str, str] = {}  # Labels that select the pool's nodes, and that the autoscaler knows.
+    max_nodes_count: int = 0  # The autoscaler's size limit for the pool.
+    allocatable: dict[str, int | str] = {}  # The resources of one node that are available to tasks.
+    labels: dict[str, str] = {}  # Other labels of every node in the pool, such as its GPU model and zone.
+    taints: tuple[str, ...] = ()  # Taints of every node in the pool.
+
+    def __post_init__(self) -> None:
+        errors = []
+        if not self.node_selector:
+            errors.append('node_selector: expected the labels of the pool\'s nodes, e.g. {pool = "h100"}')
+        if self.max_nodes_count < 1:
+            errors.append(f"max_nodes_count: expected 1 or more, got {self.max_nodes_count}")
+        if not {"cpu", "memory"} <= self.allocatable.keys():
+            errors.append('allocatable: expected at least cpu and memory, e.g. {cpu = 30, memory = "120Gi"}')
+        for name, amount in self.allocatable.items():
+            if not QUANTITY.fullmatch(str(amount)):
+                errors.append(f'allocatable: expected an amount such as 8 or "120Gi" for {name}, got {amount!r}')
+        _raise_errors(errors)
+
+
 class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     kubeconfig: str = ""  # Path of a kubeconfig file; "" = in-cluster credentials, or else kubectl's default file.
     context: str = ""  # Kubeconfig context; "" = the current context.
@@ -100,6 +124,9 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     memory_per_gpu_bytes: int = 0  # Memory per GPU for tasks that do not set `memory`.
     rdma_per_gpu: Ratio = 0  # RDMA devices per GPU for tasks with `rdma: true`. Each replica gets at least one.
     cpu_limit_factor: Ratio = 0  # CPU limit as a multiple of the CPU request; 0 = no limit.
+    pools: dict[str, PoolSettings] = {}  # Node pools that the cluster's autoscaler can grow, in order of preference.
+    placeholder_namespace: str = "ffd-autoscaling"  # Namespace of the pods that request nodes from the autoscaler.
+    placeholder_image: str = "registry.k8s.io/pause:3.10"  # Image of those pods.
 
     def __post_init__(self) -> None:
         errors = _metadata_errors(self.labels, self.annotations, self.env)

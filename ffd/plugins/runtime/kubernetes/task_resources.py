@@ -47,6 +47,13 @@ def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Res
     )
 
 
+def template_of(settings: KubernetesSettings, ask: Resources) -> PodTemplate:
+    """Return the template whose extended resources a stored request needs, or an empty template."""
+    templates = settings.templates.items()
+    needed = (template for name, template in templates if (f"{FITS_TEMPLATE}.{name}", "true") in ask.node_labels)
+    return next(needed, PodTemplate())
+
+
 def claim_key(settings: KubernetesSettings, namespace: str, claim: str) -> str:
     """Return the scheduler's name for a volume claim. It includes the namespace if each tenant has its own."""
     return f"{namespace}/{claim}" if TENANT in settings.namespace else claim
