@@ -32,7 +32,7 @@ async def test_doctor_reports_what_admission_changes(world: KubernetesWorld) -> 
     assert found["admission"][1:3] == (
         "warn", "in ffd, admission adds the containers a, b, proxy; leaves only 3071 bytes for $FFD_OUTPUT"
     )  # fmt: skip
-    with_settings(world, cpu_limit_factor=1)
+    with_settings(world, cpu_limit_percent=100)
     assert "cpu-limit" not in await findings_of(world)
 
 

@@ -87,7 +87,7 @@ def test_entrypoint_receives_the_command() -> None:
     ],
 )
 def test_cpu_and_memory_defaults(asked: Resources, cpu: str, cpu_limit: str, memory: str | None) -> None:
-    settings = settings_of('cpus_per_gpu = 1.5\nmemory_per_gpu_bytes = "64Gi"\ncpu_limit_factor = 2')
+    settings = settings_of('cpus_per_gpu_count = 1.5\nmemory_per_gpu_bytes = "64Gi"\ncpu_limit_percent = 200')
     resources = container_of(settings, resources=request_of(settings, resources=asked))["resources"]
     assert (resources["requests"]["cpu"], resources["limits"]["cpu"]) == (cpu, cpu_limit)
     assert resources["limits"].get("memory") == memory
@@ -95,7 +95,9 @@ def test_cpu_and_memory_defaults(asked: Resources, cpu: str, cpu_limit: str, mem
 
 @pytest.mark.parametrize(("ratio", "gpus", "devices"), [(4, 8, "32"), (0.5, 8, "4"), (0.5, 1, "1"), (4, 0, "1")])
 def test_rdma_devices_follow_the_gpus(ratio: float, gpus: int, devices: str) -> None:
-    container = container_of(settings_of(f"rdma_per_gpu = {ratio}"), resources=Resources(gpu_count=gpus, rdma=True))
+    container = container_of(
+        settings_of(f"rdma_per_gpu_count = {ratio}"), resources=Resources(gpu_count=gpus, rdma=True)
+    )
     assert container["resources"]["limits"]["rdma/hca"] == devices
 
 
@@ -154,8 +156,8 @@ def test_the_request_lists_every_mounted_claim(namespace: str, prefix: str) -> N
         ('labels = {team = "a b"}', "labels: expected at most 63 letters"),
         ('annotations = {"a b" = "x"}', "annotations: expected a name"),
         ('env = {FFD_RANK = "1"}', "env: expected a variable name"),
-        ("cpu_limit_factor = 0.5", "cpu_limit_factor: expected 0 .* or at least 1"),
-        ("cpus_per_gpu = nan", "cpus_per_gpu: Expected `float`"),
+        ("cpu_limit_percent = 50", "cpu_limit_percent: expected 0 .* or at least 100"),
+        ("cpus_per_gpu_count = nan", "cpus_per_gpu_count: Expected `float`"),
         ("templates.x.resources = {cpu = 1}", "templates.x.resources: expected a name"),
         ('templates.x.resources = {"a.b/c" = "many"}', "templates.x.resources: expected an amount"),
     ],

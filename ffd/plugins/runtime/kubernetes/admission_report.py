@@ -23,7 +23,7 @@ Json = dict[str, Any]
 DEFAULT_LIMITS = {
     "cpu": (
         "tasks get a CPU limit of {}, and those that request more are rejected",
-        "set kubernetes.cpu_limit_factor and kubernetes.cpus_per_gpu",
+        "set kubernetes.cpu_limit_percent and kubernetes.cpus_per_gpu_count",
     ),
     "memory": (
         "tasks that do not set `memory` get a memory limit of {}",
@@ -32,7 +32,7 @@ DEFAULT_LIMITS = {
     "ephemeral-storage": ("tasks that do not set `disk` get a disk limit of {}", "set `disk` in tasks that need more"),
 }
 REQUIRED_CPU_LIMIT = "limits.cpu"  # Part of the error from a ResourceQuota that requires CPU limits.
-CPU_LIMIT_HINT = "set kubernetes.cpu_limit_factor"
+CPU_LIMIT_HINT = "set kubernetes.cpu_limit_percent"
 
 
 def sample_pod(settings: KubernetesSettings, project: str) -> Json:

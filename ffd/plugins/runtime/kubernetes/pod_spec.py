@@ -124,7 +124,7 @@ def tombstone_pod(settings: KubernetesSettings, key: Key, why: str, project: str
         ],
         "securityContext": pod_security_context(settings.user_id),
     }
-    if settings.cpu_limit_factor:  # The namespace may reject a pod without a CPU limit.
+    if settings.cpu_limit_percent:  # The namespace may reject a pod without a CPU limit.
         pod["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "100m"}}
     return pod
 
@@ -470,12 +470,12 @@ def container_resources(
         is_gpu_resource = slice_profile(node_labels, settings.gpu_resource) == resources.mig_profile
         limits[settings.gpu_resource if is_gpu_resource else f"{MIG}{resources.mig_profile}"] = str(resources.mig_count)
     if resources.rdma:
-        limits[settings.rdma_resource] = str(max(1, int(settings.rdma_per_gpu * resources.gpu_count)))
+        limits[settings.rdma_resource] = str(max(1, int(settings.rdma_per_gpu_count * resources.gpu_count)))
     limits |= {name: str(amount) for name, amount in template.resources.items()}
     cpu = {"cpu": f"{resources.cpu_millis}m"} if resources.cpu_millis else {}
     requests = {**cpu, **memory, **limits}
-    if cpu and settings.cpu_limit_factor:
-        limits["cpu"] = f"{round(resources.cpu_millis * settings.cpu_limit_factor)}m"
+    if cpu and settings.cpu_limit_percent:
+        limits["cpu"] = f"{resources.cpu_millis * settings.cpu_limit_percent // 100}m"
     return {"requests": requests, "limits": limits}
 
 

@@ -120,18 +120,18 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     node_selector: dict[str, str] = {}  # Labels that a node must have to run tasks.
     use_entrypoint: bool = False  # Pass the task's command to the image's ENTRYPOINT as arguments.
     reserve_gpu_nodes: bool = False  # Keep tasks without GPUs off the nodes that have GPUs.
-    cpus_per_gpu: Ratio = 0  # CPU request per GPU for tasks that do not set `cpus`.
+    cpus_per_gpu_count: Ratio = 0  # CPU request per GPU for tasks that do not set `cpus`.
     memory_per_gpu_bytes: int = 0  # Memory per GPU for tasks that do not set `memory`.
-    rdma_per_gpu: Ratio = 0  # RDMA devices per GPU for tasks with `rdma: true`. Each replica gets at least one.
-    cpu_limit_factor: Ratio = 0  # CPU limit as a multiple of the CPU request; 0 = no limit.
+    rdma_per_gpu_count: Ratio = 0  # RDMA devices per GPU for tasks with `rdma: true`. Each replica gets at least one.
+    cpu_limit_percent: int = 0  # CPU limit as a percentage of the CPU request; 0 = no limit.
     pools: dict[str, PoolSettings] = {}  # Node pools that the cluster's autoscaler can grow, in order of preference.
     placeholder_namespace: str = "ffd-autoscaling"  # Namespace of the pods that request nodes from the autoscaler.
     placeholder_image: str = "registry.k8s.io/pause:3.10"  # Image of those pods.
 
     def __post_init__(self) -> None:
         errors = _metadata_errors(self.labels, self.annotations, self.env)
-        if 0 < self.cpu_limit_factor < 1:
-            errors.append(f"cpu_limit_factor: expected 0 (no limit) or at least 1, got {self.cpu_limit_factor}")
+        if 0 < self.cpu_limit_percent < 100:
+            errors.append(f"cpu_limit_percent: expected 0 (no limit) or at least 100, got {self.cpu_limit_percent}")
         for name in ("namespace", "service_account", "queue"):
             rule = getattr(self, name)
             if "{" in rule and (not TENANT_NAME_PATTERN.fullmatch(rule) or len(rule.replace(TENANT, "")) > NAMED_CHARS):

@@ -1,6 +1,6 @@
 """Apply the operator's settings to a task's resource request, so that the scheduler knows what its pods will need.
 
-This happens once, when a workflow is submitted. For example, with `cpus_per_gpu = 12` and `run_claim = "runs"`:
+This happens once, when a workflow is submitted. For example, with `cpus_per_gpu_count = 12` and `run_claim = "runs"`:
 
     in the workflow file     gpus: 8
     stored and scheduled     8 GPUs and 96 CPUs, on a node that can mount the claim `runs`
@@ -22,7 +22,7 @@ from ffd.plugins.tenant_policy import TENANT, expand_tenant
 
 CPU_ONLY = "ffd/cpu-only"  # Marks a node without GPUs.
 FITS_TEMPLATE = "ffd/has-resources-for"  # Followed by `.TEMPLATE`, marks a node with that template's `resources`.
-DEFAULT_CPU_MILLIS = 1_000  # A CPU limit is a multiple of the request, so every task needs a request.
+DEFAULT_CPU_MILLIS = 1_000  # A CPU limit is a percentage of the request, so every task needs a request.
 
 
 def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Resources:
@@ -33,14 +33,14 @@ def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Res
         labels[CPU_ONLY] = "true"
     if template.resources:
         labels[f"{FITS_TEMPLATE}.{task.template}"] = "true"
-    cpu_millis = ask.cpu_millis or round(settings.cpus_per_gpu * 1000) * ask.gpu_count
+    cpu_millis = ask.cpu_millis or round(settings.cpus_per_gpu_count * 1000) * ask.gpu_count
     claims = {volume.claim for volume in task.volumes} | {settings.run_claim}
     if task.checkpoint is not None and not task.checkpoint.path:
         claims.add(settings.checkpoint_claim)
     namespace = expand_tenant(settings.namespace, project)
     return replace(
         ask,
-        cpu_millis=cpu_millis or (DEFAULT_CPU_MILLIS if settings.cpu_limit_factor else 0),
+        cpu_millis=cpu_millis or (DEFAULT_CPU_MILLIS if settings.cpu_limit_percent else 0),
         memory_bytes=ask.memory_bytes or settings.memory_per_gpu_bytes * ask.gpu_count,
         node_labels=tuple(sorted({*ask.node_labels, *labels.items()})),
         claims=tuple(sorted(claim_key(settings, namespace, claim) for claim in claims if claim)),
