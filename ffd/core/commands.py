@@ -165,12 +165,13 @@ class Drain(OfNodes, frozen=True, kw_only=True):
 
     why: str = ""
     grace_ms: int | None = None  # grace period for stopping; None uses each task's checkpoint grace period
+    at_ms: int = 0  # when to drain the nodes; 0 means now
 
 
 class SetTenant(Command, frozen=True, kw_only=True):
     """A request to create or update a tenant. The response is `TenantSet`.
 
-    Fields that are None stay unchanged.
+    Fields that are None stay unchanged. `TenantRow` describes the limits and rules.
 
     Attributes:
         enabled: If False, the tenant and its descendants cannot submit or start work. Running work continues.
@@ -182,6 +183,10 @@ class SetTenant(Command, frozen=True, kw_only=True):
     weight_millis: int | None = None
     enabled: bool | None = None
     parent: str | None = None
+    max_priority: int | None = None
+    max_run_ms: int | None = None
+    user_fair_share: bool | None = None
+    implicit_subprojects: bool | None = None
 
 
 class SetQuota(Command, frozen=True, kw_only=True):

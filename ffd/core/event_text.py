@@ -12,6 +12,7 @@ from typing import Any
 from ffd.core import events as ev
 from ffd.core.model import Cause, Quota
 from ffd.core.resources import amount_text
+from ffd.core.text import duration_text
 
 
 def event_text(event: ev.AnyEvent) -> str:
@@ -145,6 +146,13 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
         f"tenant {e.tenant or '/'} {'enabled' if e.enabled else 'disabled'}, "
         f"weight {e.weight_millis / 1000:g}{_by(e.by)}"
     ),
+    ev.TenantRulesChanged: lambda e: (
+        f"tenant {e.tenant or '/'} rules set{_by(e.by)}: maximum priority {e.max_priority}, "
+        f"maximum run time {duration_text(e.max_run_ms) if e.max_run_ms else 'none'}, "
+        f"fair share between users {'on' if e.user_fair_share else 'off'}, "
+        f"implicit sub-projects {'allowed' if e.implicit_subprojects else 'forbidden'}"
+    ),
+    ev.NodeDrainScheduled: lambda e: f"drain of {e.node} scheduled{_by(e.by)}{f': {e.why}' if e.why else ''}",
     ev.UsageNoted: lambda e: f"past usage of {len(e.past)} tenants recorded",
     ev.StoreIdentified: lambda e: f"the database has the ID {e.store_id}",
     ev.NumbersSkipped: lambda e: (

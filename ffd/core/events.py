@@ -60,6 +60,7 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
     no_cache: bool = False
     file_digests: dict[str, str] = {}
     given: tuple[str, ...] | None = None
+    user_tenant: str = ""
 
 
 class WorkflowStarted(Event, frozen=True, gc=False):
@@ -388,6 +389,16 @@ class NodeCordoned(Event, frozen=True, gc=False):
     draining: bool
 
 
+class NodeDrainScheduled(Event, frozen=True, gc=False):
+    """A user scheduled a drain. Until `drain_at_ms`, the node accepts only work that is not expected to run longer."""
+
+    node: str
+    drain_at_ms: int
+    grace_ms: int | None
+    by: str
+    why: str
+
+
 class NodeUncordoned(Event, frozen=True, gc=False):
     """A user uncordoned a node. This also clears any drain, quarantine and recorded failures."""
 
@@ -440,6 +451,17 @@ class TenantChanged(Event, frozen=True, gc=False):
     tenant: str
     weight_millis: int
     enabled: bool
+    by: str
+
+
+class TenantRulesChanged(Event, frozen=True, gc=False):
+    """A tenant's limits or rules changed. The fields are those of `TenantRow`."""
+
+    tenant: str
+    max_priority: int
+    max_run_ms: int
+    user_fair_share: bool
+    implicit_subprojects: bool
     by: str
 
 
@@ -540,6 +562,8 @@ AnyEvent = (
     | ApprovalAsked
     | TaskApproved
     | InputsRead
+    | TenantRulesChanged
+    | NodeDrainScheduled
 )
 
 

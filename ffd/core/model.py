@@ -218,6 +218,10 @@ class TenantRow(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     weight_millis: int = 1_000
     enabled: bool = True
     quotas: dict[str, Quota] = {}  # keyed by resource name
+    max_priority: int = 1_000
+    max_run_ms: int = 0  # the longest time that an attempt may run; 0 means no limit
+    user_fair_share: bool = False  # whether each user of a project gets an equal share
+    implicit_subprojects: bool = True  # whether users may submit to sub-projects that no operator has configured
 
 
 # --------------------------------------------------------------------------------------------------------- mutable rows
@@ -269,6 +273,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     cause: Cause | None = None
     models: tuple[str, ...] = ()  # allocated GPU model by rank; one entry if all are equal; empty without GPUs
     warnings: dict[str, str] | None = None  # output name -> warning; the key "" refers to the output file
+    max_run_ms: int = 0  # the project's maximum run time when the attempt was admitted, or 0
 
 
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
@@ -373,6 +378,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     # artifacts of cached results: each absolute path maps to its last change time, or to "" if it was deleted.
     file_digests: dict[str, str] = {}
     given: tuple[str, ...] | None = None  # the params that a user set; None if stored before format 4
+    user_tenant: str = ""  # the tenant that is charged, if the project has fair share between users
 
     @property
     def handle(self) -> str:
@@ -381,7 +387,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
 
 # ------------------------------------------------------------------------------------------------------------ timers
 
-TimerKind = Literal["run", "queue", "wait", "start", "idle", "backoff", "workflow", "quarantine", "node"]
+TimerKind = Literal["run", "queue", "wait", "start", "idle", "backoff", "workflow", "quarantine", "node", "drain"]
 
 
 class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):

@@ -185,6 +185,7 @@ class NodePage(Page, frozen=True, kw_only=True):
     others_slot_count: int = 0
     ends_at_ms: int = 0
     conditions: tuple[str, ...] = ()
+    drain_at_ms: int = 0  # when a scheduled drain begins, or 0
 
 
 class HoldPage(Page, frozen=True, kw_only=True):
@@ -450,6 +451,10 @@ class TenantPage(Page, frozen=True, kw_only=True):
     declared: bool = False
     workflow_count: int = 0  # unfinished workflows
     pod_count: int = 0  # replicas with allocated resources
+    max_priority: int = 1_000
+    max_run_ms: int = 0  # 0 means no limit
+    user_fair_share: bool = False
+    implicit_subprojects: bool = True
 
 
 class QuotaPage(Page, frozen=True, kw_only=True):

@@ -24,7 +24,9 @@ from ffd.core.events import (
 from ffd.core.handlers.approval import check_weakened_gates, refuse, standing_rejections
 from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_if_full, refuse_reuse
 from ffd.core.handlers.step_context import StepContext
+from ffd.core.handlers.tenants import cap_priority
 from ffd.core.model import Cause
+from ffd.core.quota.tenant_rules import max_priority
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveWorkflow
@@ -77,6 +79,11 @@ def set_priority(work: StepContext, command: SetPriority) -> None:
         return
     live = target_workflow(work, command, command.workflow)
     if live is None:
+        return
+    limit = max_priority(live.tenant)
+    if command.priority > limit:
+        message = f"the maximum priority in project {live.row.project} is {limit}, got {command.priority}"
+        work.answer(Refusal(message, code="limit", field="priority"))
         return
     if live.row.priority != command.priority:
         work.emit(PriorityChanged(command.workflow, command.priority, command.by))
@@ -139,6 +146,7 @@ def retry(work: StepContext, command: Retry) -> None:
         work.answer(refusal)
         return
     work.emit(_reopening(live, command, review, state.limits.portion_count))
+    cap_priority(work, live)
     respond_done(work, command, live)
 
 

@@ -15,6 +15,7 @@ from ffd.core.handlers.quarantine import set_node_timer
 from ffd.core.handlers.queue_timeouts import check_workflow_feasibility, recheck_feasibility, watch_all
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause, Item, Timer
+from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
 from ffd.core.workflow.dag import has_queue_timer
@@ -54,9 +55,11 @@ def start(work: StepContext, event: ev.AttemptLaunching) -> None:
 
 def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
     """Set the run and idle timeouts of an attempt that has started running."""
-    task = _timed_task(work, event.attempt)
-    if task is not None:
-        _run_timers(work, event.attempt, task, work.now_ms)
+    current = work.state.current(event.attempt)
+    if current is not None:
+        _, task, _, running = current
+        if task.vertex.is_timed or running.max_run_ms:
+            _run_timers(work, event.attempt, task.vertex.spec, running)
 
 
 def _timed_task(work: StepContext, attempt: AttemptId) -> Task | None:
@@ -79,7 +82,10 @@ def stop(work: StepContext, event: ev.AttemptStopping) -> None:
 def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
     """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded."""
     task = _timed_task(work, event.attempt)
-    if task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.idle_ms):
+    has_limit = (
+        work.state.tenancy.rules_count > 0 and max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
+    )
+    if has_limit or (task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.idle_ms)):
         work.effect(effects.ClearTimers(event.attempt))
     work.effect(effects.Settled(event.attempt))
 
@@ -230,7 +236,7 @@ def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: 
         return
     work.effect(_status_request(work, attempt))
     if item.state == "running":
-        _run_timers(work, attempt, task, running.running_at_ms)
+        _run_timers(work, attempt, task, running)
     elif running.stop_cause is not None:
         cause, project = running.stop_cause.kind, live.row.project
         work.effect(effects.Stop(attempt, len(running.places), running.stop_grace_ms, cause, project))
@@ -257,9 +263,10 @@ def _workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
         _set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
 
 
-def _run_timers(work: StepContext, attempt: AttemptId, task: Task, since_at_ms: int) -> None:
-    if task.timeouts.run_ms:
-        _set_timer(work, Timer("run", attempt), since_at_ms, task.timeouts.run_ms)
+def _run_timers(work: StepContext, attempt: AttemptId, task: Task, running: Attempt) -> None:
+    since_at_ms, run_ms = running.running_at_ms, run_timeout_ms(task, running)
+    if run_ms:
+        _set_timer(work, Timer("run", attempt), since_at_ms, run_ms)
     if task.timeouts.idle_ms:
         _set_timer(work, Timer("idle", attempt), since_at_ms, task.timeouts.idle_ms)
 

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from ffd.core.commands import Command
 from ffd.core.quota.admission import QuotaBlock, check_quota, disabled_by
-from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenant
+from ffd.core.quota.tenant_rules import forbidding_tenant, nearest
+from ffd.core.quota.tenant_tree import ONE_WORKFLOW
 from ffd.core.state.apply import State
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
@@ -77,10 +78,11 @@ def refuse_by_tenant(state: State, project: str) -> Refusal | None:
     """Return an error if `project` cannot accept another workflow, for one of these reasons:
 
     * The project's tenant or one of its ancestors is disabled (invariant S17).
+    * No operator has configured the project, and an ancestor forbids implicit sub-projects.
     * The tenant or one of its ancestors has used up its `workflows` quota.
     * The tenant does not exist yet, and creating it would exceed `limits.tenants_count`.
     """
-    tenant = _nearest(state, project)
+    tenant = nearest(state.tenancy, project)
     disabled = disabled_by(tenant)
     if disabled is not None:
         return Refusal(
@@ -89,15 +91,16 @@ def refuse_by_tenant(state: State, project: str) -> Refusal | None:
             field="project",
             hint=f"enable it with `ffd tenant set {disabled.label} --enable`",
         )
+    forbidding = forbidding_tenant(state.tenancy, project)
+    if forbidding is not None:
+        return Refusal(
+            f"project {project} does not exist, and tenant {forbidding.label} allows only configured sub-projects",
+            code="conflict",
+            field="project",
+            hint=f"use a project from `ffd tenant ls`, or ask an administrator to run `ffd tenant set {project}`",
+        )
     block = check_quota(tenant, ONE_WORKFLOW)
     return refuse_if_too_many_tenants(state, project) if block is None else _over_quota(block)
-
-
-def _nearest(state: State, project: str) -> Tenant:
-    """Return the project's tenant, or its closest existing ancestor if the tenant does not exist yet."""
-    while project not in state.tenancy.nodes:
-        project = project.rpartition("/")[0]
-    return state.tenancy.nodes[project]
 
 
 def _over_quota(block: QuotaBlock) -> Refusal:

@@ -19,6 +19,7 @@ from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core.cluster.gpu_assignment import place_on
 from ffd.core.cluster.node_health import blamed_node, end_at_ms, gpu_error_line, proven_nodes
+from ffd.core.handlers.nodes import drain_timer_fired
 from ffd.core.handlers.quarantine import node_timer_fired, review_hardware
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
@@ -34,6 +35,7 @@ from ffd.core.model import (
     Place,
     Timer,
 )
+from ffd.core.quota.tenant_rules import run_timeout_ms
 from ffd.core.spec import Task
 from ffd.core.state.indexes import AttemptLookup
 from ffd.core.text import duration_text, some
@@ -380,10 +382,12 @@ def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
     current = work.state.current(report.timer.attempt)
     if current is None:
         return
-    live, _, item, _ = current
+    live, task, item, running = current
     if item.state == "running":
-        timeout_ms = live.dag.tasks[report.timer.attempt.task].timeouts.run_ms
-        _time_out(work, report.timer.attempt, live, Cause("timeout", f"ran longer than {duration_text(timeout_ms)}"))
+        timeout_ms = run_timeout_ms(task.vertex.spec, running)
+        whose = "" if timeout_ms == task.vertex.spec.timeouts.run_ms else ", the project's maximum run time"
+        cause = Cause("timeout", f"ran longer than {duration_text(timeout_ms)}{whose}")
+        _time_out(work, report.timer.attempt, live, cause)
 
 
 def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
@@ -449,6 +453,7 @@ TIMERS = {
     "workflow": _workflow_timer,
     "quarantine": _quarantine_timer,
     "node": node_timer_fired,
+    "drain": drain_timer_fired,
 }
 
 

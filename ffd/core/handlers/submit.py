@@ -9,9 +9,17 @@ from itertools import islice
 
 from ffd.core.commands import Accepted, Submit
 from ffd.core.events import KeyRemembered, SpecAdded, WorkflowAccepted, WorkflowStarted
-from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_if_full, refuse_reuse
+from ffd.core.handlers.preconditions import (
+    key_scope,
+    refuse_by_tenant,
+    refuse_if_full,
+    refuse_if_too_many_tenants,
+    refuse_reuse,
+)
 from ffd.core.handlers.step_context import StepContext
+from ffd.core.handlers.tenants import rule_warnings
 from ffd.core.quota.admission import permanent_quota_block
+from ffd.core.quota.tenant_rules import max_priority, nearest, user_tenant
 from ffd.core.scheduler.feasibility import infeasible_reason
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
@@ -40,7 +48,9 @@ def submit(work: StepContext, command: Submit) -> None:
     dag = state.dags[command.spec_digest]
     workflow = state.next_workflow
     number = max(state.numbers.get(f"{command.project}/{spec.name}", 0) + 1, state.first_number)
-    priority = spec.priority if command.priority is None else command.priority
+    requested = spec.priority if command.priority is None else command.priority
+    tenant = nearest(state.tenancy, command.project)
+    priority = min(requested, max_priority(tenant))
     work.emit(
         WorkflowAccepted(
             workflow,
@@ -56,15 +66,15 @@ def submit(work: StepContext, command: Submit) -> None:
             command.no_cache,
             command.file_digests,
             command.given,
+            user_tenant(state.tenancy, command.project, command.by),
         )
     )
     state.prebuilt = None
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, workflow))
     work.emit(WorkflowStarted(workflow))
-    work.answer(
-        Accepted(workflow, f"{spec.name}.{number}", command.project, warnings=_warnings(state, dag, command.project))
-    )
+    warnings = (*rule_warnings(tenant, dag, requested), *_warnings(state, dag, command.project))
+    work.answer(Accepted(workflow, f"{spec.name}.{number}", command.project, warnings=warnings))
 
 
 def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
@@ -99,4 +109,5 @@ def _refuse(state: State, command: Submit) -> Refusal | None:
     if command.priority is not None and not 0 <= command.priority <= 1000:
         return Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority")
     full = refuse_if_full(state, len(command.spec.tasks) + len(command.spec.finally_tasks))
-    return full or refuse_by_tenant(state, command.project)
+    charged = user_tenant(state.tenancy, command.project, command.by)
+    return full or refuse_by_tenant(state, command.project) or refuse_if_too_many_tenants(state, charged)

@@ -63,6 +63,8 @@ def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
     if item.state == "stopping":
         return max(now_ms + MIN_STOPPING_MS, item.since_at_ms + running.stop_grace_ms)
     duration_ms = state.duration_estimates.duration_ms(live.series, task)
+    if running.max_run_ms:
+        duration_ms = min(duration_ms or running.max_run_ms, running.max_run_ms)
     if not duration_ms:
         return FOREVER_MS
     began_at_ms = running.running_at_ms or now_ms

@@ -16,6 +16,7 @@ from ffd.core.queue.groups import (
     Lane,
     Shape,
 )
+from ffd.core.quota.tenant_rules import project_of
 from ffd.core.spec import Resources, Task
 from ffd.core.state.apply import State
 from ffd.core.text import duration_text
@@ -104,7 +105,7 @@ class Visibility:
         return self.projects is None or project in self.projects
 
     def tenant(self, path: str) -> bool:
-        return self.projects is None or path in self._visible_tenants
+        return self.projects is None or path in self._visible_tenants or project_of(path) in self.projects
 
     def attempt(self, state: State, attempt: AttemptId) -> str:
         """Return an attempt's display name, or a placeholder if the user may not see its project."""

@@ -15,6 +15,7 @@ from msgspec.structs import asdict, replace
 from ffd.core import events as ev
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW, advance
 from ffd.core.model import REMOVED, TERMINAL, Approval, Attempt, AttemptId, Origin, Result, Task, Workflow
+from ffd.core.quota.tenant_rules import TENANT_RULES, max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, UNDECLARED
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Task as TaskSpec
@@ -70,6 +71,7 @@ class State(NodeState):
             no_cache=e.no_cache,
             file_digests=e.file_digests,
             given=e.given,
+            user_tenant=e.user_tenant,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         label = f"{e.project}/{e.name}"
@@ -172,7 +174,7 @@ class State(NodeState):
         for name in e.later:
             self._defer_item_retries(live, name)
         for lane in self.ready_queue.lanes.values():
-            if lane.project == live.row.project or not self.is_fair:
+            if lane.project == live.tenant.path or not self.is_fair:
                 self.ready_queue.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
         self._recount_dependencies(live)
         ready: dict[str, list[int]] = {}
@@ -339,9 +341,11 @@ class State(NodeState):
         models = self.models_of(places, request)
         exited = {} if len(places) > 1 else NO_EXITS
         item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
+        if self.tenancy.rules_count:
+            item.live.max_run_ms = max_run_ms(live.tenant)
         self.allocations.add(attempt, live)
         self._require_full_gang(live, name, attempt.item)
-        self.ready_queue.record_admission(live.tenant, live.row.project if self.is_fair else "")
+        self.ready_queue.record_admission(live.tenant, live.tenant.path if self.is_fair else "")
         self.capacity.allocate(places, request)
         self.capacity.mix.observe(request, len(places))
         held = amounts_on(request, len(places), models) if self.lane_overrides else vertex.held(len(places), models)
@@ -513,6 +517,9 @@ class State(NodeState):
     def _tenant_changed(self, e: ev.TenantChanged, at_ms: TimestampMs) -> None:
         self._update_tenant(e.tenant, weight_millis=e.weight_millis, enabled=e.enabled)
 
+    def _tenant_rules_changed(self, e: ev.TenantRulesChanged, at_ms: TimestampMs) -> None:
+        self._update_tenant(e.tenant, **{name: getattr(e, name) for name in TENANT_RULES})
+
     def _tenant_moved(self, e: ev.TenantMoved, at_ms: TimestampMs) -> None:
         self._update_tenant(e.tenant, parent=e.parent)
 
@@ -591,6 +598,8 @@ _APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.NodeOnProbation: State._node_on_probation,
     ev.NodeProven: State._node_proven,
     ev.TenantChanged: State._tenant_changed,
+    ev.TenantRulesChanged: State._tenant_rules_changed,
+    ev.NodeDrainScheduled: State._node_drain_scheduled,
     ev.TenantMoved: State._tenant_moved,
     ev.TenantRemoved: State._tenant_removed,
     ev.QuotaChanged: State._quota_changed,

@@ -224,14 +224,14 @@ class IndexedState(EligibilitySource):
     # --------------------------------------------------------------------------------------------------- indexes
 
     def _add_workflow(self, row: Workflow, tasks: dict[str, LiveTask] | None = None) -> LiveWorkflow:
-        tenancy = self.tenancy
-        if len(tenancy.nodes) + tenancy.new_count(row.project) > self.limits.tenants_count:
+        tenancy, path = self.tenancy, row.user_tenant or row.project
+        if len(tenancy.nodes) + tenancy.new_count(path) > self.limits.tenants_count:
             tenancy.drop_idle()
             self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
         dag, prebuilt = dag_of(row.mended) if row.mended else self.dags[row.spec], self.prebuilt
         if prebuilt is not None and prebuilt.dag is dag:
             tasks = prebuilt.tasks
-        live = LiveWorkflow(row, dag, tenancy.tenant(row.project), tasks)
+        live = LiveWorkflow(row, dag, tenancy.tenant(path), tasks)
         if row.state not in TERMINAL:
             tenancy.charge(live.tenant, ONE_WORKFLOW)
         self.workflows[row.id] = live
@@ -304,8 +304,10 @@ class IndexedState(EligibilitySource):
         When a node becomes unschedulable, the scheduler runs again to replan the reservations that used the node. Gangs
         that were waiting behind those reservations may then be able to start.
         """
-        self.capacity.withhold(node, self.health.mark(node).quarantined_gpus)
-        reason = closed_text(self.health.mark(node))
+        mark = self.health.mark(node)
+        self.capacity.withhold(node, mark.quarantined_gpus)
+        self.capacity.schedule_drain(node, mark.planned_drain.at_ms if mark.planned_drain else 0)
+        reason = closed_text(mark)
         if reason:
             if node not in self.capacity.closed:
                 self.ready_queue.mark_dirty()
@@ -355,7 +357,7 @@ class IndexedState(EligibilitySource):
         if policy.backfill and policy.reservations_count:
             duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
         follows = live.row.id if task.gang.topology_with else 0
-        project = live.row.project if self.is_fair else ""
+        project = live.tenant.path if self.is_fair else ""
         return self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project)
 
     def rank(self, live: LiveWorkflow, name: str) -> int:

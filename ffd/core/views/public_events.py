@@ -224,6 +224,9 @@ FORMS: Mapping[type, Form | None] = {
         "node.cordoned", "An operator cordoned the node, so it accepts no new work.", "node", "by", reason="why",
         is_draining="draining",
     ),
+    ev.NodeDrainScheduled: _form(
+        "node.drain_scheduled", "An operator scheduled a drain of the node.", "node", "by", "drain_at_ms", reason="why"
+    ),
     ev.NodeUncordoned: _form("node.uncordoned", "An operator returned the node to service.", "node", "by"),
     ev.NodeFailed: _form("node.failed", "An attempt ended because of a problem with this node.", "node", kind="kind"),
     ev.NodeQuarantined: _form(
@@ -240,6 +243,10 @@ FORMS: Mapping[type, Form | None] = {
     ev.TenantChanged: _form(
         "tenant.changed", "The tenant was declared, or its settings changed.", "tenant", "by",
         weight=lambda event: event.weight_millis / 1000, is_enabled="enabled",
+    ),
+    ev.TenantRulesChanged: _form(
+        "tenant.rules", "The tenant's limits or rules changed.", "tenant", "by", "max_priority", "max_run_ms",
+        has_user_fair_share="user_fair_share", has_implicit_subprojects="implicit_subprojects",
     ),
     ev.TenantMoved: _form("tenant.moved", "The tenant was moved to another parent.", "tenant", "parent", "by"),
     ev.TenantRemoved: _form("tenant.removed", "The tenant's settings and quotas were removed.", "tenant", "by"),
@@ -266,10 +273,13 @@ FIELDS: Mapping[str, str] = {
     "cause": "an object that gives the reason: `kind` and, if known, `message`, `rank`, `exit_code`, `signal`, `tail`"
     " (the last lines of the log), and the `task`, `item`, `attempt` and `node` where it happened",
     "checkpoint": "the checkpoint value that the task saved",
+    "drain_at_ms": "when the drain begins",
     "exit_code": "the replica's exit code; 128+n if it was killed by signal n, or -1 if unknown",
     "gone": "names of the removed nodes",
     "gpus": "indices of the affected GPUs; absent if the event concerns the whole node",
     "grace_ms": "how long the attempt has to stop before it is killed",
+    "has_implicit_subprojects": "whether users may submit to sub-projects that no operator has configured",
+    "has_user_fair_share": "whether each user of a project gets an equal share",
     "is_draining": "whether the tasks running on the node are also stopped",
     "is_enabled": "whether the tenant can start new work",
     "is_infra": "whether this was an infrastructure failure, which does not count against the task's retries",
@@ -280,6 +290,8 @@ FIELDS: Mapping[str, str] = {
     "labels": "labels of the workflow",
     "weakened_approvals": "tasks whose approval the updated workflow file removed or weakened",
     "large_tasks": "tasks with too many items to list in `items`; each retried item gets an `item.ready` event",
+    "max_priority": "the highest priority that the tenant's workflows can have",
+    "max_run_ms": "the longest time that one of the tenant's attempts may run; 0 means no limit",
     "metrics": "the progress and metrics that the task reported last, by name",
     "node": "name of the node",
     "node_count": "number of nodes after the change",

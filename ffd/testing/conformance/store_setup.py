@@ -223,4 +223,6 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.InputsRead(_ATTEMPT),
     ev.ApprovalAsked(4, "publish", ("user:anna", "group:llm-leads")),
     ev.TaskApproved(4, "publish", "anna", "better than the last one"),
+    ev.TenantRulesChanged("research", 600, 3_600_000, True, False, "me"),
+    ev.NodeDrainScheduled("n1", AT_MS, None, "me", "new firmware"),
 )  # fmt: skip

@@ -40,6 +40,10 @@ class ClusterBase(abc.ABC):
         pass
 
     @abc.abstractmethod
+    async def ScheduleDrain(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.cluster_pb2.ScheduleDrainRequest, ffd.proto.ffd.v1.pages_pb2.NodesMarked]') -> None:
+        pass
+
+    @abc.abstractmethod
     async def Queue(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.cluster_pb2.QueueRequest, ffd.proto.ffd.v1.cluster_pb2.QueueReply]') -> None:
         pass
 
@@ -128,6 +132,12 @@ class ClusterBase(abc.ABC):
                 grpclib.const.Cardinality.UNARY_UNARY,
                 ffd.proto.ffd.v1.cluster_pb2.DrainRequest,
                 ffd.proto.ffd.v1.cluster_pb2.DrainReply,
+            ),
+            '/ffd.v1.Cluster/ScheduleDrain': grpclib.const.Handler(
+                self.ScheduleDrain,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                ffd.proto.ffd.v1.cluster_pb2.ScheduleDrainRequest,
+                ffd.proto.ffd.v1.pages_pb2.NodesMarked,
             ),
             '/ffd.v1.Cluster/Queue': grpclib.const.Handler(
                 self.Queue,
@@ -248,6 +258,12 @@ class ClusterStub:
             '/ffd.v1.Cluster/Drain',
             ffd.proto.ffd.v1.cluster_pb2.DrainRequest,
             ffd.proto.ffd.v1.cluster_pb2.DrainReply,
+        )
+        self.ScheduleDrain = grpclib.client.UnaryUnaryMethod(
+            channel,
+            '/ffd.v1.Cluster/ScheduleDrain',
+            ffd.proto.ffd.v1.cluster_pb2.ScheduleDrainRequest,
+            ffd.proto.ffd.v1.pages_pb2.NodesMarked,
         )
         self.Queue = grpclib.client.UnaryUnaryMethod(
             channel,

@@ -95,6 +95,29 @@ class DrainRequest(_message.Message):
     key: str
     def __init__(self, nodes: _Optional[_Iterable[str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., why: _Optional[str] = ..., grace_ms: _Optional[int] = ..., preview: bool = ..., key: _Optional[str] = ...) -> None: ...
 
+class ScheduleDrainRequest(_message.Message):
+    __slots__ = ("nodes", "labels", "why", "grace_ms", "at_ms", "key")
+    class LabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    WHY_FIELD_NUMBER: _ClassVar[int]
+    GRACE_MS_FIELD_NUMBER: _ClassVar[int]
+    AT_MS_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    labels: _containers.ScalarMap[str, str]
+    why: str
+    grace_ms: int
+    at_ms: int
+    key: str
+    def __init__(self, nodes: _Optional[_Iterable[str]] = ..., labels: _Optional[_Mapping[str, str]] = ..., why: _Optional[str] = ..., grace_ms: _Optional[int] = ..., at_ms: _Optional[int] = ..., key: _Optional[str] = ...) -> None: ...
+
 class DrainReply(_message.Message):
     __slots__ = ("marked", "preview")
     MARKED_FIELD_NUMBER: _ClassVar[int]
@@ -156,18 +179,26 @@ class UsageRequest(_message.Message):
     def __init__(self, since_at_ms: _Optional[int] = ..., by: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SetTenantRequest(_message.Message):
-    __slots__ = ("tenant", "key", "weight", "enabled", "parent")
+    __slots__ = ("tenant", "key", "weight", "enabled", "parent", "max_priority", "max_run_ms", "user_fair_share", "implicit_subprojects")
     TENANT_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     ENABLED_FIELD_NUMBER: _ClassVar[int]
     PARENT_FIELD_NUMBER: _ClassVar[int]
+    MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    MAX_RUN_MS_FIELD_NUMBER: _ClassVar[int]
+    USER_FAIR_SHARE_FIELD_NUMBER: _ClassVar[int]
+    IMPLICIT_SUBPROJECTS_FIELD_NUMBER: _ClassVar[int]
     tenant: str
     key: str
     weight: float
     enabled: bool
     parent: str
-    def __init__(self, tenant: _Optional[str] = ..., key: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: bool = ..., parent: _Optional[str] = ...) -> None: ...
+    max_priority: int
+    max_run_ms: int
+    user_fair_share: bool
+    implicit_subprojects: bool
+    def __init__(self, tenant: _Optional[str] = ..., key: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: bool = ..., parent: _Optional[str] = ..., max_priority: _Optional[int] = ..., max_run_ms: _Optional[int] = ..., user_fair_share: bool = ..., implicit_subprojects: bool = ...) -> None: ...
 
 class RemoveTenantRequest(_message.Message):
     __slots__ = ("tenant", "key")

@@ -227,7 +227,7 @@ class AttemptPage(_message.Message):
     def __init__(self, attempt: _Optional[int] = ..., state: _Optional[str] = ..., nodes: _Optional[_Iterable[str]] = ..., admitted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., progress_json: _Optional[bytes] = ...) -> None: ...
 
 class NodePage(_message.Message):
-    __slots__ = ("name", "gpu_type", "gpu_count", "gpu_used_count", "cpu_millis", "cpu_used_millis", "memory_bytes", "memory_used_bytes", "slot_count", "slot_used_count", "labels", "state", "why", "until_at_ms", "gpu_free_millis", "mig", "mig_free", "numa", "taints", "others_gpu_count", "others_cpu_millis", "others_memory_bytes", "others_slot_count", "ends_at_ms", "conditions")
+    __slots__ = ("name", "gpu_type", "gpu_count", "gpu_used_count", "cpu_millis", "cpu_used_millis", "memory_bytes", "memory_used_bytes", "slot_count", "slot_used_count", "labels", "state", "why", "until_at_ms", "gpu_free_millis", "mig", "mig_free", "numa", "taints", "others_gpu_count", "others_cpu_millis", "others_memory_bytes", "others_slot_count", "ends_at_ms", "conditions", "drain_at_ms")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -274,6 +274,7 @@ class NodePage(_message.Message):
     OTHERS_SLOT_COUNT_FIELD_NUMBER: _ClassVar[int]
     ENDS_AT_MS_FIELD_NUMBER: _ClassVar[int]
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    DRAIN_AT_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     gpu_type: str
     gpu_count: int
@@ -299,7 +300,8 @@ class NodePage(_message.Message):
     others_slot_count: int
     ends_at_ms: int
     conditions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., gpu_type: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpu_used_count: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., cpu_used_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_used_bytes: _Optional[int] = ..., slot_count: _Optional[int] = ..., slot_used_count: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., state: _Optional[str] = ..., why: _Optional[str] = ..., until_at_ms: _Optional[int] = ..., gpu_free_millis: _Optional[_Iterable[int]] = ..., mig: _Optional[_Mapping[str, int]] = ..., mig_free: _Optional[_Mapping[str, int]] = ..., numa: _Optional[_Iterable[int]] = ..., taints: _Optional[_Iterable[str]] = ..., others_gpu_count: _Optional[int] = ..., others_cpu_millis: _Optional[int] = ..., others_memory_bytes: _Optional[int] = ..., others_slot_count: _Optional[int] = ..., ends_at_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[str]] = ...) -> None: ...
+    drain_at_ms: int
+    def __init__(self, name: _Optional[str] = ..., gpu_type: _Optional[str] = ..., gpu_count: _Optional[int] = ..., gpu_used_count: _Optional[int] = ..., cpu_millis: _Optional[int] = ..., cpu_used_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., memory_used_bytes: _Optional[int] = ..., slot_count: _Optional[int] = ..., slot_used_count: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., state: _Optional[str] = ..., why: _Optional[str] = ..., until_at_ms: _Optional[int] = ..., gpu_free_millis: _Optional[_Iterable[int]] = ..., mig: _Optional[_Mapping[str, int]] = ..., mig_free: _Optional[_Mapping[str, int]] = ..., numa: _Optional[_Iterable[int]] = ..., taints: _Optional[_Iterable[str]] = ..., others_gpu_count: _Optional[int] = ..., others_cpu_millis: _Optional[int] = ..., others_memory_bytes: _Optional[int] = ..., others_slot_count: _Optional[int] = ..., ends_at_ms: _Optional[int] = ..., conditions: _Optional[_Iterable[str]] = ..., drain_at_ms: _Optional[int] = ...) -> None: ...
 
 class HoldPage(_message.Message):
     __slots__ = ("workflow", "project", "task", "item", "attempt", "state", "replica_count", "gpus", "since_at_ms")
@@ -540,7 +542,7 @@ class QueuePage(_message.Message):
     def __init__(self, position: _Optional[int] = ..., project: _Optional[str] = ..., gang: _Optional[str] = ..., waiting_count: _Optional[int] = ..., head: _Optional[str] = ..., reason: _Optional[str] = ..., expected_at_ms: _Optional[int] = ...) -> None: ...
 
 class TenantPage(_message.Message):
-    __slots__ = ("tenant", "parent", "weight", "enabled", "admits", "declared", "workflow_count", "pod_count")
+    __slots__ = ("tenant", "parent", "weight", "enabled", "admits", "declared", "workflow_count", "pod_count", "max_priority", "max_run_ms", "user_fair_share", "implicit_subprojects")
     TENANT_FIELD_NUMBER: _ClassVar[int]
     PARENT_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
@@ -549,6 +551,10 @@ class TenantPage(_message.Message):
     DECLARED_FIELD_NUMBER: _ClassVar[int]
     WORKFLOW_COUNT_FIELD_NUMBER: _ClassVar[int]
     POD_COUNT_FIELD_NUMBER: _ClassVar[int]
+    MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    MAX_RUN_MS_FIELD_NUMBER: _ClassVar[int]
+    USER_FAIR_SHARE_FIELD_NUMBER: _ClassVar[int]
+    IMPLICIT_SUBPROJECTS_FIELD_NUMBER: _ClassVar[int]
     tenant: str
     parent: str
     weight: float
@@ -557,7 +563,11 @@ class TenantPage(_message.Message):
     declared: bool
     workflow_count: int
     pod_count: int
-    def __init__(self, tenant: _Optional[str] = ..., parent: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: bool = ..., admits: bool = ..., declared: bool = ..., workflow_count: _Optional[int] = ..., pod_count: _Optional[int] = ...) -> None: ...
+    max_priority: int
+    max_run_ms: int
+    user_fair_share: bool
+    implicit_subprojects: bool
+    def __init__(self, tenant: _Optional[str] = ..., parent: _Optional[str] = ..., weight: _Optional[float] = ..., enabled: bool = ..., admits: bool = ..., declared: bool = ..., workflow_count: _Optional[int] = ..., pod_count: _Optional[int] = ..., max_priority: _Optional[int] = ..., max_run_ms: _Optional[int] = ..., user_fair_share: bool = ..., implicit_subprojects: bool = ...) -> None: ...
 
 class QuotaPage(_message.Message):
     __slots__ = ("tenant", "resource", "used", "borrowed", "nominal", "borrow_max", "lend_max", "capacity")
