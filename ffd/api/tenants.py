@@ -59,9 +59,16 @@ async def _filter_visible(access: Access, pages: list[P]) -> list[P]:
 
 
 async def set_tenant(
-    access: Access, tenant: str, key: str, *, weight: float | None, enabled: bool | None, parent: str | None
+    access: Access,
+    tenant: str,
+    key: str,
+    *,
+    weight: float | None,
+    enabled: bool | None,
+    parent: str | None,
+    **rules: int | None,
 ) -> TenantSet:
-    """Create or update a tenant. `key` is an idempotency key.
+    """Create or update a tenant. `key` is an idempotency key, and `rules` holds values for `TENANT_RULES`.
 
     Raises `Refusal` with the code `invalid`, `conflict` or `limit` if the change is rejected.
     """
@@ -69,8 +76,9 @@ async def set_tenant(
     if weight is not None and not 0 < weight <= 1e6:  # also rejects NaN
         raise Refusal(f"weight must be greater than 0 and at most 1000000, got {weight:g}", field="weight")
     weight_millis = None if weight is None else max(1, round(weight * 1_000))
+    changed = {name: value for name, value in rules.items() if value is not None}
     return await _send_command(
-        access, SetTenant, path, key, weight_millis=weight_millis, enabled=enabled, parent=parent_path
+        access, SetTenant, path, key, weight_millis=weight_millis, enabled=enabled, parent=parent_path, **changed
     )
 
 

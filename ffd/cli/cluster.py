@@ -10,13 +10,14 @@ import click
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session, read_labels, shared_options
+from ffd.cli.times import TimeType, local_time
 from ffd.core.text import counted
 from ffd.view import formatting, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.commands import NodesMarked
-    from ffd.core.pages import DrainPage, GpuPage, NodeDetail, QueuePage
+    from ffd.core.pages import DrainPage, GpuPage, NodeDetail, NodePage, QueuePage
 
 OTHERS = "(others)"  # placeholder for a workflow or project that the user is not permitted to see
 
@@ -42,8 +43,15 @@ def node_columns() -> list[Column]:
         Column("SLOTS", lambda page: f"{page.slot_used_count}/{page.slot_count}", right=True),
         Column("LABELS", lambda page: formatting.pairs(page.labels), wide=True),
         Column("TAINTS", lambda page: ",".join(page.taints), wide=True),
-        Column("WHY", lambda page: page.why),
+        Column("WHY", _why),
     ]
+
+
+def _why(node: NodePage) -> str:
+    """Return the reason for a node's state. A scheduled drain is the last part of it, and gets its time appended."""
+    if not node.drain_at_ms:
+        return node.why
+    return f"{node.why} (in {terminal.duration(max(node.drain_at_ms - terminal.now_ms(), 0))})"
 
 
 class Nodes(click.Group):
@@ -103,7 +111,7 @@ def _format_node(page: NodeDetail) -> str:
         ("Labels", formatting.pairs(node.labels)),
         ("Taints", ",".join(node.taints)),
     ]
-    status = node.why if node.why.startswith(node.state) else ": ".join(filter(None, (node.state, node.why)))
+    status = _why(node) if node.why.startswith(node.state) else ": ".join(filter(None, (node.state, _why(node))))
     headline = f"{node.name} is {status}"
     if node.until_at_ms:
         headline += f"; for another {terminal.duration(max(node.until_at_ms - terminal.now_ms(), 0))}"
@@ -164,7 +172,7 @@ def cordon(session: Session, names: tuple[str, ...], labels: dict[str, str], why
 @KEY
 @pass_session
 def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], key: str) -> None:
-    """Resume scheduling on nodes after a cordon, drain or quarantine."""
+    """Resume scheduling on nodes after a cordon, drain or quarantine, and cancel a scheduled drain."""
     _print_node_states(session.call(lambda client: client.uncordon(names, labels=labels, key=key)), "open")
 
 
@@ -179,6 +187,13 @@ def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], k
     default=None,
     help="Time allowed for each task to shut down, e.g. 60s. Defaults to the task's own grace period.",
 )
+@click.option(
+    "--at",
+    "at_ms",
+    type=TimeType(sign=1),
+    default=None,
+    help="Drain later: after a duration such as 12h, or at a time such as 2030-01-31T08:00.",
+)
 @WHY
 @KEY
 @output.object_option
@@ -192,13 +207,19 @@ def drain(
     why: str,
     key: str,
     form: str,
+    at_ms: int | None = None,
 ) -> None:
     """Cordon nodes and stop their running tasks.
 
-    The stopped tasks restart on other nodes from their last checkpoint.
+    The stopped tasks restart on other nodes from their last checkpoint. With --at, the nodes keep accepting tasks until
+    that time, except for tasks that are expected to run past it.
     """
+    if dry_run and at_ms is not None:
+        raise click.UsageError("--dry-run shows the effect of draining now, so it cannot be combined with --at")
 
     async def work(client: Client) -> Any:
+        if at_ms is not None:
+            return await client.schedule_drain(names, at_ms=at_ms, labels=labels, why=why, grace_ms=grace_ms, key=key)
         if dry_run:
             return await client.preview_drain(names, labels=labels, grace_ms=grace_ms)
         return await client.drain(names, labels=labels, why=why, grace_ms=grace_ms, key=key)
@@ -207,7 +228,7 @@ def drain(
     if dry_run:
         output.emit_object(page, form, lambda: _format_drain_preview(page), ",".join(page.nodes))
     elif form == "text":
-        _print_node_states(page, "drained")
+        _print_node_states(page, "drained" if at_ms is None else f"will be drained at {local_time(at_ms)}")
     else:
         output.emit_object(page, form, str, ",".join(page.nodes))
 

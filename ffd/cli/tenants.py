@@ -13,15 +13,16 @@ import click
 
 from ffd.cli import output
 from ffd.cli.output import Column
-from ffd.cli.session import KEY, ClientCommand, Session, pass_session
+from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session
 from ffd.core.quota.parsing import UNBOUNDED, quota_changes
+from ffd.core.text import duration_text
 from ffd.errors import Refusal
 from ffd.view import terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.core.commands import TenantSet
-    from ffd.core.pages import QuotaPage, SharePage
+    from ffd.core.pages import QuotaPage, SharePage, TenantPage
 
 BYTES = ("memory", "storage")
 
@@ -62,7 +63,19 @@ def _tenant_columns() -> list[Column]:
         Column("WORKFLOWS", lambda page: str(page.workflow_count), right=True),
         Column("REPLICAS", lambda page: str(page.pod_count), right=True),
         Column("DECLARED", lambda page: "yes" if page.declared else "no", wide=True),
+        Column("RULES", _rules, wide=True),
     ]
+
+
+def _rules(page: TenantPage) -> str:
+    """Format a tenant's own limits and rules like the options of `ffd tenant set`, omitting the defaults."""
+    rules = (
+        (page.max_priority < 1000, f"max-priority={page.max_priority}"),
+        (page.max_run_ms, f"max-run-time={duration_text(page.max_run_ms)}"),
+        (page.user_fair_share, "user-fair-share"),
+        (not page.implicit_subprojects, "no-implicit-subprojects"),
+    )
+    return ",".join(text for is_set, text in rules if is_set)
 
 
 def _state(page: Any) -> str:
@@ -99,11 +112,31 @@ def tenant_get(session: Session, name: str, form: str) -> None:
     default=None,
     help="Allow or block new tasks for this tenant. Running tasks are not affected.",
 )
+@click.option("--max-priority", type=click.IntRange(0, 1000), help="Highest priority of a workflow. 1000 is no limit.")
+@click.option(
+    "--max-run-time", "max_run_ms", type=DurationType(), help="Longest run time of an attempt, e.g. 2d. 0 is no limit."
+)
+@click.option(
+    "--user-fair-share/--no-user-fair-share", default=None, help="Give the users of each project equal shares."
+)
+@click.option(
+    "--implicit-subprojects/--no-implicit-subprojects",
+    default=None,
+    help="Allow or reject submissions to sub-projects that were not created with this command.",
+)
 @KEY
 @pass_session
-def tenant_set(session: Session, name: str, weight: float | None, enabled: bool | None, key: str) -> None:
-    """Create or update a tenant."""
-    _update_tenant(session, lambda client: client.set_tenant(name, weight=weight, enabled=enabled, key=key), "set")
+def tenant_set(
+    session: Session, /, name: str, weight: float | None, enabled: bool | None, key: str, **options: Any
+) -> None:
+    """Create or update a tenant.
+
+    The limits and rules also apply to the tenants below it. Options that you omit keep their values.
+    """
+    rules = {option: value for option, value in options.items() if value is not None}
+    _update_tenant(
+        session, lambda client: client.set_tenant(name, weight=weight, enabled=enabled, key=key, **rules), "set"
+    )
 
 
 @tenant.command("move", cls=ClientCommand)

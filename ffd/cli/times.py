@@ -1,4 +1,4 @@
-"""Parse command-line options that name a point in time."""
+"""Parse and format points in time for the command line."""
 
 from __future__ import annotations
 
@@ -32,3 +32,8 @@ class TimeType(click.ParamType[int]):
         except (ValueError, OverflowError, click.BadParameter):
             pass
         raise click.BadParameter(f'"{value}": expected a duration such as 2h, or a time such as 2030-01-31T08:00')
+
+
+def local_time(at_ms: int) -> str:
+    """Format a Unix time in the local time zone, e.g. `2030-01-31 08:00 CET`."""
+    return f"{datetime.fromtimestamp(at_ms / 1000).astimezone():%Y-%m-%d %H:%M %Z}"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import csv
 import io
 from collections.abc import Sequence
-from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -14,7 +13,7 @@ import click
 from ffd.cli import output
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
-from ffd.cli.times import TimeType
+from ffd.cli.times import TimeType, local_time
 from ffd.view import terminal
 
 if TYPE_CHECKING:
@@ -71,8 +70,7 @@ def usage(session: Session, since_at_ms: int, by: str, form: str) -> None:
         columns = [Column(name.upper(), partial(_name, name)) for name in dimensions]
         columns += [Column(title, partial(_hours, name), right=True) for name, title in MEASURES.items()]
         output.write(output.table(report.rows, columns))
-    since = datetime.fromtimestamp(report.since_at_ms / 1000).astimezone()
-    terminal.say(f"{'' if report.rows else 'no '}GPU usage since {since:%Y-%m-%d %H:%M %Z}")
+    terminal.say(f"{'' if report.rows else 'no '}GPU usage since {local_time(report.since_at_ms)}")
 
 
 def _name(dimension: str, row: UsagePage) -> str:

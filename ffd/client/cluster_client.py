@@ -116,6 +116,22 @@ class ClusterCalls:
         request = pb.DrainRequest(nodes=nodes, labels=labels, why=why, grace_ms=grace_ms, key=key or new_key())
         return from_proto(NodesMarked, (await self._connection.call(ClusterStub, "Drain", request)).marked)
 
+    async def schedule_drain(
+        self,
+        nodes: Sequence[str] = (),
+        *,
+        at_ms: int,
+        labels: Mapping[str, str] | None = None,
+        why: str = "",
+        grace_ms: int | None = None,
+        key: str = "",
+    ) -> NodesMarked:
+        """Drain the selected nodes at the Unix time `at_ms`. `uncordon` cancels the drain. See also `drain`."""
+        request = pb.ScheduleDrainRequest(
+            nodes=nodes, labels=labels, why=why, grace_ms=grace_ms, at_ms=at_ms, key=key or new_key()
+        )
+        return from_proto(NodesMarked, await self._connection.call(ClusterStub, "ScheduleDrain", request))
+
     async def preview_drain(
         self, nodes: Sequence[str] = (), *, labels: Mapping[str, str] | None = None, grace_ms: int | None = None
     ) -> DrainPage:

@@ -57,6 +57,10 @@ class TenantCalls:
         enabled: bool | None = None,
         parent: str | None = None,
         key: str = "",
+        max_priority: int | None = None,
+        max_run_ms: int | None = None,
+        user_fair_share: bool | None = None,
+        implicit_subprojects: bool | None = None,
     ) -> TenantSet:
         """Create or update a tenant. Settings passed as None stay unchanged.
 
@@ -68,8 +72,14 @@ class TenantCalls:
             enabled: If false, the tenant and its descendants cannot submit or start work. Running tasks continue.
             parent: The tenant to which this tenant's usage is charged.
             key: An idempotency key.
+            max_priority: The highest priority that the tenant's workflows can have.
+            max_run_ms: The longest time that one of the tenant's attempts may run, or 0 for no limit.
+            user_fair_share: Whether the users of each project get equal shares.
+            implicit_subprojects: Whether users may submit to sub-projects that no administrator has configured.
         """
         changes: dict[str, Any] = {"weight": weight, "enabled": enabled, "parent": parent}
+        changes |= {"max_priority": max_priority, "max_run_ms": max_run_ms}
+        changes |= {"user_fair_share": user_fair_share, "implicit_subprojects": implicit_subprojects}
         fields = {name: value for name, value in changes.items() if value is not None}
         request = pb.SetTenantRequest(tenant=tenant, key=key or new_key(), **fields)
         return from_proto(TenantSet, await self._connection.call(ClusterStub, "SetTenant", request))

@@ -122,10 +122,10 @@ def _check_tenants(state: State) -> Iterator[str]:
     """
     recomputed = TenantTree()
     for live in state.workflows.values():
-        recomputed.charge(recomputed.tenant(live.row.project), ONE_WORKFLOW)
+        recomputed.charge(recomputed.tenant(live.tenant.path), ONE_WORKFLOW)
     for attempt, running, live in state.active_attempts():
         request = live.dag.tasks[attempt.task].resources
-        recomputed.charge(recomputed.tenant(live.row.project), amounts_on(request, len(running.places), running.models))
+        recomputed.charge(recomputed.tenant(live.tenant.path), amounts_on(request, len(running.places), running.models))
     recomputed.declare({path: node.row for path, node in state.tenancy.nodes.items()})
     for path, node in state.tenancy.nodes.items():
         expected = recomputed.nodes[path]

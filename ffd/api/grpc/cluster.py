@@ -13,6 +13,7 @@ from ffd.api.grpc.server import Send, streaming, unary
 from ffd.api.server_context import ServerContext
 from ffd.core.commands import Cordon, Drain, NodesMarked, TenantSet, Uncordon
 from ffd.core.pages import DaemonPage, NodeDetail, UsageReport
+from ffd.core.quota.tenant_rules import TENANT_RULES
 from ffd.errors import Refusal, Unavailable
 from ffd.proto.ffd.v1 import cluster_grpc, logs_grpc, logs_pb2
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
@@ -94,6 +95,14 @@ class Cluster(cluster_grpc.ClusterBase):
         )
         return pb.DrainReply(marked=to_proto(marked))
 
+    @unary("drain")
+    async def ScheduleDrain(self, access: Access, request: pb.ScheduleDrainRequest) -> NodesMarked:
+        grace_ms = request.grace_ms if request.HasField("grace_ms") else None
+        at_ms = request.at_ms or 1  # the core rejects a time in the past, but would take 0 to mean now
+        return await access.mark_nodes(
+            Drain, request.nodes, request.labels, request.key, why=request.why, grace_ms=grace_ms, at_ms=at_ms
+        )
+
     @unary("queue")
     async def Queue(self, access: Access, request: pb.QueueRequest) -> pb.QueueReply:
         return pb.QueueReply(queue=to_protos(await access.queue(request.project)))
@@ -123,6 +132,7 @@ class Cluster(cluster_grpc.ClusterBase):
             weight=request.weight if request.HasField("weight") else None,
             enabled=request.enabled if request.HasField("enabled") else None,
             parent=request.parent if request.HasField("parent") else None,
+            **{field.name: value for field, value in request.ListFields() if field.name in TENANT_RULES},
         )
 
     @unary("remove_tenant")

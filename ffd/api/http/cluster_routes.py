@@ -6,6 +6,7 @@ from ffd.api.http import schemas as shapes
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
 from ffd.core.pages import NodeDetail
+from ffd.errors import Refusal
 
 
 async def nodes(call: Call) -> shapes.NodeList:
@@ -41,9 +42,14 @@ async def uncordon(call: Call) -> NodesMarked:
 
 async def drain(call: Call) -> shapes.Drained:
     body, names = call.body, _node_names(call)
+    if body.preview and body.at_ms:
+        raise Refusal("a scheduled drain has no preview", field="at_ms", hint="omit either at_ms or preview")
     if body.preview:
         return shapes.Drained(None, await call.access.preview_drain(names, body.labels, body.grace_ms))
-    marked = await call.access.mark_nodes(Drain, names, body.labels, call.key, why=body.why, grace_ms=body.grace_ms)
+    when = {"at_ms": body.at_ms} if body.at_ms else {}
+    marked = await call.access.mark_nodes(
+        Drain, names, body.labels, call.key, why=body.why, grace_ms=body.grace_ms, **when
+    )
     return shapes.Drained(marked, None)
 
 

@@ -241,10 +241,12 @@ class DrainBody(CordonBody):
     Attributes:
         grace_ms: How long each attempt may take to stop. Defaults to the task's checkpoint grace period.
         preview: If true, report what the drain would do without changing anything.
+        at_ms: If set, schedule the drain for this time. A scheduled drain has no preview.
     """
 
     grace_ms: Int | None = None
     preview: bool = False
+    at_ms: Annotated[int, Meta(ge=1, le=(1 << 63) - 1)] | None = None
 
 
 class TenantBody(Body):
@@ -253,6 +255,10 @@ class TenantBody(Body):
     weight: float | None = None
     enabled: bool | None = None
     parent: str | None = None
+    max_priority: Int | None = None
+    max_run_ms: Int | None = None
+    user_fair_share: bool | None = None
+    implicit_subprojects: bool | None = None
 
 
 class QuotaBody(Body):

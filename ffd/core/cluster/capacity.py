@@ -40,7 +40,8 @@ class ClusterCapacity:
         closed: The nodes that accept no new work (are closed), as a map from node name to reason. May include nodes
             that are not in the inventory.
         withheld: The quarantined GPUs of each node, which count as in use.
-        expiring: The nodes that have an expiry time.
+        drains: The time of each node's scheduled drain.
+        expiring: The nodes that have an expiry time or a scheduled drain.
         unhealthy: The nodes that report a health problem in `Node.conditions`.
         memo: The cache that `scheduler.fit_index` keeps between placement searches.
         mix: The distribution of recent GPU requests.
@@ -54,6 +55,7 @@ class ClusterCapacity:
         "_max_changes",
         "_trials",
         "closed",
+        "drains",
         "expiring",
         "feasibility_cache",
         "inventory_version",
@@ -76,6 +78,7 @@ class ClusterCapacity:
         self.expiring: list[NodeCapacity] = []
         self.unhealthy: list[NodeCapacity] = []
         self.closed: dict[str, str] = {}
+        self.drains: dict[str, int] = {}
         self.withheld: dict[str, tuple[int, ...]] = {}
         self.topology = Topology((), self.policy.levels)
         self.version = 0
@@ -133,6 +136,23 @@ class ClusterCapacity:
             self.version += 1
             self.inventory_version += 1
 
+    def schedule_drain(self, name: str, at_ms: int) -> None:
+        """Set the time of a node's drain, or 0 for none. Do not call this method during a dry run."""
+        before = self.drains.pop(name, 0)
+        if at_ms:
+            self.drains[name] = at_ms
+        if at_ms != before:
+            others = [other for other in self.expiring if other.node.name != name]
+            own = self.nodes.get(name)
+            self.expiring = [*others, own] if own is not None and self.ends_at_ms(own.node) else others
+            self.version += 1
+            self.inventory_version += 1
+
+    def ends_at_ms(self, node: Node) -> int:
+        """Return when a node expires or is drained, whichever comes first, or 0 if neither is scheduled."""
+        drain_at_ms = self.drains.get(node.name, 0)
+        return min(drain_at_ms, node.ends_at_ms) if drain_at_ms and node.ends_at_ms else drain_at_ms or node.ends_at_ms
+
     def adjust_gpus(self, name: str, gpus: tuple[int, ...], sign: int) -> None:
         node_capacity = self.nodes.get(name)
         if node_capacity is not None:
@@ -161,7 +181,7 @@ class ClusterCapacity:
         """Install a new node list, and reset everything that is derived from the inventory."""
         nodes = [node_capacity.node for node_capacity in order]
         self.order, self.nodes = order, by_name
-        self.expiring = [node_capacity for node_capacity in order if node_capacity.node.ends_at_ms]
+        self.expiring = [node_capacity for node_capacity in order if self.ends_at_ms(node_capacity.node)]
         self.unhealthy = [node_capacity for node_capacity in order if node_capacity.node.conditions]
         self.topology = Topology(nodes, self.policy.levels)
         self.memo = None
@@ -192,7 +212,7 @@ class ClusterCapacity:
             for node in nodes:
                 self._touch(current[node.name])
                 current[node.name].adopt(node)
-            self.expiring = [node_capacity for node_capacity in self.order if node_capacity.node.ends_at_ms]
+            self.expiring = [node_capacity for node_capacity in self.order if self.ends_at_ms(node_capacity.node)]
             self.version += 1
             return frozenset()
         order, by_name = list(self.order), dict(current)
@@ -232,7 +252,7 @@ class ClusterCapacity:
         larger.closed, larger.withheld, larger.mix = dict(self.closed), self.withheld, self.mix
         added = [larger._reuse_or_create(None, node, len(self.order) + k) for k, node in enumerate(nodes)]
         larger.order = [*self.order, *added]
-        larger.expiring, larger.unhealthy = self.expiring, self.unhealthy
+        larger.expiring, larger.drains, larger.unhealthy = self.expiring, self.drains, self.unhealthy
         larger.nodes = {**self.nodes, **{node_capacity.node.name: node_capacity for node_capacity in added}}
         larger.topology = Topology([node_capacity.node for node_capacity in larger.order], self.policy.levels)
         # A request that fits the current cluster also fits a larger one.

@@ -38,6 +38,15 @@ class GpuMark(msgspec.Struct, frozen=True, array_like=True):
     why: str
 
 
+class PlannedDrain(msgspec.Struct, frozen=True, array_like=True):
+    """A drain that an operator has scheduled. The fields are those of the `Drain` command."""
+
+    at_ms: int
+    grace_ms: int | None
+    by: str
+    why: str
+
+
 class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
     """The health record of one node. The default value describes a healthy node and is not stored.
 
@@ -57,6 +66,7 @@ class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
     last: str = ""  # the kind of the most recent failure
     evidence: str = ""  # the failures that led to the quarantine, if `failures` does not describe them
     gpus: dict[int, GpuMark] = {}  # by GPU index
+    planned_drain: PlannedDrain | None = None
 
     @property
     def quarantined_gpus(self) -> tuple[int, ...]:
@@ -66,6 +76,11 @@ class NodeMark(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_closed(self) -> bool:
         """Whether the node is cordoned or quarantined, and so accepts no new work."""
         return self.cordoned or self.quarantine == "closed"
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether the record affects scheduling, and so must not be evicted."""
+        return self.is_closed or bool(self.gpus) or self.planned_drain is not None
 
 
 UNMARKED = NodeMark()
@@ -96,7 +111,7 @@ class Health:
         self.marks[node] = mark
         if not is_new or len(self.marks) <= MAX_HEALTH_RECORDS:
             return (node,)
-        evictable = (record for record in self.marks.items() if not record[1].is_closed and not record[1].gpus)
+        evictable = (record for record in self.marks.items() if not record[1].is_restricted)
         oldest = min(evictable, key=lambda record: (record[1].failures[-1:], record[0]), default=None)
         if oldest is None:
             return (node,)
@@ -112,6 +127,7 @@ class Health:
 
 
 def cordoned(mark: NodeMark, by: str, why: str, is_draining: bool, at_ms: int) -> NodeMark:
+    mark = replace(mark, planned_drain=None) if is_draining else mark
     since = mark.cordoned_at_ms if mark.cordoned else at_ms
     return replace(mark, cordoned=True, draining=is_draining or mark.draining, by=by, why=why, cordoned_at_ms=since)
 
@@ -251,11 +267,22 @@ def quarantined_gpus_text(mark: NodeMark) -> str:
     return "; ".join(f"{gpus_text(gpus)} quarantined after {why}" for why, gpus in by_reason.items())
 
 
+def planned_drain_text(mark: NodeMark) -> str:
+    plan = mark.planned_drain
+    if plan is None:
+        return ""
+    return "drain scheduled" + (f" by {plan.by}" if plan.by else "") + (f": {plan.why}" if plan.why else "")
+
+
 def gpu_error_line(tail: str, policy: Policy) -> str:
     """Return the last line of a failed replica's log that reports a GPU fault, or "" if there is none."""
     patterns = [pattern.casefold() for pattern in policy.gpu_error_patterns if pattern]
     lines = (line for line in reversed(tail.splitlines()) if any(pattern in line.casefold() for pattern in patterns))
     return "".join(filter(str.isprintable, next(lines, ""))).strip()[:MAX_ERROR_LINE_CHARS]
+
+
+def drain_timer(node: str) -> Timer:
+    return Timer("drain", quarantine_timer(node).attempt)
 
 
 def node_timer(node: str) -> Timer:

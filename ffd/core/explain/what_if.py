@@ -432,7 +432,7 @@ def _largest_size(state: State, subject: PendingItem) -> int:
 
 def _priorities(state: State, subject: PendingItem) -> list[int]:
     """Return up to two priorities that would move the task ahead of other pending work in its project, lowest first."""
-    branches = state.ready_queue.branches.get(subject.live.row.project, {}).values()
+    branches = state.ready_queue.branches.get(subject.live.tenant.path, {}).values()
     levels = {-level for branch in branches if branch.lane is not None for level in branch.lane.levels}
     return sorted(level + 1 for level in levels if subject.live.row.priority <= level < 1_000)[:2]
 

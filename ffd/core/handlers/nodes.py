@@ -13,18 +13,21 @@ import msgspec
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cluster.node_capacity import condition_text
-from ffd.core.cluster.node_health import UNMARKED, quarantine_timer
+from ffd.core.cluster.node_health import UNMARKED, PlannedDrain, quarantine_timer
 from ffd.core.commands import Cordon, Drain, NodesMarked, OfNodes, Uncordon
 from ffd.core.handlers.preconditions import key_scope, refuse_reuse
 from ffd.core.handlers.quarantine import review_node, set_node_timer
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause
+from ffd.core.reports import TimerFired
 from ffd.core.state.apply import State
 from ffd.core.text import did_you_mean
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.errors import Refusal
 
 MAX_REASON_CHARS = 500
+CLOCK_SKEW_MS = 60_000  # a drain time this far in the past means now; an earlier one is probably a typo
+MAX_NOTICE_MS = 3_650 * 86_400_000
 
 
 def cordon(work: StepContext, command: Cordon) -> None:
@@ -46,9 +49,35 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
 
 def drain(work: StepContext, command: Drain) -> None:
     names = _target_nodes(work, command, command.why)
+    if names and command.at_ms and not -CLOCK_SKEW_MS <= command.at_ms - work.now_ms <= MAX_NOTICE_MS:
+        problem = "is in the past" if command.at_ms < work.now_ms else "is more than 10 years away"
+        work.answer(Refusal(f"the time of the drain {problem}", field="at_ms", hint="omit the time to drain now"))
+        return
+    if command.at_ms > work.now_ms:
+        plan = PlannedDrain(command.at_ms, command.grace_ms, command.by, command.why)
+        for name in names:
+            if work.state.health.mark(name).planned_drain != plan:
+                work.emit(ev.NodeDrainScheduled(name, plan.at_ms, plan.grace_ms, plan.by, plan.why))
+                set_node_timer(work, name)
+    else:
+        _drain_now(work, names, command)
+    _done(work, command, names)
+
+
+def drain_timer_fired(work: StepContext, report: TimerFired) -> None:
+    """Begin the scheduled drains that are due. Nodes with the same plan are drained together, in one pass."""
+    node, marks = report.timer.attempt.task, work.state.health.marks
+    plan = work.state.health.mark(node).planned_drain
+    if plan is not None and plan.at_ms <= work.now_ms:
+        _drain_now(work, tuple(sorted(name for name, mark in marks.items() if mark.planned_drain == plan)), plan)
+    else:
+        set_node_timer(work, node)
+
+
+def _drain_now(work: StepContext, names: tuple[str, ...], command: Drain | PlannedDrain) -> None:
     for name in names:
         mark = work.state.health.mark(name)
-        if not mark.draining or (mark.by, mark.why) != (command.by, command.why):
+        if not mark.draining or mark.planned_drain or (mark.by, mark.why) != (command.by, command.why):
             work.emit(ev.NodeCordoned(name, command.by, command.why, True))
     by = f" by {command.by}" if command.by else ""
     why = f": {command.why}" if command.why else ""
@@ -59,7 +88,6 @@ def drain(work: StepContext, command: Drain) -> None:
         if grace_ms is None:
             grace_ms = work.stop_grace_ms(victim.live.dag.tasks[victim.attempt.task])
         work.emit(ev.AttemptStopping(victim.attempt, cause, grace_ms))
-    _done(work, command, names)
 
 
 class Victim(msgspec.Struct, frozen=True):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cluster.failure_history import HARDWARE_CAUSES, Culprit, culprit, item_key
-from ffd.core.cluster.node_health import length_ms, longest_ms, node_timer, quarantine_ms
+from ffd.core.cluster.node_health import drain_timer, length_ms, longest_ms, node_timer, quarantine_ms
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Outcome
 from ffd.core.reports import TimerFired
@@ -98,8 +98,10 @@ def _evidence_text(found: Culprit) -> str:
 
 
 def set_node_timer(work: StepContext, node: str) -> None:
-    """Set the node's timer to the next end of a GPU's quarantine or of the time for which retries avoid it."""
+    """Set the timers for a node's scheduled drain, its GPUs' quarantines, and the time for which retries avoid it."""
     state, mark = work.state, work.state.health.mark(node)
+    if mark.planned_drain is not None:
+        work.effect(effects.SetTimer(drain_timer(node), mark.planned_drain.at_ms))
     deadlines = [_gpu_end_at_ms(work, mark.gpus[gpu].until_at_ms) for gpu in mark.quarantined_gpus]
     _, suspect_until_ms = state.failures.suspect(node, state.policy)
     if suspect_until_ms > work.now_ms:

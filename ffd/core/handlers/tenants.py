@@ -7,20 +7,35 @@ tenant's usage exceeds its new quota, no new work starts until the usage falls.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Any
 
 from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.document.scalars import PROJECT, PROJECT_CHARS
-from ffd.core.events import KeyRemembered, QuotaChanged, TenantChanged, TenantMoved, TenantRemoved, UsageNoted
+from ffd.core.events import (
+    KeyRemembered,
+    PriorityChanged,
+    QuotaChanged,
+    TenantChanged,
+    TenantMoved,
+    TenantRemoved,
+    TenantRulesChanged,
+    UsageNoted,
+)
 from ffd.core.handlers.preconditions import key_scope, refuse_if_too_many_tenants, refuse_reuse
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Quota
-from ffd.core.quota.tenant_tree import UNDECLARED
+from ffd.core.quota.tenant_rules import TENANT_RULES, max_priority, max_run_ms
+from ffd.core.quota.tenant_tree import UNDECLARED, Tenant
 from ffd.core.resources import RESOURCES
+from ffd.core.text import duration_text, some
+from ffd.core.workflow.dag import Dag
+from ffd.core.workflow.live import LiveWorkflow
 from ffd.errors import Refusal
 
 MODEL_RESOURCE = re.compile(r"gpus/[\w.+-]{1,64}", re.ASCII)
 WEIGHT_MILLIS_MAX = 1_000_000_000
+RUN_MS_MAX = 3_650 * 86_400_000
 AMOUNT_MAX = 1 << 62
 QUOTAS_COUNT = 64  # maximum number of quotas per tenant
 FIELDS = ("nominal", "borrow_max", "lend_max")
@@ -42,7 +57,30 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
         work.emit(TenantChanged(path, weight_millis, enabled, command.by))
     if command.parent is not None and _parent(work, path) != command.parent:
         work.emit(TenantMoved(path, command.parent, command.by))
+    rules = {name: getattr(row if getattr(command, name) is None else command, name) for name in TENANT_RULES}
+    if any(getattr(row, name) != value for name, value in rules.items()):
+        work.emit(TenantRulesChanged(tenant=path, by=command.by, **rules))
+    if command.max_priority is not None or command.parent is not None:
+        for live in work.state.workflows.values():
+            cap_priority(work, live, command.by)
     _done(work, command)
+
+
+def cap_priority(work: StepContext, live: LiveWorkflow, by: str = "") -> None:
+    """Lower an unfinished workflow's priority to its project's maximum."""
+    limit = max_priority(live.tenant)
+    if live.row.priority > limit:
+        work.emit(PriorityChanged(live.row.id, limit, by))
+
+
+def rule_warnings(tenant: Tenant, dag: Dag, priority: int) -> Iterator[str]:
+    """Yield a warning for each of the tenant's limits that overrides what a new workflow asks for."""
+    if priority > max_priority(tenant):
+        yield f"the priority was lowered from {priority} to the project's maximum of {max_priority(tenant)}"
+    limit_ms = max_run_ms(tenant)
+    longer = [name for name, task in dag.tasks.items() if task.timeouts.run_ms > limit_ms] if limit_ms else []
+    if longer:
+        yield f"the project's maximum run time of {duration_text(limit_ms)} overrides the timeout of {some(longer)}"
 
 
 def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
@@ -54,6 +92,10 @@ def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
         refusal = Refusal(
             f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight / 1000:g}", field="weight"
         )
+    for name, most in (("max_priority", UNDECLARED.max_priority), ("max_run_ms", RUN_MS_MAX)):
+        value = getattr(command, name)
+        if refusal is None and value is not None and not 0 <= value <= most:
+            refusal = Refusal(f"{name} must be from 0 to {most}, got {value}", field=name)
     return refusal or refuse_if_too_many_tenants(work.state, command.tenant, *([] if parent is None else [parent]))
 
 

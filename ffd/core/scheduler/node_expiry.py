@@ -1,7 +1,7 @@
 """Keep gangs off nodes that would expire before the gang finishes.
 
-A runtime can report an expiry time for a node, such as a spot instance or a node leased from a batch system. If a node
-expires in two hours:
+A runtime can report an expiry time for a node, such as a spot instance or a node leased from a batch system. A
+scheduled drain counts as an expiry too. If a node expires in two hours:
 
 * A gang that takes three hours cannot start there.
 * A gang that takes one hour can start there.
@@ -42,7 +42,7 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
     too_early = [
         node_capacity
         for node_capacity in capacity.expiring
-        if node_capacity.node.ends_at_ms <= now_ms + duration_ms and not node_capacity.is_closed
+        if capacity.ends_at_ms(node_capacity.node) <= now_ms + duration_ms and not node_capacity.is_closed
     ]
     if not too_early:
         yield False
@@ -50,10 +50,9 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
     duration_note = f", but the task takes {duration_text(duration_ms)}" if duration_ms else ""
     with capacity.trial() as trial:
         for node_capacity in too_early:
-            trial.close(
-                node_capacity.node.name,
-                f"expires {time_until_text(node_capacity.node.ends_at_ms, now_ms)}{duration_note}",
-            )
+            node, ends_at_ms = node_capacity.node, capacity.ends_at_ms(node_capacity.node)
+            verb = "expires" if ends_at_ms == node.ends_at_ms else "is drained"
+            trial.close(node.name, f"{verb} {time_until_text(ends_at_ms, now_ms)}{duration_note}")
         yield True
 
 
@@ -75,7 +74,7 @@ def reserve_before_expiry(
             too_early = [
                 node_capacity
                 for node_capacity in expiring
-                if node_capacity.node.ends_at_ms <= reservation.start_at_ms + duration_ms
+                if state.capacity.ends_at_ms(node_capacity.node) <= reservation.start_at_ms + duration_ms
             ]
             if not too_early:
                 return reservation

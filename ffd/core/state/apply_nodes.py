@@ -49,6 +49,14 @@ class NodeState(PersistentState):
     def _node_cordoned(self, e: ev.NodeCordoned, at_ms: int) -> None:
         self._mark_node(e.node, node_health.cordoned(self.health.mark(e.node), e.by, e.why, e.draining, at_ms))
 
+    def _node_drain_scheduled(self, e: ev.NodeDrainScheduled, at_ms: int) -> None:
+        plan = node_health.PlannedDrain(e.drain_at_ms, e.grace_ms, e.by, e.why)
+        self._mark_node(e.node, msgspec.structs.replace(self.health.mark(e.node), planned_drain=plan))
+        for shape, reservation in list(self.reservations.items()):
+            if not reservation.victims and any(place.node == e.node for place in reservation.places):
+                del self.reservations[shape]  # the gang may no longer finish in time on this node
+        self.ready_queue.mark_dirty()
+
     def _node_uncordoned(self, e: ev.NodeUncordoned, at_ms: int) -> None:
         self._mark_node(e.node, node_health.UNMARKED)
         self._dirty_meta.update(self.failures.clear(e.node))

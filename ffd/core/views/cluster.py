@@ -12,7 +12,7 @@ from functools import partial
 
 from ffd.core.cluster.capacity import Trial
 from ffd.core.cluster.node_capacity import NodeCapacity, condition_text
-from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text, quarantined_gpus_text
+from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text, planned_drain_text, quarantined_gpus_text
 from ffd.core.explain.checks import brief_reason
 from ffd.core.explain.shortfall import is_reservation_intact
 from ffd.core.handlers.nodes import Victim, select, victims
@@ -23,6 +23,7 @@ from ffd.core.queue.groups import (
     ENTRY_TASK,
     ENTRY_WORKFLOW,
 )
+from ffd.core.quota.tenant_rules import project_of
 from ffd.core.scheduler.backfill import Reservation, is_usable_by
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import gang_text, subject_of
@@ -95,7 +96,11 @@ def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
         slot_used_count=used_slots,
         labels=node.labels,
         state=_node_state(mark, used_slots > others.slot_count, node),
-        why="; ".join(filter(None, (_mark_reason(mark), quarantined_gpus_text(mark), condition_text(node)))),
+        why="; ".join(
+            filter(
+                None, (_mark_reason(mark), quarantined_gpus_text(mark), condition_text(node), planned_drain_text(mark))
+            )
+        ),
         until_at_ms=mark.until_at_ms,
         gpu_free_millis=tuple(node_capacity.gpu_millis),
         mig=node.mig,
@@ -108,6 +113,7 @@ def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
         others_slot_count=others.slot_count,
         ends_at_ms=node.ends_at_ms,
         conditions=tuple(node.conditions),
+        drain_at_ms=mark.planned_drain.at_ms if mark.planned_drain else 0,
     )
 
 
@@ -212,7 +218,10 @@ def queue_pages(state: State, project: str = "") -> list[QueuePage]:
     position = shown_count = 0
     reserved = dict(state.reservations)  # each reservation is shown on the first lane that can use it
     for lanes in in_order(state):
-        if project and lanes[0].project not in ("", project):  # with fifo and sjf, shared lanes have project ""
+        if project and project_of(lanes[0].project) not in (
+            "",
+            project,
+        ):  # with fifo and sjf, shared lanes have project ""
             position += len(lanes)
             for lane in lanes:
                 if lane.kind.shape in reserved and is_usable_by(reserved[lane.kind.shape], lane):
@@ -235,7 +244,7 @@ def queue_pages(state: State, project: str = "") -> list[QueuePage]:
 def _overflow_pages(state: State, project: str, position: int, shown_count: int) -> list[QueuePage]:
     """Return one entry that counts the pending gangs that were not listed, or an empty list if all were listed."""
     lanes = state.ready_queue.lanes.values()
-    count = sum(lane.count for lane in lanes if not project or lane.project in ("", project)) - shown_count
+    count = sum(lane.count for lane in lanes if not project or project_of(lane.project) in ("", project)) - shown_count
     reason = "later gangs are not listed" + ("" if project else "; filter by project to see more")
     rest = QueuePage(position=position + 1, project=project, gang="", waiting_count=count, head="", reason=reason)
     return [rest] if count > 0 else []

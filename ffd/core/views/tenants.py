@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from ffd.core.pages import QuotaPage, SharePage, TenantPage
 from ffd.core.quota.fair_share import BILLION, dominant_resource, share_billionths
+from ffd.core.quota.tenant_rules import TENANT_RULES
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import in_units
 from ffd.core.state.apply import State
@@ -25,6 +26,7 @@ def tenant_pages(state: State) -> list[TenantPage]:
             declared=node.declared,
             workflow_count=node.usage.get("workflows", 0),
             pod_count=node.usage.get("pods", 0),
+            **{name: getattr(node.row, name) for name in TENANT_RULES},
         )
         for node in _sorted(state)
     ]
