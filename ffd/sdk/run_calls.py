@@ -17,7 +17,7 @@ from ffd.sdk.calls import Calls
 from ffd.sdk.lines import clean
 from ffd.sdk.retry import within
 from ffd.sdk.values import to_json
-from ffd.subworkflow_files import used_files
+from ffd.subworkflow_files import decode_text, used_files
 
 WORKFLOWS = "/api/v1/workflows"
 ENDED = ("succeeded", "failed", "cancelled")
@@ -78,7 +78,7 @@ async def submit(
     }
     subworkflows = used_files(text.encode(), filename if source_format == "auto" else "")
     if subworkflows:
-        request["documents"] = {path: data.decode(errors="replace") for path, data in subworkflows.items()}
+        request["documents"] = {path: decode_text(data, path) for path, data in subworkflows.items()}
     for option, default in OPTION_DEFAULTS.items():
         if request[option] != default and option not in params and option in text:
             await _refuse_if_param(calls, request, option)
@@ -108,14 +108,14 @@ def read_source(source: Source) -> tuple[str, str, str]:
     if isinstance(source, Mapping):
         return to_json(dict(source), "the document"), "<dict>", "json"
     if isinstance(source, bytes):
-        return source.decode(), "<text>", "auto"
+        return decode_text(source, "<text>"), "<text>", "auto"
     if isinstance(source, str) and ("\n" in source or (source[:1], source[-1:]) == ("{", "}")):
         return source, "<text>", "auto"
     if not isinstance(source, (str, os.PathLike)):
         kind = type(source).__name__
         raise TypeError(f"the workflow source must be a file path, a multi-line string or a dict, got {kind}")
-    with open(source, encoding="utf-8") as file:
-        return file.read(), os.fspath(source), "auto"
+    with open(source, "rb") as file:
+        return decode_text(file.read(), os.fspath(source)), os.fspath(source), "auto"
 
 
 async def find(calls: Calls, ref: str) -> RunCalls:

@@ -45,6 +45,7 @@ def evaluate(
             argument = evaluate(call.argument, values, limits=limits, meter=meter)
             meter.take(8 * len(argument) if isinstance(argument, list) else 0)
             data[call.slot] = apply(call, argument, limits)
+            meter.take(len(data[call.slot]) if call.function == "replace" else 0)
         except ExprError as error:
             absent[call.slot] = error
     if program.only_slot:

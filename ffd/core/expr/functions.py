@@ -34,6 +34,8 @@ def apply(call: Computed, value: Any, limits: ExprLimits) -> Any:
         return len(value)
     if function == "range":
         return _range(value, limits)
+    if function == "replace":
+        return _replace(value, limits)
     if not isinstance(value, list):
         raise ExprError(f"`{function}` takes a list, not {describe(value)}")
     if function == "sum":
@@ -45,6 +47,16 @@ def apply(call: Computed, value: Any, limits: ExprLimits) -> Any:
     _check_element_types(value, function, allow_strings=True)
     best = min(value) if function in ("min", "argmin") else max(value)
     return value.index(best) if function in ("argmin", "argmax") else best
+
+
+def _replace(arguments: list[Any], limits: ExprLimits) -> str:
+    for argument in arguments:
+        if not isinstance(argument, str):
+            raise ExprError(f"`replace` applies only to strings, not to {describe(argument)}")
+    text, old, new = map(str, arguments)
+    if len(text) + text.count(old) * (len(new) - len(old)) > limits.input_bytes:
+        raise ExprError(f"the result of `replace` is longer than {limits.input_bytes} bytes", field="input_bytes")
+    return text.replace(old, new)
 
 
 def _range(value: Any, limits: ExprLimits) -> list[int]:

@@ -15,6 +15,7 @@ import msgspec
 from ffd.core.expr.limits import Problem
 
 FUNCTIONS = ("sum", "min", "max", "argmin", "argmax", "avg", "range")  # Implemented by ffd. Each takes one argument.
+REPLACE_COUNT = 32  # Calls of the method `replace` in one expression. Each one nests the compilation further.
 LOOPS = ("all", "exists", "exists_one", "map", "filter")  # CEL's built-in macros.
 BUILDING_LOOPS = ("map", "filter")
 ROOTS = ("params", "tasks", "item", "matrix", "run")
@@ -57,7 +58,8 @@ class Reference(msgspec.Struct, frozen=True, gc=False):
 class Call(msgspec.Struct, frozen=True, gc=False):
     """A function call that ffd evaluates in Python instead of CEL, such as `sum(...)` or `size(params.x)`.
 
-    The call spans the offsets [start, end), and its argument spans [inner_start, inner_end).
+    The call spans the offsets [start, end), and its argument spans [inner_start, inner_end). In the method call
+    `text.replace(old, new)`, `text` spans [start, target_end).
     """
 
     function: str
@@ -65,6 +67,7 @@ class Call(msgspec.Struct, frozen=True, gc=False):
     end: int
     inner_start: int
     inner_end: int
+    target_end: int = 0
 
 
 class Loop(msgspec.Struct, frozen=True, gc=False):
@@ -237,12 +240,19 @@ class _Reader:
         """
         calls: list[Call] = []
         for index, token in enumerate(self.tokens):
-            if token.kind != "name" or self._text(index + 1) != "(" or self._text(index - 1) == ".":
+            if token.kind != "name" or self._text(index + 1) != "(":
                 continue
             closing = self.match.get(index + 1)
             if closing is None or (calls and token.start < calls[-1].end):
                 continue
             inner_start, inner_end = self.tokens[index + 1].end, self.tokens[closing].start
+            if self._text(index - 1) == ".":
+                if token.text == "replace" and index >= 2:
+                    start = self.tokens[self._target(index - 2)[0]].start
+                    calls = [call for call in calls if call.start < start]  # The others are part of the target.
+                    end, target_end = self.tokens[closing].end, self.tokens[index - 1].start
+                    calls.append(Call("replace", start, end, inner_start, inner_end, target_end))
+                continue
             if token.text == "size":
                 first, last = self.tokens[index + 2], self.tokens[closing - 1]
                 if not any(ref.start == first.start and ref.end == last.end for ref in refs):
@@ -257,16 +267,21 @@ class _Reader:
 
         These calls are computed before the rest of the expression, when loop variables have no value.
         """
+        if sum(token.text == "replace" for token in self.tokens) > REPLACE_COUNT:
+            self.problems.append(Problem(f"an expression can call `replace` at most {REPLACE_COUNT} times"))
         for call in calls:
-            depth = 0
+            depth, commas, last = 0, 0, ""
             for token in self.tokens:
                 if not call.inner_start <= token.start < call.inner_end:
                     continue
                 depth += (token.text in _CLOSER) - (token.text in ")]}")
-                if token.text == "," and depth == 0:
-                    hint = f"write {call.function}([a, b])"
-                    self.problems.append(Problem(f"`{call.function}` takes a single argument", call.start, hint))
-                    break
+                commas += token.text == "," and depth == 0
+                last = token.text
+            if call.target_end and (commas != 1 or last == ","):
+                self.problems.append(Problem("`replace` takes two arguments", call.start, 'write x.replace("/", "-")'))
+            elif commas and not call.target_end:
+                hint = f"write {call.function}([a, b])"
+                self.problems.append(Problem(f"`{call.function}` takes a single argument", call.start, hint))
             for loop in loops:
                 if loop.body_start <= call.start < loop.body_end and self._mentions(loop.variable, call):
                     self.problems.append(
@@ -281,7 +296,8 @@ class _Reader:
         return any(
             token.text == variable and self._text(index - 1) != "."
             for index, token in enumerate(self.tokens)
-            if token.kind == "name" and call.inner_start <= token.start < call.inner_end
+            if token.kind == "name"
+            and (call.start if call.target_end else call.inner_start) <= token.start < call.inner_end
         )
 
     def _loops(self) -> list[Loop]:

@@ -14,7 +14,8 @@ _PYTHON_SYNTAX_HINT = (
     "use CEL syntax: `&&` for `and`, `||` for `or`, `!x` for `not x`, and `c ? a : b` for `a if c else b`"
 )
 _FUNCTIONS_HINT = (
-    "available functions: size, string, int, double, contains, startsWith, endsWith, matches, map, filter, all, exists"
+    "available functions: size, string, int, double, contains, startsWith, endsWith, matches, replace, map, filter, "
+    "all, exists"
 )
 _MIXED_NUMBER_TYPES = ("(double, int)", "(int, double)")
 
@@ -55,6 +56,7 @@ def _translate(message: str, offset: int, source: str) -> Problem:
         hint = "expressions can use params, tasks, item, matrix and run; add quotes if you meant a string"
         if source[offset:].removeprefix(name).lstrip().startswith("("):
             hint = _PYTHON_SYNTAX_HINT if name == "not" else f"{_FUNCTIONS_HINT}, {', '.join(FUNCTIONS)}"
+            hint = 'write x.replace("/", "-")' if name == "replace" else hint
         return Problem(f"unknown name `{name}`", offset, f"write {name}(list)" if name in FUNCTIONS else hint)
     if "recursion depth" in message:
         return Problem("the expression is nested too deeply (the limit is 32)", offset)

@@ -270,6 +270,10 @@ class _Builder:
         inner = self.source[call.inner_start : call.inner_end]
         if not inner.strip():
             raise ExprError.of([Problem(f"`{call.function}` takes one argument", call.start)])
+        offset = call.inner_start
+        if call.target_end:  # `text.replace(old, new)` takes the list `[text, old, new]`.
+            target = self.source[call.start : call.target_end]
+            inner, offset = f"[{target},".ljust(call.inner_start - call.start + 1) + f"{inner}]", call.start - 1
         names = read(inner).names
         try:
             argument = _compile(inner, tuple((name, self.types[name]) for name in names), "any")
@@ -277,7 +281,7 @@ class _Builder:
         except ExprError as error:
             raise ExprError.of(
                 [
-                    msgspec.structs.replace(problem, offset=call.inner_start + max(problem.offset, 0))
+                    msgspec.structs.replace(problem, offset=max(offset + max(problem.offset, 0), 0))
                     for problem in error.problems
                 ]
             ) from None
@@ -292,6 +296,10 @@ def _result_type(function: str, argument: str) -> str:
         if argument in ("int", "float", "bool"):
             raise ExprError(f"`size` takes a list, a map or a string, not {argument}")
         return "int"
+    if function == "replace":
+        if argument not in ("list<string>", "list<dyn>"):
+            raise ExprError("`replace` applies only to strings", hint="convert a number with string(...)")
+        return "string"
     if function == "range":
         if argument not in ("int", "dyn"):
             raise ExprError(f"`range` takes an integer, not {argument}", hint="range(3) returns [0, 1, 2]")

@@ -128,7 +128,10 @@ class Scope(msgspec.Struct, frozen=True):
 
     def _no_item(self, name: str, field: str) -> Problem:
         if self.is_once:
-            return Problem(f"`{name}` is not available here: this field is evaluated once, before the task fans out")
+            return Problem(
+                f"`{name}` is not available here: this field is evaluated once, before the task fans out",
+                hint="to leave out some items, filter the list, e.g. foreach: params.sizes.filter(n, n > 1)",
+            )
         return Problem(f"`{name}` is only available in a task with `{field}`")
 
     def _task_type(self, rest: str) -> str | Problem:
