@@ -3,20 +3,31 @@
 The CLI and the SDK read these files because the daemon does not load workflow files from disk. References are found
 with a regular expression instead of a parser. False matches are harmless. Missing files are skipped, and the validator
 later reports where they are referenced.
+
+Each file is sent under its normalized path. The exception is a `..` that leaves a symbolic link. If `steps` is a link
+to `../lib/steps`, then `steps/../common.yaml` is not `common.yaml`, so it keeps its `..`. The daemon cannot see links,
+so the client also sends an empty entry named `steps/..`, which tells the daemon to resolve the path in the same way.
 """
 
 from __future__ import annotations
 
+import codecs
 import os
 import posixpath
 import re
+from collections.abc import Callable
 
 from ffd.errors import Refusal
 
 ENDINGS = (".yaml", ".yml", ".json")
 FILES_COUNT = 200
 FILES_BYTES = 2 << 20  # limit on the total size, because all files are sent in one message
-_USE = re.compile(rb"""\buse["']?\s*:\s*(?:"([^"\n]+)"|'([^'\n]+)'|([^\s"'#,{}\[\]]+(?:[ \t]+[^\s"'#,{}\[\]]+)*))""")
+_USE = re.compile(
+    rb"""\buse["']?\s*:\s*(?:&\S+\s+)?"""  # the key, and an optional YAML anchor
+    rb"""(?:"([^"\n]+)"|'([^'\n]+)'|([^\s"'#,{}\[\]]+(?:[ \t]+[^\s"'#,{}\[\]]+)*))"""
+)
+_UNUSABLE = re.compile(r"[\0\ud800-\udfff]")  # characters that the file system functions reject
+_ESCAPE = re.compile(r"\\(?:x([0-9a-fA-F]{2})|u([0-9a-fA-F]{4})|/)")  # as JSON and YAML libraries write them
 
 
 def used_files(text: bytes, filename: str) -> dict[str, bytes]:
@@ -28,14 +39,21 @@ def used_files(text: bytes, filename: str) -> dict[str, bytes]:
     Raises Refusal (limit) if the files are too numerous or too large.
     """
     files: dict[str, bytes] = {}
+    links: dict[str, bytes] = {}
+
+    def leaves_link(path: str) -> bool:
+        parent = posixpath.dirname(posixpath.dirname(path)) or "."
+        if os.path.realpath(path) != os.path.realpath(parent):
+            links[path] = b""
+        return path in links
+
     remaining_bytes = FILES_BYTES
     pending = [(text, filename)]
     while pending:
         text, parent = pending.pop()
-        for match in _USE.finditer(text) if b"use" in text else ():
-            name = (match[1] or match[2] or match[3]).decode("utf-8", "replace")
-            path = posixpath.normpath(posixpath.join(posixpath.dirname(parent), name))
-            if path in files or not path.endswith(ENDINGS) or "\0" in path or not os.path.isfile(path):
+        for name in _used_names(as_utf8(text)):
+            path = resolve_path(posixpath.join(posixpath.dirname(parent), name), leaves_link)
+            if path in files or not os.path.isfile(path):
                 continue
             with open(path, "rb") as file:
                 files[path] = file.read(remaining_bytes + 1)
@@ -44,4 +62,46 @@ def used_files(text: bytes, filename: str) -> dict[str, bytes]:
                 limit = f"{FILES_COUNT} files or {FILES_BYTES >> 20} MiB in total"
                 raise Refusal(f"the sub-workflows of {filename} exceed the limit of {limit}", code="limit")
             pending.append((files[path], path))
-    return files
+    return {**files, **links}
+
+
+def _used_names(text: bytes) -> list[str]:
+    names = []
+    for match in _USE.finditer(text) if b"use" in text else ():
+        name = (match[1] or match[2] or match[3]).decode("utf-8", "replace")
+        if match[1]:
+            name = _ESCAPE.sub(lambda escape: chr(int(escape[1] or escape[2] or "2f", 16)), name)
+        if name.endswith(ENDINGS) and not _UNUSABLE.search(name):
+            names.append(name)
+    return names
+
+
+def resolve_path(path: str, leaves_link: Callable[[str], bool]) -> str:
+    """Normalize a path, but keep each `..` that leaves a symbolic link. `leaves_link` gets e.g. `steps/..`."""
+    root = "/" if path.startswith("/") else ""
+    parts: list[str] = []
+    for part in path.split("/"):
+        if part == ".." and parts and parts[-1] != ".." and not leaves_link(root + "/".join([*parts, part])):
+            parts.pop()
+        elif part not in ("", ".") and (part != ".." or parts or not root):
+            parts.append(part)
+    return root + "/".join(parts)
+
+
+def as_utf8(data: bytes) -> bytes:
+    """Convert UTF-16 with a byte order mark (Notepad's "Unicode") to UTF-8. Return any other data unchanged."""
+    if data[:2] not in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
+        return data
+    try:
+        return data.decode("utf-16").encode()
+    except UnicodeError:
+        return data
+
+
+def decode_text(data: bytes, filename: str) -> str:
+    """Decode a workflow file as the command line does. Raise `Refusal` unless it is UTF-8 or UTF-16."""
+    try:
+        return as_utf8(data).decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = error.object.count(b"\n", 0, error.start) + 1
+        raise Refusal(f"{filename}:{line}: the file is not valid UTF-8", hint="save the file as UTF-8") from None

@@ -28,6 +28,7 @@ from ffd.api.capability_warnings import capability_warnings
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.core.commands import Accepted, Submit
 from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params, tasks_with_files
+from ffd.core.document.params import number_warnings
 from ffd.core.spec import Spec
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
 from ffd.errors import FfdError, Refusal, Unavailable
@@ -100,6 +101,7 @@ class Submitter:
         warnings = tuple(render(warning, None, submission.filename) for warning in compiled.warnings) + compiled.lacking
         if compiled.asked.secrets:
             warnings += tuple(await access.engine.secret_warnings(sorted(compiled.asked.secrets)))
+        warnings += number_warnings(compiled.spec, submission.params_text)
         has_files = self._capabilities.has_files
         digests = {}
         if compiled.cache_files and has_files and submission.base_dir:

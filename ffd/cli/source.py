@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ffd.core.document import Fault
 
 STDIN = "-"
+WARNINGS_COUNT = 20  # maximum number of warnings about a parameter file
 PARAM_NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 
 
@@ -85,6 +86,7 @@ def read_params(path: str | None) -> dict[str, Any]:
     """
     if path is None:
         return {}
+    from ffd.core.document.diagnostics import Diagnostics
     from ffd.source import parse_source
 
     source = read_source(path)
@@ -94,6 +96,10 @@ def read_params(path: str | None) -> dict[str, Any]:
         raise click.UsageError(f"{source.filename} is not a valid parameter file")
     if not isinstance(parsed.mapping, dict):
         raise click.UsageError(f"{source.filename}: expected a map of parameters")
+    diagnostics = Diagnostics(parsed.locate, WARNINGS_COUNT)
+    diagnostics.warn_of_numbers(parsed.mapping, ())
+    for text in render_diagnostics(source, diagnostics.sorted_warnings()):
+        terminal.say(f"warning: {text}")
     return parsed.mapping
 
 

@@ -7,7 +7,6 @@ several seconds, so async code should call them in a thread. `source_lines` prov
 
 from __future__ import annotations
 
-import codecs
 import re
 from collections.abc import Callable, Mapping
 from functools import cached_property
@@ -34,6 +33,8 @@ from ffd.core.document.diagnostics import Nowhere, TooManyErrors
 from ffd.source.json_text import RootKeys, has_duplicate_keys, read_json, report_syntax_error
 from ffd.source.tree import Builder, ParseAborted, Positions
 from ffd.source.yaml_text import read_yaml
+from ffd.subworkflow_files import as_utf8 as as_utf8  # re-exported
+from ffd.subworkflow_files import resolve_path
 
 # Matches numbers whose formatting is lost in parsing, such as 1.10, 1e-05 and 0.00001.
 _NONCANONICAL_NUMBER = re.compile(rb"[0-9]\.[0-9]+0[\s,}\]]|[0-9][eE][-+]?[0-9]+[\s,}\]]|[^0-9]0\.0000")
@@ -91,13 +92,16 @@ def compile_source(
     def read(path: str) -> Parsed | None:
         return parse_source(documents[path], path, limits=limits) if documents and path in documents else None
 
+    def resolve(path: str) -> str:
+        return resolve_path(path, (documents or {}).__contains__)
+
     compiled = compile_document(
         parsed.mapping,
         locate=parsed.locate,
         limits=limits,
         default_name=name,
         given=given,
-        place=Place(Library(read), filename),
+        place=Place(Library(read, resolve), filename),
         checkpoint=checkpoint,
     )
     if not parsed.faults and not parsed.warnings:
@@ -145,16 +149,6 @@ def parse_source(
 def source_lines(data: bytes) -> list[str]:
     """Split a file into lines that match the line numbers in errors. Undecodable bytes are replaced."""
     return re.split(r"\r?\n", as_utf8(data).decode("utf-8-sig", "replace"))
-
-
-def as_utf8(data: bytes) -> bytes:
-    """Convert UTF-16 with a byte order mark (Notepad's "Unicode") to UTF-8. Return any other data unchanged."""
-    if data[:2] not in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
-        return data
-    try:
-        return data.decode("utf-16").encode()
-    except UnicodeError:
-        return data
 
 
 def chosen_format(data: bytes, filename: str, format: str) -> Literal["yaml", "json"]:

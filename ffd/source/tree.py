@@ -6,6 +6,7 @@ goes, so parsing stops as soon as a file exceeds a limit. The validator uses `Po
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_right
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -13,6 +14,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ffd.core.document import DocumentLimits, Fault, Path, show_path
+
+WRAP_COLUMN = 80  # YAML libraries wrap a long string at the first space after this column.
+_JOINED_BREAK = re.compile(r"(?<=\S)[ \t]*\r?\n(?![ \t]*\r?\n)")  # A line break that no blank line follows.
 
 
 class Mark(msgspec.Struct, frozen=True, gc=False):
@@ -136,6 +140,23 @@ def line_starts(text: str) -> list[int]:
     return starts
 
 
+def _joins_commands(script: str, text: str, start: int, end: int) -> bool:
+    """Return whether YAML has replaced a line break in a script with a space, probably against the author's intent.
+
+    `text[start:end]` is the source of `script`. Programs also spread a string over several lines. They quote it if it
+    contains line breaks, and otherwise only wrap long lines.
+    """
+    style = text[start : start + 1]
+    if style in "|>" or (style in "'\"" and "\n" in script):
+        return False
+    for match in _JOINED_BREAK.finditer(text, start, end):
+        line = text[text.rfind("\n", 0, match.start()) + 1 : match.start()]
+        is_wrapped = line.rfind(" ") <= WRAP_COLUMN < len(line)
+        if not is_wrapped and not (style == '"' and line.endswith("\\")):
+            return True
+    return False
+
+
 class _OpenContainer(NamedTuple):
     """A map or list that is still being parsed. `container` and `marks` are either both dicts or both lists."""
 
@@ -233,7 +254,7 @@ class Builder:
             return
         container[key] = value
         marks[key] = Mark(self._key_offset, start, end)
-        if key == "run" and "\n" in self._text[start:end] and self._text[start] not in "|>":
+        if key == "run" and isinstance(value, str) and _joins_commands(value, self._text, start, end):
             self._warn_of_folded_script(start)
 
     def _warn_of_folded_script(self, start: int) -> None:

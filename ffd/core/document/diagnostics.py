@@ -20,7 +20,7 @@ from ffd.core.spec import Spec
 Path = tuple[str | int, ...]
 _SHOWN_COLUMNS = 120
 _COUNTED_PER_LISTED = 10
-_ZERO_PADDED_NUMBER = re.compile(r"[-+]?(0[0-9]+(\.[0-9]*)?|[0-9]*\.[0-9]+0)", re.ASCII)
+ZERO_PADDED_NUMBER = re.compile(r"[-+]?(0[0-9]+(\.[0-9]*)?|[0-9]*\.[0-9]+0)", re.ASCII)
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -200,7 +200,7 @@ class Diagnostics:
         elif isinstance(value, list):
             for index, child in enumerate(value):
                 self.warn_of_numbers(child, (*path, index))
-        elif isinstance(value, int | float) and _ZERO_PADDED_NUMBER.fullmatch(self._locate.written(self.origin(path))):
+        elif isinstance(value, int | float) and ZERO_PADDED_NUMBER.fullmatch(self._locate.written(self.origin(path))):
             message = f"this value is parsed as the number {render_string(value)}"
             self.add(path, message, hint="quote the value if you meant a string, such as a version", warning=True)
 

@@ -30,7 +30,7 @@ class DocumentLimits(msgspec.Struct, frozen=True, kw_only=True):
     params_count: int = 1_000  # Parameters per workflow file.
     outputs_count: int = 1_000  # Declared outputs per task. Artifacts are counted separately.
     string_bytes: int = 1 << 20  # Size of a single string, such as a script or an entry in `files`.
-    retries_count: int = 100  # Highest allowed value of `retry.max`.
+    retries_count: int = 10_000  # Highest allowed value of `retry.max`.
     replicas_count: int = 100_000  # Replicas per gang.
     param_bytes: int = 256 << 10  # Total size of a workflow's parameter values, encoded as JSON.
     uses_count: int = 1_000  # Sub-workflows per workflow, counting nested ones and each copy in a fan-out.

@@ -6,6 +6,7 @@ library's RE2 engine, which runs in linear time.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from functools import cache
 from typing import Any, NamedTuple
@@ -13,16 +14,17 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ffd.core.document.decoding import NUMBER, read_as
-from ffd.core.document.diagnostics import Diagnostics, Path, quote
+from ffd.core.document.diagnostics import ZERO_PADDED_NUMBER, Diagnostics, Path, quote
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawParam
 from ffd.core.document.scalars import InvalidScalar, check_json, check_name
-from ffd.core.expr import ExprError, Program, Scope, compile_expr, evaluate, nearest
+from ffd.core.expr import ExprError, Program, Scope, compile_expr, evaluate, nearest, render_string
 from ffd.core.spec import Param, ParamType, Spec
 from ffd.errors import Refusal
 
 _INFERRED: dict[type, ParamType] = {bool: "bool", int: "int", float: "float", str: "string", list: "list", dict: "map"}
 _UNKNOWN_SHOWN = 10
+_JSON_SCALAR = re.compile(r'"(?:[^"\\]|\\.)*"|[-+.\w]+')
 _TYPE_NAMES = {
     "string": "a string",
     "int": "an integer",
@@ -191,6 +193,22 @@ def resolve_params(
         message = f"the parameter values total {size} bytes as JSON, but the maximum is {limits.param_bytes}"
         raise Refusal(message, code="limit", field="param_bytes")
     return values
+
+
+def number_warnings(spec: Spec, texts: Mapping[str, str]) -> tuple[str, ...]:
+    """Warn about valid command line values that lose digits as numbers, such as `-p version=1.20` for a float."""
+    warnings = []
+    for param in spec.params if texts else ():
+        scalars = _JSON_SCALAR.findall(texts.get(param.name, "")) if param.type != "string" else ()
+        written = next(filter(ZERO_PADDED_NUMBER.fullmatch, scalars), None)
+        if written is not None:
+            number = render_string(int(written) if param.type == "int" else float(written))
+            fix = "declare the parameter as a string" if param.type in ("int", "float") else "put it in double quotes"
+            warnings.append(
+                f"parameter `{param.name}`: {quote(written)} is parsed as the number {number}; "
+                f"{fix} if you meant text, such as a version"
+            )
+    return tuple(warnings)
 
 
 class Given(NamedTuple):

@@ -1,7 +1,8 @@
 """Compile a `run` script by replacing each `${{ }}` expression with an environment variable reference.
 
 A reference such as `${FFD_EXPR_0}` works unquoted, in double quotes and in a here-document. Values are passed through
-the environment and never pasted into the script, which prevents shell injection.
+the environment and never pasted into the script, so the shell does not parse them as code. Bash arithmetic is
+the exception, and `expressions.py` warns about it.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ class Use(NamedTuple):
     source: str
     variable: str
     place: Place
+    is_arithmetic: bool = False
 
 
 class Script(NamedTuple):
@@ -52,7 +54,7 @@ def compile_script(source: str) -> Script:
             reader.feed(part)
             continue
         variable = variables.setdefault(part, f"{VARIABLE}{len(variables)}")
-        uses.append(Use(part, variable, reader.place))
+        uses.append(Use(part, variable, reader.place, reader.is_arithmetic(parsed.parts[index + 1])))
         pieces.append(f"${{{variable}}}")
         reader.feed("x")  # A placeholder for the expression's value.
     return Script("".join(pieces), {variable: part for part, variable in variables.items()}, tuple(uses))

@@ -15,7 +15,23 @@ Place = Literal["bare", "assignment", "double", "single", "heredoc", "literal he
 _ASSIGNS = re.compile(
     r"(?:^|[\n;&|(]|\b(?:then|do|else)\b)[ \t]*(?:[A-Za-z_]\w*=[^\s;&|()]*[ \t]+)*[A-Za-z_]\w*\+?=[^\s;&|()]*$"
 )
-_LOOKBEHIND_CHARS = 300  # How far to look back for an assignment.
+_LOOKBEHIND_CHARS = 300  # How far to look back for an assignment or an arithmetic context.
+_COMPARISON = r"-(?:eq|ne|lt|le|gt|ge)"
+_COMMAND_START = r"(?:^|[\n;&|(]|\b(?:then|do|else)\b)[ \t]*"
+# Matches text that ends inside a place where Bash evaluates a value as an arithmetic expression.
+_ARITHMETIC = re.compile(
+    rf"""(?: \$\(\( (?:(?!\)\)).)*                                       # $(( x )), also in a here-document
+           | \$\[ [^\]\n]*                                               # $[ x ]
+           | \$\{{ \w+ : (?![-=?+]) [^}}\n]*                             # ${{text:x}}
+           | \[\[ \s (?:(?!\]\]).)* \s {_COMPARISON} \s+ \S*             # [[ 1 -gt x ]]
+           | {_COMMAND_START} (?:let|(?:declare|local|typeset)[ ]+-\w*i\w*) [ ] [^;&|\n]*
+        )\Z""",
+    re.VERBOSE,
+)
+_SUBSCRIPT = re.compile(rf"(?:\$\{{[#!]?|{_COMMAND_START})[A-Za-z_]\w*\[[^\]\n]*\Z")  # ${{list[x]}} or list[x]=1
+_IN_TEST = re.compile(r"\[\[\s(?:(?!\]\]).)*\Z")
+_BEFORE_COMPARISON = re.compile(rf"\S*\s+{_COMPARISON}\s")  # [[ x -gt 1 ]]
+_DECLARES_MAP = re.compile(r"\b(?:declare|local|typeset) +-\w*A")  # The subscript of a map is plain text.
 _PLAIN = re.compile(r"[^\\'\"`$(){}#<\n]+")
 _HEREDOC = re.compile(r"<<(-?)[ \t]*(?:'([^'\n]*)'|\"([^\"\n]*)\"|\\?([A-Za-z0-9_.+-]+))")
 
@@ -34,6 +50,7 @@ class ShellReader:
         self._line = ""  # The current, incomplete line of a here-document.
         self._last_char = "\n"
         self._lookbehind = ""
+        self._has_maps = False
 
     @property
     def place(self) -> Place:
@@ -45,7 +62,23 @@ class ShellReader:
             return "double"
         return "assignment" if _ASSIGNS.search(self._lookbehind) else "bare"
 
+    def is_arithmetic(self, following: str) -> bool:
+        """Return whether Bash would evaluate a value at this position as arithmetic. `following` is the text after it.
+
+        Quotes do not protect such a value: `list[$(command)]` runs the command.
+        """
+        before = self._lookbehind
+        if self._inside or self.place == "literal heredoc":
+            return False
+        return bool(
+            "((" in self._stack
+            or _ARITHMETIC.search(before)
+            or (not self._has_maps and not self._heredoc and _SUBSCRIPT.search(before))
+            or (_BEFORE_COMPARISON.match(following) and _IN_TEST.search(before))
+        )
+
     def feed(self, text: str) -> None:
+        self._has_maps = self._has_maps or ("-" in text and _DECLARES_MAP.search(text) is not None)
         self._lookbehind = (self._lookbehind + text)[-_LOOKBEHIND_CHARS:]
         offset = 0
         while offset < len(text):
