@@ -22,7 +22,8 @@ BENCHES = (
     "document",  # Workflow file compilation and expression evaluation.
     "expansion",  # Time and memory needed to reject small files that would expand beyond a limit.
     "store",  # Commits, recovery and reads in the SQLite store.
-    "postgres",  # Throughput, step latency and failover. `postgres 10000000` tests a large history.
+    "postgres",  # Throughput and step latency. `postgres 10000000` tests a large history.
+    "failover",  # Takeover time of a standby with Postgres, and the CPU use of an idle pair of daemons.
     "kubernetes",  # Pod throughput and latency on a real control plane with 1,000 fake nodes.
     "inventory",  # Time and bytes written to update one of 10,000 nodes.
     "spawn",  # Process launch overhead of the local runtime.
