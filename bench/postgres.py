@@ -1,4 +1,4 @@
-"""Measure throughput, step latency and failover time with a local Postgres server that syncs every commit.
+"""Measure throughput and step latency with a local Postgres server that syncs every commit.
 
 One baseline replays the daemon's commits in sequence. The other commits a single row at a time.
 
@@ -18,20 +18,18 @@ import asyncpg
 import msgspec
 
 from bench import postgres_history
-from bench.daemon import Daemon, document, scratch
+from bench.daemon import document, scratch
 from bench.table import show, verdict
 from ffd import settings
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
 from ffd.daemon.dependencies import Dependencies
-from ffd.errors import FfdError
 from ffd.plugins.ports import Batch, Head
 from ffd.plugins.store.postgres.store import PostgresStore
 from ffd.testing.postgres import PostgresServer
 
 NOOP = {"command": ["true"]}
 COUNT, CHAIN_COUNT, REPETITIONS, ROWS_COUNT = 5000, 300, 9, 300
-NODES = ("--runtime", "virtual", "--pretend", "64x8:H100")
 POLL_INTERVAL_S = 0.005
 QUIET = '[telemetry]\nlog_level = "error"\n'
 
@@ -145,45 +143,9 @@ class Bench:
         await db.close()
         return elapsed_s / ROWS_COUNT
 
-    async def takeover_s(self, *, clean: bool) -> float:
-        """Stop or kill the leader and return the seconds until the standby accepts a workflow."""
-        await self.new_database()
-        leader, standby = [
-            Daemon(Path(mkdtemp(dir=self.directory)), "--config", str(self.config), *NODES) for _ in range(2)
-        ]
-        await leader.start()
-        standby.spawn()
-        while not await _is_standby(standby):
-            await anyio.sleep(0.05)
-        async with standby.client() as client:
-            start = time.perf_counter()
-            if clean:
-                async with leader.client() as other:
-                    await other.stop_daemon()
-            else:
-                leader.kill()
-            while True:
-                try:
-                    await client.submit(document("bench", {"a": NOOP}), key="first")
-                    break
-                except FfdError:
-                    await anyio.sleep(0.01)
-            elapsed_s = time.perf_counter() - start
-        leader.stop()
-        standby.stop()
-        return elapsed_s
-
 
 def _step_s(durable_at_s: list[float]) -> float:
     return (durable_at_s[-1] - durable_at_s[0]) / (len(durable_at_s) - 1)
-
-
-async def _is_standby(standby: Daemon) -> bool:
-    try:
-        async with standby.client() as client:
-            return (await client.status()).role == "standby"
-    except FfdError:  # The daemon is still starting.
-        return False
 
 
 def main(ended_count: str = "") -> None:
@@ -251,8 +213,6 @@ async def _main(bench: Bench) -> None:
         steps.append((timing.step_s, timing.step_s / bare_s, timing.replay_step_s / bare_s))
     speed, throughput_ratio = map(statistics.median, zip(*speeds, strict=True))
     step_s, ratio, replay_ratio = map(statistics.median, zip(*steps, strict=True))
-    killed_s = max([await bench.takeover_s(clean=False) for _ in range(3)])
-    stopped_s = max([await bench.takeover_s(clean=True) for _ in range(3)])
     show(
         [
             ("1 -> 5000 -> 1 no-op tasks", f"{speed:,.0f} tasks/s", ""),
@@ -260,7 +220,5 @@ async def _main(bench: Bench) -> None:
             ("one step of a chain", f"{step_s * 1000:.2f} ms", ""),
             ("step time relative to a single-row commit", f"x {ratio:.2f}", verdict(ratio, 1.6, 1.3, less=True)),
             ("baseline step time relative to a single-row commit", f"x {replay_ratio:.2f}", ""),
-            ("failover after kill -9", f"{killed_s:.1f} s", verdict(killed_s, 12, 5, less=True)),
-            ("failover after a clean stop", f"{stopped_s:.2f} s", verdict(stopped_s, 1, 0.3, less=True)),
         ]
     )

@@ -409,6 +409,8 @@ def test_next_sweep_finishes_an_interrupted_deletion(tmp_path: Path) -> None:
             assert await store._write(retention.unlist, store._writer, policy) == [1]
         async with await SqliteStore.open(tmp_path) as store:
             assert (await store.read_workflow(1)).items == {}
+            events = [event for entry in await store.read_story((0, 0)) for event in entry.events]
+            assert {getattr(event, "workflow", 0) for event in events} == {0, 2}
             assert await store.sweep(AT_MS + 1, 1, 1, 10) == []
             assert await store.read_story((0, 0), workflow=1) == []
             assert (await store.verify()).faults == ()

@@ -14,7 +14,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
+from urllib.parse import parse_qsl, unquote, urlencode
 
 import msgspec
 
@@ -43,6 +43,10 @@ UNSUPPORTED = {
     "replication": ("0", "false", "off", "no"),
 }
 
+_URL = re.compile(  # urllib rejects a list of hosts that includes an IPv6 address.
+    r"(?P<scheme>\w+)://(?:(?P<login>[^/?#\[\]]*)@)?(?P<servers>[^/?#@]*)"
+    r"(?:/(?P<database>[^?#]*))?(?:\?(?P<query>[^#]*))?(?:#.*)?"
+)
 _PAIR = re.compile(r"\s*(\w+)\s*=\s*(?:'((?:[^'\\]|\\.)*)'|((?!')(?:[^\s\\]|\\.)*))\s*", re.DOTALL)
 _HOST_PORT = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]*))(?::(\d*))?")
 
@@ -87,6 +91,7 @@ class Dsn(msgspec.Struct, frozen=True):
 def parse(text: str) -> Dsn:
     """Parse a connection string. Raise WrongSettings if it is malformed or needs a feature that the driver lacks."""
     try:
+        text = text.strip()
         options = _parse_url(text) if re.match(r"[\w+:]+://", text) else _parse_pairs(text)
         options = {option: value for option, value in options.items() if value and option not in IGNORED}
         _resolve_tls(options)
@@ -109,15 +114,15 @@ def parse(text: str) -> Dsn:
 
 
 def _parse_url(text: str) -> dict[str, str]:
-    parts = urlsplit(text)
+    url = _URL.fullmatch(text)
     # An "@" after the host means that an unescaped "/", "?" or "#" has cut the password short.
-    if parts.scheme not in SCHEMES or "@" in f"{parts.path}{parts.query}{parts.fragment}":
+    if url is None or url["scheme"].lower() not in SCHEMES or "@" in text[url.end("servers") :]:
         raise ValueError
-    login, _, servers = parts.netloc.rpartition("@")
+    login, servers = url["login"] or "", url["servers"]
     user, _, password = login.partition(":")
     names, ports = _split_hosts(servers)
-    given = {"user": user, "password": password, "dbname": parts.path[1:], "host": names, "port": ports}
-    query = dict(parse_qsl(parts.query, strict_parsing=True))
+    given = {"user": user, "password": password, "dbname": url["database"], "host": names, "port": ports}
+    query = dict(parse_qsl(url["query"] or "", strict_parsing=True))
     return query | {option: unquote(value) for option, value in given.items() if value}
 
 

@@ -202,10 +202,11 @@ LISTING = "SELECT id, project, name, number, state, by, live, accepted_at_ms, en
 
 _ENTRY = """SELECT e.number, e.idx, e.workflow, e.at_ms, e.count, e.spec, e.digest, e.events, s.row
     FROM ffd.story e LEFT JOIN ffd.specs s ON s.digest = e.spec AND e.spec <> ''"""
-# Starts at the entry that contains the given position, or at the next entry.
+# Starts at the entry that contains the given position, or at the next entry. Skips the remaining events of deleted
+# workflows, which `ffd fsck` would otherwise report after an interrupted sweep.
 EVENT_LOG = f"""{_ENTRY} WHERE (e.number, e.idx) >= ($1::bigint, coalesce(
         (SELECT max(idx) FROM ffd.story WHERE number = $1 AND idx <= $2::bigint), $2::bigint))
-    ORDER BY e.number, e.idx LIMIT $3"""
+    AND e.workflow NOT IN (SELECT workflow FROM ffd.leaving) ORDER BY e.number, e.idx LIMIT $3"""
 WORKFLOW_EVENT_LOG = f"""{_ENTRY} WHERE e.workflow = $4 AND (e.number, e.idx) >= ($1::bigint, coalesce(
         (SELECT max(idx) FROM ffd.story WHERE workflow = $4 AND number = $1 AND idx <= $2::bigint), $2::bigint))
     ORDER BY e.number, e.idx LIMIT $3"""

@@ -105,10 +105,11 @@ HEADS = "SELECT id, row FROM workflows WHERE id IN (SELECT value FROM json_each(
 LISTING = "SELECT id, project, name, number, state, by, live, accepted_at_ms, ended_at_ms, keep_ms FROM workflows"
 
 ENTRY = "SELECT e.number, e.idx, e.workflow, e.at_ms, e.count, e.spec, e.digest, e.events, s.row FROM story e"
-# Starts at the entry that contains the given position, or at the next entry.
+# Starts at the entry that contains the given position, or at the next entry. Skips the remaining events of deleted
+# workflows, which `ffd fsck` would otherwise report after an interrupted sweep.
 EVENT_LOG = f"""{ENTRY} LEFT JOIN specs s ON s.digest = e.spec
     WHERE (e.number, e.idx) >= (?1, coalesce((SELECT max(idx) FROM story WHERE number = ?1 AND idx <= ?2), ?2))
-    ORDER BY e.number, e.idx LIMIT ?3"""
+    AND e.workflow NOT IN (SELECT workflow FROM leaving) ORDER BY e.number, e.idx LIMIT ?3"""
 WORKFLOW_EVENT_LOG = f"""{ENTRY} INDEXED BY story_workflow LEFT JOIN specs s ON s.digest = e.spec
     WHERE e.workflow = ?4 AND (e.number, e.idx) >= (?1, coalesce(
         (SELECT max(idx) FROM story WHERE workflow = ?4 AND number = ?1 AND idx <= ?2), ?2))
