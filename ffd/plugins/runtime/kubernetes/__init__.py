@@ -6,12 +6,15 @@
 * `resource_quota` makes gangs take turns under a ResourceQuota.
 * `ownership` tells this daemon's pods from those of a daemon with another database.
 * `logs` and `log_resume` collect pod logs.
-* `nodes` maintains the node inventory.
+* `nodes` maintains the node inventory, with details from `gpu_labels` and `volume_topology`.
+* `task_resources` applies the operator's defaults to resource requests, and `autoscaling` requests new nodes.
+* `pod_events` explains pending pods, and `optional_watch` runs the watches that ffd can do without.
 * `reflector` lists and watches objects, whose fields are declared in `objects`.
 * `api`, `api_errors`, `api_discovery` and `kubeconfig` form the API client.
 * `error_policy` decides how each API error is handled, `retries` repeats operations, and `health` tracks those that
   keep failing.
 * `pod_tokens` authenticates calls from pods, and `sdk_volume` provides them with the SDK.
 * `previous_namespaces` keeps track of pods after the namespace setting changes.
-* `settings` defines the `[kubernetes]` settings, and `doctor` implements the checks for `ffd doctor`.
+* `settings` defines the `[kubernetes]` settings.
+* `doctor` and `admission_report` implement the checks for `ffd doctor`.
 """
