@@ -14,6 +14,7 @@ from hashlib import sha256
 from pathlib import Path
 
 BUSYBOX, PYTHON = "docker.io/test/busybox:1", "docker.io/test/python:1"
+ENTRYPOINT = ("/bin/env", "ACTIVATED=yes")  # The entrypoint of the Python image.
 EXCLUDED = {"site-packages", "dist-packages", "test", "__pycache__", "sitecustomize.py"}
 
 
@@ -30,10 +31,18 @@ def make_images(directory: Path, busybox: Path) -> None:
     ]
     linked = subprocess.run(["ldd", python, *library.glob("lib-dynload/*.so")], capture_output=True, text=True).stdout
     files = {os.path.normpath(path): Path(path) for path in (python, *modules, *re.findall(r"(/\S+) \(0x", linked))}
-    _pack(directory / "python.tar", PYTHON, {"bin/busybox": busybox, **files}, {**links, "bin/python3": str(python)})
+    _pack(
+        directory / "python.tar",
+        PYTHON,
+        {"bin/busybox": busybox, **files},
+        {**links, "bin/python3": str(python)},
+        ENTRYPOINT,
+    )
 
 
-def _pack(path: Path, name: str, files: dict[str, Path], links: dict[str, str]) -> None:
+def _pack(
+    path: Path, name: str, files: dict[str, Path], links: dict[str, str], entrypoint: tuple[str, ...] = ()
+) -> None:
     content = io.BytesIO()
     with tarfile.open(fileobj=content, mode="w", dereference=True) as layer:
         for member_path, source in files.items():
@@ -45,7 +54,7 @@ def _pack(path: Path, name: str, files: dict[str, Path], links: dict[str, str]) 
     digest = sha256(content.getvalue()).hexdigest()
     config = {
         "architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [f"sha256:{digest}"]},
-        "config": {"Env": ["PATH=/bin"], "Cmd": ["/bin/sleep", "2147483647"]},
+        "config": {"Env": ["PATH=/bin"], "Entrypoint": entrypoint, "Cmd": ["/bin/sleep", "2147483647"]},
     }  # fmt: skip
     manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
     parts = {

@@ -98,6 +98,11 @@ WORKFLOW = {
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_gangs_artifacts_sdk_and_logs_work_on_real_nodes(tmp_path: Path) -> None:
+    run_in_namespaces(__file__, tmp_path)
+
+
+def run_in_namespaces(script: str, tmp_path: Path) -> None:
+    """Run a script that starts a cluster in new Linux namespaces. Skip the test if this machine cannot do that."""
     if os.geteuid() or shutil.which("unshare") is None:
         pytest.skip("real nodes require root and the unshare command from util-linux")
     probe = subprocess.run(["unshare", *NAMESPACES, "ip", "link", "add", "type", "bridge"], capture_output=True)
@@ -107,7 +112,7 @@ def test_gangs_artifacts_sdk_and_logs_work_on_real_nodes(tmp_path: Path) -> None
         programs()
     except NotInstalled as error:
         pytest.skip(str(error))
-    command = ["unshare", *NAMESPACES, sys.executable, __file__, str(tmp_path)]
+    command = ["unshare", *NAMESPACES, sys.executable, script, str(tmp_path)]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=LIMIT_S)
     _remove_cgroups(tmp_path)
     assert result.returncode == 0, result.stderr[-5000:]
