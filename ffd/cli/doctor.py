@@ -77,7 +77,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
             *_check_plugins(settings, _fetch_projects(session, daemon_config)),
         ]
         findings += _check_store(settings)
-    findings.append(_check_daemon(session, daemon_config))
+    findings.append(_check_daemon(session, daemon_config, has_settings=settings is not None))
     columns = [
         Column("CHECK", lambda finding: finding.check),
         Column("VERDICT", lambda finding: finding.verdict, state=True),
@@ -390,7 +390,7 @@ def _check_gpus(config: Config) -> Finding:
     return Finding("gpus", OK, f"{count} GPUs" + (f", {len(lines) - count} MIG slices" if len(lines) > count else ""))
 
 
-def _check_daemon(session: Session, config: Config) -> Finding:
+def _check_daemon(session: Session, config: Config, *, has_settings: bool = False) -> Finding:
     address = config.address
     if not embedded.is_listening(address.text):
         if config.chosen:
@@ -400,10 +400,9 @@ def _check_daemon(session: Session, config: Config) -> Finding:
                 f"no daemon is listening at {address.text} ({address.origin})",
                 "start a daemon with `ffd daemon run`",
             )
-        is_default_state = config.state == session.config.state
-        return Finding(
-            "daemon", OK, "not running; `ffd run` will start a temporary daemon" if is_default_state else "not running"
-        )
+        if has_settings:  # The temporary daemon of `ffd run` would not use them.
+            return Finding("daemon", OK, "not running; start it with `ffd daemon run --config FILE`")
+        return Finding("daemon", OK, "not running; `ffd run` will start a temporary daemon")
     try:
         page = run_async(lambda: _fetch_status(session, config))
     except FfdError as error:

@@ -9,6 +9,7 @@ An embedded daemon is never used if the user has configured a daemon address.
 
 from __future__ import annotations
 
+import os
 import shlex
 import socket
 import tempfile
@@ -78,6 +79,11 @@ async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
 
     async with running(settings_of(config, pretend=pretend)):
         terminal.say(f"no daemon is running; started a temporary daemon with its state in {config.state.text}")
+        if os.environ.get("FFD_CONFIG"):
+            terminal.say(
+                "warning: the temporary daemon ignores FFD_CONFIG and runs tasks on this machine; "
+                "to use those settings, start `ffd daemon run` and set FFD_ADDRESS"
+            )
         yield
 
 

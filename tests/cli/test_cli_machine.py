@@ -52,7 +52,7 @@ def test_doctor_uses_the_paths_in_the_config_file(ffd: Ffd, network: Network, ho
     path, settings = home / "runtime" / "s.sock", home / "ffd.toml"
     settings.write_text(f'[daemon]\nstate_dir = "{home}/lib"\nlisten = ["grpcs://127.0.0.1:1", "unix:{path}"]\n')
     shown = ffd("doctor", "--config", str(settings)).stdout
-    assert f"{home}/lib is writable" in shown and str(path) in shown and "not running\n" in shown
+    assert f"{home}/lib is writable" in shown and str(path) in shown and "not running; start it with" in shown
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
         listener.listen()
