@@ -752,6 +752,9 @@ RENAMED: dict[str, dict[str, str]] = {
         "STOPPING_LEAST_MS": "MIN_STOPPING_MS",
         "ends_of": "sorted_end_times",
     },
+    "ffd.core.scheduler.eviction": {
+        "SimulatedEviction.fair": "eligible_victims",
+    },
     "ffd.core.scheduler.feasibility": {
         "VERDICTS_MOST_COUNT": "MAX_CACHED_RESULTS",
         "never_fits": "infeasible_reason",
@@ -803,14 +806,16 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.core.scheduler.preemption": {
         "Attempted": "SimulatedEviction",
-        "LOOKED_MOST_COUNT": "MAX_CANDIDATES",
-        "SPARED_COUNT": "MAX_UNPRUNED_VICTIMS",
-        "SimulatedEviction.fair": "eligible_victims",
-        "holds_lent": "is_reclaimable",
+        "LOOKED_MOST_COUNT": "ffd.core.scheduler.victim_search:MAX_CANDIDATES",
+        "LOWER_PRIORITY": "ffd.core.scheduler.victim_rules:LOWER_PRIORITY",
+        "SPARED_COUNT": "ffd.compat.removed:MAX_UNPRUNED_VICTIMS",
+        "Victim": "ffd.core.scheduler.victim_rules:Victim",
+        "holds_lent": "ffd.compat.removed:is_reclaimable",
         "is_safe": "is_safe_from_reclaim",
-        "lenders": "borrowing_siblings",
-        "levels_due": "reclaiming_tenants",
+        "lenders": "ffd.compat.removed:borrowing_siblings",
+        "levels_due": "ffd.compat.removed:reclaiming_tenants",
         "patient_until_ms": "defer_preemption_until_ms",
+        "work_lost": "ffd.core.scheduler.victim_rules:work_lost",
     },
     "ffd.core.scheduler.preemption_budget": {
         "InVain": "FailedVictimSearches",

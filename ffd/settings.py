@@ -125,6 +125,9 @@ MAY_BE_ZERO = frozenset(
         "scheduling.patience_ms",
         "scheduling.usage_half_life_ms",
         "scheduling.overtakes_count",
+        "scheduling.max_grace_ms",
+        "scheduling.min_runtime_ms",
+        "scheduling.starvation_ms",
     }
 )
 AT_MOST = {

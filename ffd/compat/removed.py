@@ -17,9 +17,12 @@ from ffd.core.commands import SetQuota
 from ffd.core.limits import Limits
 from ffd.core.model import CauseKind, DurationEstimate
 from ffd.core.pages import WorkflowPage
-from ffd.core.queue.groups import Lane
-from ffd.core.quota.admission import check_gang, disabled_by
+from ffd.core.queue.groups import Lane, Shape
+from ffd.core.quota.admission import check_gang, disabled_by, is_within_nominal_quota
+from ffd.core.quota.tenant_tree import Tenant
+from ffd.core.resources import Amounts
 from ffd.core.scheduler.feasibility import unschedulable_reason
+from ffd.core.scheduler.preemption import lends
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
@@ -32,6 +35,7 @@ from ffd.view.workflow_tracker import WorkflowTracker
 CALL_MODULE = "ffd.sdk.call"
 CAUSE_KINDS: frozenset[str] = frozenset(get_args(CauseKind))
 CHECK_TTL_MS = 60_000
+MAX_UNPRUNED_VICTIMS = 256
 NO_ESTIMATES: dict[str, DurationEstimate] = {}
 NO_IMAGES = "`image` is ignored: this daemon runs tasks as local processes"
 PACKAGE_HOME = str(Path(__file__).parents[2])
@@ -90,3 +94,24 @@ def task_counts(task: LiveTask) -> dict[str, int]:
 def quota_of(state: State, text: str) -> SetQuota:
     """Parse one `TENANT:RESOURCE=AMOUNT` argument into a command."""
     return quotas_of(state, [text])[0]
+
+
+def reclaiming_tenants(shape: Shape, tenant: Tenant) -> tuple[Tenant, ...]:
+    """Return those of the tenant and its ancestors that have lent out quota that would cover a pending gang."""
+    asked = shape.asked
+    return tuple(level for level in tenant.chain() if lends(level, asked) and is_within_nominal_quota(level, asked))
+
+
+def borrowing_siblings(due: tuple[Tenant, ...], asked: Amounts) -> frozenset[str]:
+    """Return the paths of the siblings of the tenants in `due` that borrow one of the resources in `asked`."""
+    return frozenset(
+        sibling.path
+        for lender in due
+        for sibling in (lender.parent.children.values() if lender.parent else ())
+        if sibling is not lender and any(sibling.above_nominal(name) for name in asked if name in lender.row.quotas)
+    )
+
+
+def is_reclaimable(due: tuple[Tenant, ...], shape: Shape, tenant: Tenant) -> bool:
+    """Return whether `tenant` or one of its ancestors borrows from a tenant in `due` what a pending gang requests."""
+    return not borrowing_siblings(due, shape.asked).isdisjoint(level.path for level in tenant.chain())

@@ -387,7 +387,9 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
 
 # ------------------------------------------------------------------------------------------------------------ timers
 
-TimerKind = Literal["run", "queue", "wait", "start", "idle", "backoff", "workflow", "quarantine", "node", "drain"]
+TimerKind = Literal[
+    "run", "queue", "wait", "start", "idle", "backoff", "workflow", "quarantine", "node", "drain", "schedule"
+]
 
 
 class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):

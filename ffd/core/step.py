@@ -23,10 +23,12 @@ from ffd.core.handlers.cancel_item import cancel_item
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.handlers.submit import submit
 from ffd.core.handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
-from ffd.core.model import Cause
+from ffd.core.queue.groups import NEVER
 from ffd.core.scheduler.backfill import fulfil, register_preemption
 from ffd.core.scheduler.cycle import Cycle
+from ffd.core.scheduler.preemption import grace_ms, record_preemption
 from ffd.core.scheduler.proposal import Proposal, verify
+from ffd.core.scheduler.review import SCHEDULE_TIMER, next_check_ms, review_if_due
 from ffd.core.state.apply import State
 
 Stage = Callable[[StepContext, Any], None]
@@ -120,7 +122,9 @@ def step(
         _dispatch_events(work)
         if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
             break  # the loop repeats only when cache hits lead to further cache lookups
+    review_if_due(state)
     is_done = _schedule(work)
+    _set_schedule_timer(work)
     if state.slot_grants:
         queue_timeouts.mark_queued_items(work)
         _dispatch_events(work)
@@ -185,14 +189,21 @@ def _schedule(work: StepContext) -> bool:
     return True
 
 
+def _set_schedule_timer(work: StepContext) -> None:
+    """Make sure that a step runs when the scheduler next has to decide about a preemption."""
+    queue, at_ms = work.state.ready_queue, next_check_ms(work.state)
+    if at_ms is not None and (queue.timer_at_ms == NEVER or at_ms < queue.timer_at_ms):
+        queue.timer_at_ms = at_ms
+        work.effect(effects.SetTimer(SCHEDULE_TIMER, at_ms))
+
+
 def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
     state = work.state
     if proposal.reservation is not None:
         register_preemption(state, proposal.reservation)
-    for victim in proposal.victims:
-        cause = Cause("preempted", "stopped to free resources for a gang that takes precedence")
-        task = state.workflows[victim.workflow].dag.tasks[victim.task]
-        work.emit(ev.AttemptStopping(victim, cause, work.stop_grace_ms(task)))
+        for victim, rule in zip(proposal.victims, proposal.reservation.rules, strict=True):
+            cause = record_preemption(state, proposal.attempt, victim, rule)
+            work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))
     if proposal.reservation is None:
         fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
         work.emit(ev.ItemAdmitted(proposal.attempt, proposal.places))

@@ -437,9 +437,9 @@ BUGS = [
     Bug(
         "dropping a preemption reservation does not wake blocked tenants",
         "test_reservation_is_released_when_no_pending_gang_needs_it",
-        "core/scheduler/cycle.py",
-        "                    state.tenancy.touch(reservation.lane.project)",
-        "                    pass",
+        "core/scheduler/late_reservations.py",
+        "                state.tenancy.touch(reservation.lane.project)",
+        "                pass",
         core("preemption_planning", "test_reservation_is_released_when_no_pending_gang_needs_it"),
     ),
     Bug(
@@ -480,15 +480,15 @@ BUGS = [
     Bug(
         "an overdue reservation moves to other nodes",
         "test_a_gang_keeps_its_nodes_when_running_tasks_exceed_their_estimates",
-        "core/scheduler/cycle.py",
-        "                postponed = postpone(state, shape, reservation, self._now_ms)\n",
-        "                postponed = None\n",
+        "core/scheduler/late_reservations.py",
+        "            postponed = postpone(state, shape, reservation, now_ms)\n",
+        "            postponed = None\n",
         core("backfill", "test_a_gang_keeps_its_nodes_when_running_tasks_exceed_their_estimates"),
     ),
     Bug(
         "a project's high-priority tasks are preempted first",
         "test_lower_priority_task_in_project_is_preempted_first",
-        "core/scheduler/preemption.py",
+        "core/scheduler/victim_rules.py",
         "            max_lost = max(max_lost, lost)\n",
         "            max_lost = lost\n",
         core("preemption_planning", "test_lower_priority_task_in_project_is_preempted_first"),
@@ -521,8 +521,8 @@ BUGS = [
         "a gang queued after similar gangs never preempts",
         "golden schedule_preempt_priority",
         "core/scheduler/cycle.py",
-        "                    return self._preempt_for_changed_lanes()\n",
-        "                    return None\n",
+        "self._preempt_for_changed_lanes(), False\n",
+        "None, False\n",
         golden("schedule_preempt_priority"),
     ),
     Bug(

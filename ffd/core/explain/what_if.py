@@ -130,6 +130,7 @@ def _apply(dry_run: DryRun, subject: PendingItem, changes: Changes) -> PendingIt
         dry_run.add_nodes(changes.nodes)
     for level in live.tenant.chain():
         _raise_quotas(state, level, changes.quotas)
+    state.ready_queue.recheck_preemption_for(live.tenant)  # as after a real change to quotas or nodes
     if changes.priority is not None:
         if sum(len(task.items) for task in live.tasks.values()) > MAX_ITEMS:
             raise _WorkLimitError(f"the workflow has more than {MAX_ITEMS} items, which is too many to simulate")

@@ -35,6 +35,7 @@ from ffd.core.model import (
     Place,
     Timer,
 )
+from ffd.core.queue.groups import NEVER
 from ffd.core.quota.tenant_rules import run_timeout_ms
 from ffd.core.spec import Task
 from ffd.core.state.indexes import AttemptLookup
@@ -443,7 +444,13 @@ def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
         work.emit(ev.NodeOnProbation(node))
 
 
+def _schedule_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Note that the scheduler's timer has fired. The scheduler runs at the end of the step and sets it again."""
+    work.state.ready_queue.timer_at_ms = NEVER
+
+
 TIMERS = {
+    "schedule": _schedule_timer,
     "run": _run_timer,
     "queue": _queue_timer,
     "wait": _wait_timer,

@@ -79,7 +79,7 @@ class IndexedState(EligibilitySource):
         self.updated_count = 0  # nodes added, removed or changed since the last full inventory event
         self.health = Health()
         self.failures = FailureHistory()
-        self.tenancy = TenantTree(self.policy.usage_half_life_ms)
+        self.tenancy = TenantTree(self.policy.usage_half_life_ms, self.policy.gpu_weights)
         self.usage = UsageLedger()
         self.ready_queue = ReadyQueue(self.tenancy)
         self.duration_estimates = DurationEstimates(self.limits.learnt_durations_count)
