@@ -5,6 +5,8 @@ Quotas and weights are not part of the policy because they can change while the 
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
 LEVELS = {"nvlink": "nvlink", "same-rack": "rack", "block": "block", "zone": "zone"}
@@ -27,10 +29,17 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     overtakes_count: int = 16
     preempt: str = "all"  # "reclaim" preempts to restore nominal quota, "all" also for priority, and "off" never
     patience_ms: int = 600_000  # do not preempt for a gang that is expected to start within this time anyway
-    victims_count: int = 64  # maximum number of gangs that one preemption may stop
+    victims_count: int = 64  # maximum number of gangs stopped for one gang by priority or fair share; reclaim is exempt
+    max_grace_ms: int = 3_600_000  # upper limit on the grace period of a preempted gang
+    min_runtime_ms: int = 0  # do not preempt an attempt that has run for less than this
+    fair_share_preemption: bool = False  # let a tenant with a low share preempt tenants that keep a higher share
+    # A gang that is overtaken for this long gets nodes and quota set aside, whatever the queue order. 0 disables this.
+    starvation_ms: int = 21_600_000
     aging_admissions_count: int = 100  # admissions in the same project that earn a pending gang one priority point
     aging_points_count: int = 100  # maximum priority points gained by waiting; 0 disables aging
     usage_half_life_ms: int = 0  # half-life of past usage in fair share; 0 counts only current usage
+    # How much one GPU of each model counts in fair share. An unlisted model counts as 1.
+    gpu_weights: dict[str, Annotated[float, msgspec.Meta(ge=0.001, le=1_000)]] = msgspec.field(default_factory=dict)
     placement: str = "default"  # node scoring policy: default, fgd or bestfit
     # Maps the topology levels in workflow files to node labels. An unlisted level is used as the label name.
     levels: dict[str, str] = msgspec.field(default_factory=LEVELS.copy)

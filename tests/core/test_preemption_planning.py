@@ -197,10 +197,8 @@ def test_preemption_waits_for_quota_expected_to_be_released_soon() -> None:
     cluster.behaviours = {"lent": Behaviour(run_ms=100_000)}
     cluster.send(borrows)
     cluster.send(due)
-    cluster.run(5_000)
-    cluster.send(Poke())
-    cluster.run(1_000)
-    assert [line.split()[1:] for line in timeline(cluster)[4:]] == [
+    cluster.run(6_000)
+    assert [line.split()[1:] for line in timeline(cluster)[4:6]] == [
         ["pool/lent/lent", "preempted"],
         ["pool/due/due", "admitted"],
     ]

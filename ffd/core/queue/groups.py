@@ -237,6 +237,9 @@ class Lane:
             soon.
         blocked_in_cycle: The number of the scheduling cycle that last set `blocked_at`.
         emptied: The ready queue's cleanup list, to which the lane adds itself when it becomes empty.
+        entitled_at_ms: Since when the lane's gangs have been entitled to preempt, or `NEVER`.
+        stalled_at_ms: When the lane last started a gang or lost its hold (see `scheduler.starvation`), or `NEVER`.
+        stalled_at_count: The value of `ReadyQueue.admitted_count` at that time, or when the lane was first reviewed.
     """
 
     __slots__ = (
@@ -246,10 +249,13 @@ class Lane:
         "compact_at_count",
         "count",
         "emptied",
+        "entitled_at_ms",
         "journal",
         "kind",
         "levels",
         "project",
+        "stalled_at_count",
+        "stalled_at_ms",
     )
 
     def __init__(self, kind: Kind, project: str, branch: Branch, journal: UndoLog, emptied: list[Lane]) -> None:
@@ -260,6 +266,9 @@ class Lane:
         self.levels: dict[int, list[Entry]] = {}
         self.blocked_in_cycle = NEVER
         self.blocked_at = NEVER
+        self.entitled_at_ms = NEVER
+        self.stalled_at_ms = NEVER
+        self.stalled_at_count = NEVER
         self.count = 0  # number of entries, including stale ones
         self.compact_at_count = MIN_COMPACTION_SIZE
 

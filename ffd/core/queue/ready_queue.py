@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Container, Hashable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import Any
 
+from ffd.core.model import AttemptId
 from ffd.core.queue.groups import (
     ENTRY_RANK,
     ENTRY_WORKFLOW,
@@ -45,6 +47,14 @@ class ReadyQueue:
         preemption_failed: Lanes that a quota blocks and that found nothing to preempt. Each value is the
             `ClusterCapacity.version` at the time of the search.
         blocked_lanes: Lanes that the scheduler skips because they did not fit on the nodes that they may use.
+        holds: The `scheduler.starvation.Hold` of each starving lane, longest wait first.
+        rescued: The attempts that were started by a hold. Only a much higher priority can preempt them.
+        rescued_at_ms: When each project last used a hold.
+        preempted_for: The name and project of the gang for which an item was last preempted, and the rule that applied.
+            The key is (workflow ID, task name, item index).
+        review_at_ms: The earliest time for the next review of all lanes (see `scheduler.review`).
+        reviewed_version: The `Allocations.version` that the last review saw.
+        timer_at_ms: The deadline of the timer that wakes the scheduler, or `NEVER` if it is not set.
     """
 
     def __init__(self, tenancy: TenantTree) -> None:
@@ -67,6 +77,13 @@ class ReadyQueue:
         self.preemption_deferred: dict[Lane, int] = {}
         self.preemption_failed: dict[Lane, int] = {}
         self.blocked_lanes: dict[Lane, None] = {}
+        self.holds: dict[Lane, Any] = {}
+        self.rescued: dict[AttemptId, None] = {}
+        self.rescued_at_ms: dict[str, int] = {}
+        self.preempted_for: dict[tuple[int, str, int], tuple[str, str, int]] = {}
+        self.review_at_ms = NEVER
+        self.reviewed_version = NEVER
+        self.timer_at_ms = NEVER
 
     def lane(self, ask: Resources, gang: Gang, follows: int, is_small: bool, duration_ms: int, project: str) -> Lane:
         """Return the queue (lane) for gangs with this resource request, duration and project, creating it if needed.
@@ -126,6 +143,9 @@ class ReadyQueue:
         assert not self.journal.is_open
         journal, counts, flags = self.journal, dict(self.admitted), (self.admitted_count, self.is_dirty)
         journal.is_open = True
+        journal.save_attribute(self, "holds")
+        journal.save_attribute(self, "preemption_checks")
+        self.holds, self.preemption_checks = dict(self.holds), dict(self.preemption_checks)
         try:
             yield
         finally:
@@ -249,6 +269,7 @@ class ReadyQueue:
             if not self.projects[lane.project]:
                 del self.projects[lane.project]
                 self.admitted.pop(lane.project, None)  # The project has no pending items left to age.
+                self.rescued_at_ms.pop(lane.project, None)
             lane.branch.lane = None
             self._prune(lane.branch)
         self.emptied.clear()

@@ -165,10 +165,12 @@ class TenantTree:
         capacity: The cluster's total capacity by resource.
         models: The cluster's GPU models, sorted.
         half_life_ms: The half-life of usage decay, or 0 if decay is off.
+        gpu_weights: How much one GPU of a model counts in fair share, in thousandths. The default is 1,000.
     """
 
-    def __init__(self, half_life_ms: int = 0) -> None:
+    def __init__(self, half_life_ms: int = 0, gpu_weights: Mapping[str, float] | None = None) -> None:
         self.half_life_ms = half_life_ms
+        self.gpu_weights = {model: round(weight * 1_000) for model, weight in (gpu_weights or {}).items()}
         self.tick = 0  # The current time in decay ticks. It never decreases.
         self.snapshot_tick = 0
         self.root = Tenant("", None)

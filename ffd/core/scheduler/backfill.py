@@ -55,6 +55,7 @@ class Reservation(NamedTuple):
         lane: The per-project queue in which the gang waits. Set only for a preemption reservation.
         late_nodes: The nodes on which tasks overran their estimates and postponed the start.
         also_kept: The earlier placements of a postponed reservation, as (places, counts_on). They stay reserved too.
+        rules: The rule under which each of the `victims` is preempted (see `victim_rules`).
     """
 
     entry: Entry
@@ -67,6 +68,7 @@ class Reservation(NamedTuple):
     lane: Lane | None = None
     late_nodes: tuple[str, ...] = ()
     also_kept: tuple[tuple[tuple[Place, ...], tuple[AttemptId, ...]], ...] = ()
+    rules: tuple[int, ...] = ()
 
     @property
     def alternatives(self) -> Iterator[Reservation]:

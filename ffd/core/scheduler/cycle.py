@@ -1,6 +1,7 @@
 """The scheduling cycle, which decides one gang at a time whether to start (admit) it or preempt others for it.
 
-The cycle repeats these steps on the pending gangs in the ready queue (see `queue.groups`):
+The cycle first tries the gangs whose preemption victims have ended, and then the starving gangs (`starvation`). After
+that, it repeats these steps on the pending gangs in the ready queue (see `queue.groups`):
 
 1. Take the next gang in fair-share order (`queue_order`). A request that did not fit is not tried again until capacity
    is released.
@@ -45,7 +46,6 @@ from ffd.core.resources import MODEL_PREFIX, amounts_on
 from ffd.core.scheduler.backfill import (
     Reservation,
     affinity_domains,
-    can_estimate_start,
     conflicts,
     find_unreserved_places,
     forbids_backfill,
@@ -55,14 +55,21 @@ from ffd.core.scheduler.backfill import (
     reserved_quota_block,
 )
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.late_reservations import postpone
+from ffd.core.scheduler.late_reservations import expire_reservations, has_pending_gang
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
 from ffd.core.scheduler.placement import find_places
-from ffd.core.scheduler.preemption import choose_victims, defer_preemption_until_ms, safe_size
+from ffd.core.scheduler.precedence import Obligations, choose_victims_around_holds
+from ffd.core.scheduler.preemption import defer_preemption_until_ms, patience_deadline_ms, safe_size
 from ffd.core.scheduler.preemption_budget import VictimSearchBudget
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.scheduler.queue_order import Candidate, Heads, close, head_of
 from ffd.core.scheduler.retry_placement import exclude_suspect, move_retry
+from ffd.core.scheduler.starvation import (
+    is_outranked,
+    record_start,
+    release_hold,
+)
+from ffd.core.scheduler.victim_rules import best_claims, next_unprotected_ms
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
@@ -115,61 +122,19 @@ class Cycle:
         # Cleared whenever the cycle makes a proposal or adds a reservation.
         self._placement_cache: dict[Shape, BackfillPlacement] = {}
         self._search_budget = VictimSearchBudget(state)
-        self._completed_preemptions = self._expire_reservations()
+        self._completed_preemptions = expire_reservations(state, now_ms)
         # The reservations that the next gang must respect: all preemption reservations, plus the backfill reservations
         # of gangs visited earlier in this cycle.
         self._enforced = {
             **self._completed_preemptions,
             **{shape: reservation for shape, reservation in state.reservations.items() if reservation.victims},
         }
+        self._ahead = Obligations(state, self._enforced, now_ms)
         state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
         self._preemption_checks = list(state.ready_queue.preemption_checks)[::-1]
+        self._starving = list(state.ready_queue.holds)[::-1]
+        self._has_finished_queue = False
         self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
-
-    def _expire_reservations(self) -> dict[Shape, Reservation]:
-        """Remove or postpone outdated reservations.
-
-        Any reservation is outdated if no gang needs it anymore. One that was not created by preemption is also outdated
-        in these cases, and the cycle replaces it if necessary:
-
-        * One of its nodes is unavailable.
-        * Its start time has passed.
-        * It has no start time, but one can now be estimated.
-
-        A reservation created by preemption is removed once its victims have ended. Return these reservations if their
-        gangs are still pending, so that the cycle can start those gangs first.
-        """
-        state, capacity = self._state, self._state.capacity
-        completed = {}
-        for shape, reservation in list(state.reservations.items()):
-            has_lost_node = any(
-                place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
-            )
-            is_expired = (
-                has_lost_node or reservation.start_at_ms <= self._now_ms or can_estimate_start(state, reservation)
-            )
-            is_wanted = bool(shape.kinds_count)
-            if reservation.victims:
-                is_expired = not any(map(state.is_live, reservation.counts_on))
-                is_wanted = self._has_pending_gang(reservation)
-                if is_expired and is_wanted:
-                    completed[shape] = reservation
-            postponed = None
-            if is_expired and is_wanted and not has_lost_node and not reservation.victims:
-                postponed = postpone(state, shape, reservation, self._now_ms)
-            if postponed is not None:
-                state.reservations[shape] = postponed
-                state.ready_queue.stamp += 1
-            elif is_expired or not is_wanted:
-                if reservation.victims:
-                    state.tenancy.touch(reservation.lane.project)  # Other tenants can now use the reserved quota.
-                    state.allocations.gpu_version += 1  # Failed victim searches may succeed with the freed capacity.
-                del state.reservations[shape]
-                state.ready_queue.stamp += 1
-        return completed
-
-    def _has_pending_gang(self, reservation: Reservation) -> bool:
-        return reservation.lane is not None and head_of(self._state, reservation.lane) is not None
 
     def _should_visit(self, kind: Kind) -> bool:
         """Return whether this cycle needs to consider a group of similar pending gangs (`kind`).
@@ -208,12 +173,13 @@ class Cycle:
             if self._work_left <= 0:
                 self.is_done = False
                 return None
-            proposal, should_continue = self._admit_preemptor(), True
+            proposal, should_continue = self._admit_preemptor() or self._admit_starving(), True
             if proposal is None:
                 candidate = self._heads.next(self._skipped_shapes)
                 if candidate is None:
-                    return self._preempt_for_changed_lanes()
-                proposal, should_continue = self._schedule(candidate)
+                    proposal, should_continue = self._preempt_for_changed_lanes(), False
+                else:
+                    proposal, should_continue = self._schedule(candidate)
             if proposal is not None:
                 self._work_left -= ADMISSION_UNITS
                 self._has_proposed = True
@@ -221,6 +187,7 @@ class Cycle:
                 self._placement_cache.clear()
                 if not proposal.victims:
                     self._before_admission(proposal)
+                self._ahead.is_insisting = False
                 return proposal
             if not should_continue:
                 return None
@@ -238,6 +205,7 @@ class Cycle:
         if reservation is not None and is_used_up(state, reservation, lane, proposal.places):
             del self._enforced[lane.kind.shape]
         workflow = state.workflows[proposal.attempt.workflow]
+        record_start(state, lane, proposal.attempt, proposal.places, self._ahead.holds(lane, workflow))
         if self._search_budget.failed.may_stop(workflow, lane.kind.shape.ask, len(proposal.places)):
             state.ready_queue.mark_dirty()
         followers = workflow.dag.followers.get(proposal.attempt.task)
@@ -251,6 +219,9 @@ class Cycle:
         blocked. However, the new gang may have a higher priority or more quota, which entitles it to preempt.
         """
         state = self._state
+        if not self._has_finished_queue:
+            self._has_finished_queue = True
+            self._search_budget.grant_one()
         while self._preemption_checks and self._search_budget.left_count:
             candidate = head_of(state, self._preemption_checks.pop())
             if candidate is None:
@@ -258,16 +229,40 @@ class Cycle:
             lane, shape = candidate.lane, candidate.lane.kind.shape
             workflow, name = self._task_of(candidate)
             block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
-            if block is not None or state.capacity.version in (shape.blocked_at, lane.blocked_at):
-                with self._without_expiring_nodes(candidate):
+            proposal = None
+            with self._without_expiring_nodes(candidate):
+                if block is not None or state.capacity.version in (shape.blocked_at, lane.blocked_at):
                     proposal = self._try_preempt(candidate, workflow, name, block)
-                if proposal is not None:
-                    return proposal
-        if not all(
-            map(self._has_pending_gang, [reservation for reservation in self._enforced.values() if reservation.victims])
-        ):
+                elif state.policy.backfill and best_claims(state, shape, workflow.tenant):
+                    proposal = self._insist(candidate, workflow, name)
+            if proposal is not None:
+                return proposal
+        if any(found.victims and not has_pending_gang(state, found) for found in self._enforced.values()):
             self.needs_rerun = True  # The preempting gang started elsewhere, so its reservation can be released.
         return None
+
+    def _insist(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Proposal | None:
+        """Make room for a gang that is within its nominal quota but is held back, once `patience_ms` has passed.
+
+        See `precedence` for the reservations and holds that it then overrides.
+        """
+        state, lane = self._state, candidate.lane
+        own = self._enforced.get(lane.kind.shape)
+        if own is not None and own.victims and is_usable_by(own, lane):
+            return None  # It is waiting for its victims to stop.
+        self._search_budget.note_entitled(lane, self._now_ms)
+        deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
+        if self._now_ms < deadline_ms:
+            self._search_budget.wait(lane, workflow, deadline_ms)
+            return None
+        proposal = self._try_preempt(candidate, workflow, name, None) if self._ahead.holds(lane, workflow) else None
+        if proposal is None:
+            self._ahead.is_insisting = True
+            proposal = self._try_admit(candidate)[0]
+            self._ahead.is_insisting = proposal is not None
+        if proposal is not None:
+            self._preemption_checks.append(lane)  # The next gang in the lane may have waited just as long.
+        return proposal
 
     def postponed_lanes(self) -> dict[Lane, None]:
         """Return the groups of pending gangs (lanes) whose search for preemption victims was left for the next cycle.
@@ -298,20 +293,41 @@ class Cycle:
                 return proposal
         return None
 
+    def _admit_starving(self) -> Proposal | None:
+        """Propose starting a gang that has a hold, ahead of the normal queue order (invariant L8)."""
+        state = self._state
+        while self._starving:
+            lane = self._starving.pop()
+            candidate = head_of(state, lane)
+            if lane not in state.ready_queue.holds:
+                continue
+            if candidate is None or is_outranked(state, lane, self._task_of(candidate)[0].row.priority):
+                release_hold(state, lane)
+                continue
+            with self._without_expiring_nodes(candidate):
+                proposal = self._try_admit(candidate)[0]
+            if proposal is not None:
+                return proposal
+        return None
+
     def _admit_on_reserved_nodes(self, candidate: Candidate, reservation: Reservation) -> Proposal | None:
         """Propose starting the gang on the nodes that preemption freed for it. Return None if it cannot use them.
 
-        This is the fallback for when the best placement would conflict with another gang's reservation.
+        This is the fallback for when the best placement would conflict with another gang's reservation. Only other
+        preemptions can prevent the start. If a hold could, the victims would have been stopped for nothing.
         """
         state, lane = self._state, candidate.lane
         workflow, name = self._task_of(candidate)
         places = reserved_places(state, reservation)
         if places is None or lane.kind.shape.gang.topology_with:  # The task named in `with` may have moved.
             return None
-        if conflicts(state, self._reservations_ahead_of(candidate), places, reservation.ask):
+        ahead = [other for other in self._ahead.reservations(candidate) if other.victims]
+        if conflicts(state, ahead, places, reservation.ask):
             return None
         requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
-        block = check_quota(workflow.tenant, requested) or self._reserved_quota_block(candidate, workflow, places)
+        block = check_quota(workflow.tenant, requested) or reserved_quota_block(
+            state, ahead, workflow.tenant, requested
+        )
         return Proposal(_next_attempt_id(workflow, name, candidate), places, lane) if block is None else None
 
     def refuse(self, proposal: Proposal) -> None:
@@ -327,7 +343,7 @@ class Cycle:
         with self._without_expiring_nodes(candidate) if state.capacity.expiring or is_retry else ANYWHERE:
             proposal, block, lacks_capacity = self._try_admit(candidate)
             if proposal is not None and is_retry:
-                proposal = move_retry(state, proposal, self._reservations_ahead_of(candidate))
+                proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
             return (proposal, True) if proposal is not None else self._handle_blocked(candidate, block, lacks_capacity)
 
     @contextmanager
@@ -381,7 +397,7 @@ class Cycle:
             ends_at_ms = self._now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
             places = options.places if ends_at_ms <= options.until_ms else options.unreserved
             if places is not None:
-                block = self._reserved_quota_block(candidate, workflow, places) if self._enforced else None
+                block = self._ahead.quota_block(candidate, places)
                 if block is not None and block.resource.startswith(MODEL_PREFIX):
                     places, block = self._try_other_models(candidate, size, models, block)
                 if block is None and places is not None:
@@ -403,10 +419,7 @@ class Cycle:
                 continue
             options = self._search_placement(candidate, size, (model,))
             places = options.unreserved if options is not None else None
-            if (
-                places is not None
-                and self._reserved_quota_block(candidate, self._task_of(candidate)[0], places) is None
-            ):
+            if places is not None and self._ahead.quota_block(candidate, places) is None:
                 return places, None
         return None, block
 
@@ -426,7 +439,7 @@ class Cycle:
         is_shape_wide = models is None and len(shape.sizes()) == 1
         is_shape_wide = (
             is_shape_wide
-            and not self._has_excluded_nodes
+            and not (self._has_excluded_nodes or self._ahead.is_insisting or state.ready_queue.holds)
             and not (shape in self._enforced and self._enforced[shape].victims)
         )
         options = self._placement_cache.get(shape) if is_shape_wide else None
@@ -435,25 +448,6 @@ class Cycle:
             if options is not None and is_shape_wide:
                 self._placement_cache[shape] = options
         return options
-
-    def _reservations_ahead_of(self, candidate: Candidate) -> list[Reservation]:
-        """Return the reservations of other gangs that this gang must not delay."""
-        lane = candidate.lane
-        return [
-            reservation
-            for shape, reservation in self._enforced.items()
-            if shape is not lane.kind.shape or not is_usable_by(reservation, lane)
-        ]
-
-    def _reserved_quota_block(
-        self, candidate: Candidate, workflow: LiveWorkflow, places: tuple[Place, ...]
-    ) -> QuotaBlock | None:
-        """Return the quota that would block this placement once the preempting gangs have started, or None."""
-        if not workflow.tenant.has_quota or not any(reservation.victims for reservation in self._enforced.values()):
-            return None
-        state, ask = self._state, candidate.lane.kind.shape.ask
-        requested = amounts_on(ask, len(places), state.models_of(places, ask))
-        return reserved_quota_block(state, self._reservations_ahead_of(candidate), workflow.tenant, requested)
 
     def _search_placement(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None
@@ -466,7 +460,7 @@ class Cycle:
         places = find_places(state.capacity, shape.ask, shape.gang, size, domains, models)
         if places is None:
             return None
-        ahead = self._reservations_ahead_of(candidate)
+        ahead = self._ahead.reservations(candidate)
         conflicting = conflicts(state, ahead, places, shape.ask)
         if not conflicting:
             return BackfillPlacement(places, FOREVER_MS, places)
@@ -562,19 +556,25 @@ class Cycle:
             return None
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
-        if block is not None:
-            until_ms = defer_preemption_until_ms(state, shape, workflow.tenant, domains, block, self._now_ms)
-        else:
+        deadline_ms, until_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms), 0
+        if deadline_ms > self._now_ms and block is not None:
+            until_ms = defer_preemption_until_ms(
+                state, shape, workflow.tenant, domains, block, self._now_ms, deadline_ms
+            )
+        elif deadline_ms > self._now_ms:
             forecast = forecast or self._forecast(candidate, workflow, name)
             if forecast is None:
                 return None
-            until_ms = forecast.start_at_ms if forecast.start_at_ms <= self._now_ms + state.policy.patience_ms else 0
-        if until_ms:
-            self._search_budget.wait(lane, workflow, until_ms)
-            return None
-        reservation = choose_victims(state, candidate, workflow, domains, block, self._now_ms)
+            until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
+        reservation = None
+        if not until_ms:
+            reservation = choose_victims_around_holds(state, candidate, workflow, domains, block, self._now_ms)
+            until_ms = next_unprotected_ms(state, self._now_ms) if reservation is None else 0
         if reservation is None:
-            self._search_budget.record_failure(lane, workflow, block)
+            if until_ms:
+                self._search_budget.wait(lane, workflow, until_ms)
+            else:
+                self._search_budget.record_failure(lane, workflow, block)
             return None
         self.needs_rerun = self.needs_rerun or shape in state.reservations
         self._enforced[shape] = reservation

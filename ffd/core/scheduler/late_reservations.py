@@ -1,4 +1,4 @@
-"""Postpone a reservation when tasks on its nodes run longer than expected.
+"""Remove outdated reservations, and postpone a reservation when tasks on its nodes run longer than expected.
 
 Durations are estimated from earlier tasks with the same name, and a task can take ten times its estimate. An overdue
 reservation keeps its nodes and adds spare ones. For example, a gang needs four of eight busy nodes:
@@ -24,15 +24,61 @@ from ffd.core.queue.groups import (
     Shape,
 )
 from ffd.core.quota.admission import allowed_models
-from ffd.core.scheduler.backfill import Reservation, affinity_domains, reserve
+from ffd.core.scheduler.backfill import Reservation, affinity_domains, can_estimate_start, reserve
 from ffd.core.scheduler.end_times import sorted_end_times
 from ffd.core.scheduler.placement import has_capacity
+from ffd.core.scheduler.queue_order import head_of
 from ffd.core.scheduler.release_search import ReleaseCandidates, allocation_of
 from ffd.core.state.apply import State
 
 # Each kept placement slows down the conflict checks on its nodes. The limit is safe because the kept nodes eventually
 # drain.
 MAX_KEPT_PLACEMENTS = 16
+
+
+def expire_reservations(state: State, now_ms: int) -> dict[Shape, Reservation]:
+    """Remove or postpone outdated reservations.
+
+    Any reservation is outdated if no gang needs it anymore. One that was not created by preemption is also outdated
+    in these cases, and the cycle replaces it if necessary:
+
+    * One of its nodes is unavailable.
+    * Its start time has passed.
+    * It has no start time, but one can now be estimated.
+
+    A reservation created by preemption is removed once its victims have ended. Return these reservations if their
+    gangs are still pending, so that the cycle can start those gangs first.
+    """
+    capacity = state.capacity
+    completed = {}
+    for shape, reservation in list(state.reservations.items()):
+        has_lost_node = any(
+            place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
+        )
+        is_expired = has_lost_node or reservation.start_at_ms <= now_ms or can_estimate_start(state, reservation)
+        is_wanted = bool(shape.kinds_count)
+        if reservation.victims:
+            is_expired = not any(map(state.is_live, reservation.counts_on))
+            is_wanted = has_pending_gang(state, reservation)
+            if is_expired and is_wanted:
+                completed[shape] = reservation
+        postponed = None
+        if is_expired and is_wanted and not has_lost_node and not reservation.victims:
+            postponed = postpone(state, shape, reservation, now_ms)
+        if postponed is not None:
+            state.reservations[shape] = postponed
+            state.ready_queue.stamp += 1
+        elif is_expired or not is_wanted:
+            if reservation.victims:
+                state.tenancy.touch(reservation.lane.project)  # Other tenants can now use the reserved quota.
+                state.allocations.gpu_version += 1  # Failed victim searches may succeed with the freed capacity.
+            del state.reservations[shape]
+            state.ready_queue.stamp += 1
+    return completed
+
+
+def has_pending_gang(state: State, reservation: Reservation) -> bool:
+    return reservation.lane is not None and head_of(state, reservation.lane) is not None
 
 
 def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Reservation | None:

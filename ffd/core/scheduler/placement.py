@@ -2,7 +2,8 @@
 
 The preferences are, in order:
 
-1. The earliest GPU model in the task's list. A gang that lists models runs on a single model.
+1. The earliest GPU model in the task's list. A gang mixes models only if it lists none and no single model could
+   hold it, even on an empty cluster.
 2. The requested topology, in the domain with the least free capacity that still fits the gang (best fit).
 3. The fewest nodes, spread over few racks or blocks. Ties go to the nodes that `scoring` ranks highest.
 
@@ -53,13 +54,44 @@ def find_places(
     """
     fit_index = fit_index_of(space)
     if not ask.gpu_types:
-        return _place(fit_index.vectors(ask, models), gang, replicas, domains)
-    for model in ask.gpu_types:
-        if models is None or model in models:
-            places = _place(fit_index.vectors(ask, (model,)), gang, replicas, domains)
-            if places is not None:
-                return places
+        places = _place(fit_index.vectors(ask, models), gang, replicas, domains)
+        if places is None or replicas == 1 or len({space.nodes[place.node].node.gpu_type for place in places}) == 1:
+            return places
+    for choice in model_choices(space, ask, gang, replicas, domains, models):
+        places = _place(fit_index.vectors(ask, choice), gang, replicas, domains)
+        if places is not None:
+            return places
     return None
+
+
+def model_choices(
+    space: ClusterCapacity, ask: Resources, gang: Gang, replicas: int, domains: frozenset[str], models: Models
+) -> list[Models]:
+    """Return the alternative sets of GPU models for a gang, in order of preference. All replicas use the same set.
+
+    Each set is a single model, unless the gang has one replica, uses no GPUs, or is too large for every model.
+    """
+    if ask.gpu_types:
+        return [(model,) for model in ask.gpu_types if models is None or model in models]
+    if replicas == 1 or not ask.has_gpus:
+        return [models]
+    fit_index = fit_index_of(space)
+    present = sorted({node.gpu_type for node in fit_index.arrays.kind_nodes if node.gpu_count or node.mig})
+    choices: list[Models] = [
+        (model,)
+        for model in (present if len(present) > 1 else ())
+        if (models is None or model in models)
+        and _fits_when_empty(fit_index.vectors(ask, (model,)), gang, replicas, domains)
+    ]
+    return choices or [models]
+
+
+def _fits_when_empty(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> bool:
+    if not gang.topology_required or gang.topology in (ANY, COMPACT):
+        return int(vectors.capacity.sum()) >= replicas
+    level = vectors.cluster.topology.level(gang.topology)
+    enough = np.flatnonzero(np.bincount(level.ids, weights=vectors.capacity) >= replicas)
+    return any(not domains or level.names[domain] in domains for domain in enough.tolist())
 
 
 def has_capacity(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int]) -> bool:

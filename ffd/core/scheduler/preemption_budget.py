@@ -12,12 +12,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ffd.core.queue.groups import ANY_STAMP, Lane, Shape
-from ffd.core.quota.admission import QuotaBlock, is_within_nominal_quota
+from ffd.core.queue.groups import ANY_STAMP, NEVER, Lane, Shape
+from ffd.core.quota.admission import QuotaBlock
+from ffd.core.quota.guarantee import NONE, Claims, claims_of
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.resources import amounts
+from ffd.core.resources import amounts_on
 from ffd.core.scheduler.fit_index import has_non_gpu_bottleneck
 from ffd.core.scheduler.preemption import may_preempt
+from ffd.core.scheduler.victim_rules import best_claims
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
@@ -54,14 +56,27 @@ class VictimSearchBudget:
         if search_key in self._searched or (self._uses_cache and shape.is_search_deferred(cache_key, versions, now_ms)):
             return False
         if not may_preempt(state, shape, live):
+            if self._uses_cache and not state.ready_queue.preemption_deferred.get(lane):
+                lane.entitled_at_ms = NEVER
             self._cache_failure(shape, live, is_without_room=False)
             return False
+        self.note_entitled(lane, now_ms)
         if not self.left_count:
             self._postponed[lane] = None
             return False
         self._searched[search_key] = None
         self.left_count -= 1
         return True
+
+    def note_entitled(self, lane: Lane, now_ms: int) -> None:
+        """Start the period of `patience_ms` for a lane's gangs, unless it is already running."""
+        if self._uses_cache and lane.entitled_at_ms == NEVER:
+            lane.entitled_at_ms = now_ms
+
+    def grant_one(self) -> None:
+        """Allow one more search if none is left, so that the front of the queue cannot use up every cycle's budget."""
+        if self._state.policy.preempt != "off":
+            self.left_count = max(self.left_count, 1)
 
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
         """Defer the gang's next victim search until `until_ms`, because it should start soon without preemption."""
@@ -82,7 +97,7 @@ class VictimSearchBudget:
         cycle did not reach. The result is empty if the budget did not run out.
         """
         is_exhausted = not self.left_count and self._state.policy.preempt != "off"
-        return {lane: None for lane in (*self._postponed, *news) if is_exhausted and lane.branch.lane is lane}
+        return {lane: None for lane in (*news, *self._postponed) if is_exhausted and lane.branch.lane is lane}
 
     def _versions(self) -> tuple[int, int, int]:
         """Return the change counters of the GPU allocations, the node inventory and the tenant settings.
@@ -113,34 +128,31 @@ class FailedVictimSearches:
     """
 
     def __init__(self, state: State) -> None:
+        self._state = state
         self._preempts_by_priority = state.policy.preempt == "all"
         self._priorities: dict[Tenant, int] = {}  # highest priority among each tenant's failed searches
-        self._reclaimable: dict[Tenant, dict[str, None]] = {}  # parent tenant -> resources that a child could reclaim
+        self._claims: Claims = {}  # the strongest guarantees among the failed searches
 
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
         self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
-        for level in tenant.chain() if tenant.has_quota else ():
-            if level.parent is not None and is_within_nominal_quota(level, shape.asked):
-                limited = (resource for resource in shape.asked if resource in level.row.quotas)
-                self._reclaimable.setdefault(level.parent, {}).update(dict.fromkeys(limited))
+        for level, strength in best_claims(self._state, shape, tenant).items() if tenant.has_quota else ():
+            self._claims[level] = max(strength, self._claims.get(level, NONE))
 
     def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
         """Return whether a new gang of the workflow `live` could be preempted by a gang that found no victims earlier.
 
-        This is possible if the new gang has a lower priority in the same project, or if it borrows quota that a sibling
-        tenant could reclaim.
+        This is possible if the new gang has a lower priority in the same project, if its tenant will be borrowing, or
+        if it raises its tenant's share while preemption by fair share is on.
         """
-        priority = live.row.priority
+        priority, state = live.row.priority, self._state
         if self._preempts_by_priority and priority < self._priorities.get(live.tenant, priority):
             return True
-        if not self._reclaimable:
-            return False
-        requested = amounts(ask, replicas)
-        for level in live.tenant.chain():
-            for resource in self._reclaimable.get(level.parent, ()) if level.parent is not None else ():
-                quota = level.row.quotas.get(resource)
-                if level.usage.get(resource, 0) + requested.get(resource, 0) > (quota.nominal if quota else 0):
-                    return True
+        if state.policy.fair_share_preemption and self._priorities:
+            return True
+        for model in ask.gpu_types or state.tenancy.models or ("",) if self._claims else ():
+            own = claims_of(live.tenant, amounts_on(ask, replicas, (model,)))
+            if any(own.get(level, NONE) < self._claims.get(level, NONE) for level in live.tenant.chain()):
+                return True
         return False
 
 
@@ -155,6 +167,10 @@ def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *
     * A node is short of another resource, such as memory.
     * The gang must run near another task.
     """
+    if state.policy.fair_share_preemption:
+        return True  # They count toward shares.
+    if not is_without_room and tenant.has_quota and len(state.allocations) == len(state.allocations.with_gpus):
+        return True  # The first one to start could be a victim.
     if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quota_resources):
         return True
     return is_without_room and (bool(shape.follows) or has_non_gpu_bottleneck(state.capacity, shape.ask))

@@ -112,6 +112,7 @@ class DryRun:
 
         self._undo.append(undo)
         live.row.priority = priority
+        state.allocations.track_priority(live)  # The bound only ever falls, so it stays valid after the dry run.
         for name, task in live.tasks.items():
             if task.row.state == "open":
                 ready = [n for n, item in enumerate(task.items) if item.state == "ready" and live.holds_slot(name, n)]

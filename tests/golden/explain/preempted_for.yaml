@@ -23,4 +23,4 @@ expected:
   - low.1/a is using the required resources on n1 and should end in 10s (it is being stopped)
 
   $ ffd why low.1/a
-  low.1/a is stopping on n1 to free resources for a gang that takes precedence
+  low.1/a is stopping on n1 to make room for one.1/a, which has a higher priority (700)

@@ -26,7 +26,7 @@ expected:
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for wide.1/a of guar); at most 16 more gangs may overtake it
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
-  previous attempt: preempted: stopped to free resources for a gang that takes precedence
+  previous attempt: preempted: stopped to return borrowed resources to a tenant that is within its nominal quota
 
   - would start now with nodes=+1x8:H100
   - wide.1/a of guar is using the required resources on n1, n2 and has no estimated end time

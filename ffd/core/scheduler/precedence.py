@@ -1,0 +1,108 @@
+"""Decide which reservations and holds of other pending gangs a gang must respect when it starts or preempts.
+
+A gang that has waited for `patience_ms` within its nominal quota ignores the ordinary reservations of other projects.
+It also overrides the hold of a starving gang that would be borrowing, because it could preempt that gang as soon as it
+started. It leaves even such a hold alone if it can preempt borrowers on other nodes.
+"""
+
+from __future__ import annotations
+
+from ffd.core.model import Place
+from ffd.core.queue.groups import ENTRY_WORKFLOW, Lane, Shape
+from ffd.core.quota.admission import QuotaBlock
+from ffd.core.quota.guarantee import NONE, claims_of, common_ancestor
+from ffd.core.resources import amounts_on
+from ffd.core.scheduler.backfill import Reservation, is_usable_by, reserved_quota_block
+from ffd.core.scheduler.end_times import FOREVER_MS
+from ffd.core.scheduler.preemption import choose_victims
+from ffd.core.scheduler.queue_order import Candidate
+from ffd.core.scheduler.starvation import Hold, binding_holds, held_quota_block
+from ffd.core.scheduler.victim_rules import best_claims
+from ffd.core.state.apply import State
+from ffd.core.workflow.live import LiveWorkflow
+
+
+class Obligations:
+    """The reservations and holds that apply at the current point of a scheduling cycle.
+
+    Attributes:
+        is_insisting: Whether the current gang has waited for `patience_ms` within its nominal quota.
+    """
+
+    def __init__(self, state: State, enforced: dict[Shape, Reservation], now_ms: int) -> None:
+        self.is_insisting = False
+        self._state = state
+        self._enforced = enforced  # The cycle keeps this up to date.
+        self._now_ms = now_ms
+
+    def holds(self, lane: Lane, live: LiveWorkflow) -> list[Hold]:
+        """Return the holds that a gang must respect."""
+        state = self._state
+        if not state.ready_queue.holds:
+            return []
+        holds = binding_holds(state, lane, live.row.priority)
+        return [hold for hold in holds if not (self.is_insisting and overrides_hold(state, lane, live, hold))]
+
+    def reservations(self, candidate: Candidate) -> list[Reservation]:
+        """Return the reservations of other gangs that a gang must not delay, including those of the holds."""
+        lane, live = candidate.lane, self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        ahead = [
+            reservation
+            for shape, reservation in self._enforced.items()
+            if (shape is not lane.kind.shape or not is_usable_by(reservation, lane))
+            and not (self.is_insisting and overrides_reservation(self._state, lane, live, reservation))
+        ]
+        return ahead + [hold.reservation for hold in self.holds(lane, live)]
+
+    def quota_block(self, candidate: Candidate, places: tuple[Place, ...]) -> QuotaBlock | None:
+        """Return the quota that would block a placement once the preempting and starving gangs have started."""
+        state, kind = self._state, candidate.lane.kind
+        live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        if not live.tenant.has_quota or not (
+            state.ready_queue.holds or any(r.victims for r in self._enforced.values())
+        ):
+            return None
+        requested = amounts_on(kind.shape.ask, len(places), state.models_of(places, kind.shape.ask))
+        ends_at_ms = self._now_ms + kind.duration_ms if kind.duration_ms else FOREVER_MS
+        block = reserved_quota_block(state, self.reservations(candidate), live.tenant, requested)
+        return block or held_quota_block(state, self.holds(candidate.lane, live), live.tenant, requested, ends_at_ms)
+
+
+def overrides_reservation(state: State, lane: Lane, live: LiveWorkflow, reservation: Reservation) -> bool:
+    """Return whether a gang of the workflow `live` has a quota guarantee against the project that has `reservation`."""
+    owner = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+    if reservation.victims or owner is None:
+        return not reservation.victims
+    return common_ancestor(live.tenant, owner.tenant) in best_claims(state, lane.kind.shape, live.tenant)
+
+
+def overrides_hold(state: State, lane: Lane, live: LiveWorkflow, hold: Hold) -> bool:
+    """Return whether a gang of the workflow `live` could reclaim from the starving gang once that had started."""
+    ancestor = common_ancestor(live.tenant, hold.tenant)
+    guarantee = claims_of(hold.tenant, hold.usage).get(ancestor, NONE)
+    return best_claims(state, lane.kind.shape, live.tenant).get(ancestor, NONE) > guarantee
+
+
+def choose_victims_around_holds(
+    state: State,
+    candidate: Candidate,
+    live: LiveWorkflow,
+    domains: frozenset[str],
+    block: QuotaBlock | None,
+    now_ms: int,
+) -> Reservation | None:
+    """Choose victims as `choose_victims` does, but leave the starving gangs their nodes and quota.
+
+    If there are no victims elsewhere, the gang may use the nodes of the holds that it overrides.
+    """
+    holds = binding_holds(state, candidate.lane, live.row.priority)
+    firm = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
+    for avoided in (holds, firm) if len(firm) < len(holds) else (firm,):
+        with state.capacity.trial() as trial:
+            for node in dict.fromkeys(place.node for hold in avoided for place in hold.reservation.places):
+                trial.close(node, "held")
+            found = choose_victims(state, candidate, live, domains, block, now_ms)
+        if found is not None:
+            requested = amounts_on(found.ask, len(found.places), state.models_of(found.places, found.ask))
+            return found if held_quota_block(state, firm, live.tenant, requested, FOREVER_MS) is None else None
+    return None

@@ -1,0 +1,289 @@
+"""Find a cheap set of preemption victims without which a pending gang fits.
+
+The search works node by node, because victims help only if they free enough of the same node. It repeatedly frees room
+on the node that loses the least work per replica, until the gang fits. For example, a gang needs 4 GPUs on one node,
+and all nodes are full:
+
+    node   candidates (GPUs, lost GPU hours)   cost of one replica
+    n1     A (1, 1), C (4, 5)                  C is preempted for 5; A is spared, because C alone is enough
+    n2     B (2, 2), D (4, 9)                  9
+    n3     E (1, 1)                            the rest of the node cannot be preempted
+
+If a quota still blocks the gang, the search then adds the cheapest victims that count against this quota. A gang that
+must stay within one GPU model or one rack is tried in each, and the cheapest result wins.
+
+A borrower supplies victims only until it is back within its nominal quota. Cheap victims can use up this allowance on
+the wrong nodes. The search then starts over with the smallest victims first, and after that backtracks by excluding
+victims that it had chosen. Choosing among them is a knapsack problem, so only the backtracking has a work limit.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterator
+from heapq import heappop, heappush
+from typing import Final
+
+import numpy as np
+
+from ffd.core.cluster.node_capacity import NodeCapacity
+from ffd.core.cluster.topology import SAME_NODE
+from ffd.core.model import AttemptId, Place
+from ffd.core.scheduler.eviction import SimulatedEviction
+from ffd.core.scheduler.fit_index import FitVectors, Ints, fit_index_of
+from ffd.core.scheduler.placement import ANY, COMPACT, has_capacity, model_choices
+from ffd.core.scheduler.release_search import allocation_of
+from ffd.core.scheduler.victim_rules import Victim
+from ffd.core.spec import Resources
+
+# The number of nodes whose costs are compared at a time. Further nodes are examined only if these are not enough.
+MAX_CANDIDATES: Final = 256
+MAX_BACKTRACKING_WORK: Final = 2_000  # simulated evictions per search
+
+Solution = tuple[list[Victim], tuple[Place, ...]]  # the victims, and the gang's placement without them
+
+
+def cost_of(solution: Solution) -> tuple[int, int]:
+    """Return a sort key for solutions: the least preferred rule that is needed, and then the total lost work."""
+    return max((victim[0] for victim in solution[0]), default=0), sum(victim[1] for victim in solution[0])
+
+
+class VictimSearch:
+    """One search among `victims`, inside a dry run in which the gang does not fit yet."""
+
+    def __init__(self, simulation: SimulatedEviction, victims: list[Victim]) -> None:
+        state, gang = simulation.state, simulation.shape.gang
+        self._simulation = simulation
+        self._nodes = state.capacity.order
+        self._ask = simulation.shape.ask
+        self._size = simulation.shape.sizes()[-1]
+        is_constrained = gang.topology_required and (self._size > 1 or bool(simulation.domains))
+        self._topology = gang.topology if is_constrained else ANY
+        self._victims = sorted(victims)
+        self._allocations: dict[AttemptId, tuple[tuple[Place, ...], Resources]] = {}
+        self._by_node: dict[int, list[Victim]] = {}  # Nodes with cheaper victims come first.
+        for victim in self._victims:
+            allocation = self._allocations[victim[4]] = allocation_of(state, victim[4])
+            for place in allocation[0]:
+                node = state.capacity.nodes.get(place.node)
+                if node is not None and not node.is_closed:
+                    on_node = self._by_node.setdefault(node.index, [])
+                    if not on_node or on_node[-1] is not victim:
+                        on_node.append(victim)
+        self._work_count = 0
+        # The state of the current pass.
+        self._is_by_size = False
+        self._excluded: frozenset[AttemptId] = frozenset()  # membership tests only
+        self._evicted: dict[AttemptId, Victim] = {}
+        self._was_refused = False  # whether a tenant's allowance ran out
+        self._rejected: list[Victim] = []  # victims of different sizes that did not free enough of their node
+
+    def run(self) -> Solution | None:
+        """Return the cheapest solution that the search finds, or None."""
+        solutions: list[Solution] = []
+        retries: deque[tuple[FitVectors, Ints, list[int], frozenset[AttemptId]]] = deque()
+        examined_count = 0
+        for vectors, members, nodes in self._scopes():
+            solution = self._pass(vectors, members, nodes, frozenset(), is_by_size=False)
+            if solution is None and self._was_refused:
+                solution = self._pass(vectors, members, nodes, frozenset(), is_by_size=True)
+            if solution is not None:
+                solutions.append(solution)
+            else:
+                retries += [(vectors, members, nodes, frozenset((suspect,))) for suspect in self._suspects()]
+            examined_count += len(nodes) + 1
+            if solutions and examined_count >= MAX_CANDIDATES:
+                break
+        work_limit = self._work_count + MAX_BACKTRACKING_WORK
+        while retries and not solutions and self._work_count < work_limit:
+            vectors, members, nodes, excluded = retries.popleft()
+            solution = self._pass(vectors, members, nodes, excluded, is_by_size=True)
+            if solution is not None:
+                return solution
+            retries += [(vectors, members, nodes, excluded | {suspect}) for suspect in self._suspects()]
+        return min(solutions, key=cost_of) if solutions else None
+
+    def _scopes(self) -> Iterator[tuple[FitVectors, Ints, list[int]]]:
+        """Yield each set of nodes that could hold the whole gang, such as the nodes of one GPU model in one rack.
+
+        A result holds the fit counts, the indices of the nodes, and the indices of those that run victims.
+        """
+        simulation, capacity = self._simulation, self._simulation.state.capacity
+        gang, domains = simulation.shape.gang, simulation.domains
+        for models in model_choices(capacity, self._ask, gang, self._size, domains, simulation.models):
+            vectors = fit_index_of(capacity).vectors(self._ask, models)
+            usable = vectors.capacity >= (self._size if self._topology == SAME_NODE else 1)
+            if domains and self._topology not in (ANY, COMPACT):
+                level = capacity.topology.level(self._topology)
+                usable &= np.array([name in domains for name in level.names], bool)[level.ids]
+            is_usable = usable.tolist()
+            nodes = [index for index in self._by_node if is_usable[index]]
+            if self._topology in (ANY, COMPACT, SAME_NODE):
+                yield vectors, np.flatnonzero(usable), nodes
+                continue
+            level = capacity.topology.level(self._topology)
+            has_room = np.flatnonzero(vectors.domain_fit_counts(level) >= self._size).tolist()
+            by_domain: dict[int, list[int]] = {domain: [] for domain in has_room[:1]}  # Only quota is missing there.
+            for index in nodes:
+                by_domain.setdefault(int(level.ids[index]), []).append(index)
+            for domain, inside in by_domain.items():
+                members = level.members(domain)
+                if vectors.capacity[members].sum() >= self._size:
+                    yield vectors, members[usable[members]], inside
+
+    def _pass(
+        self, vectors: FitVectors, members: Ints, nodes: list[int], excluded: frozenset[AttemptId], *, is_by_size: bool
+    ) -> Solution | None:
+        """Choose victims greedily within one set of nodes. With `is_by_size`, prefer small victims to cheap ones."""
+        self._is_by_size, self._excluded = is_by_size, excluded
+        self._evicted, self._was_refused, self._rejected = {}, False, []
+        self._work_count += 1
+        with self._simulation.trial():
+            if not self._free_nodes(vectors, members, nodes) or not self._free_quota():
+                return None
+            places = self._simulation.fits()
+            if places is None:
+                return None
+            self._spare_unneeded(Counter(place.node for place in places))
+            places = self._simulation.fits()
+            return None if places is None else (list(self._evicted.values()), places)
+
+    # --------------------------------------------------------------------------------------------------------- Capacity
+
+    def _free_nodes(self, vectors: FitVectors, members: Ints, nodes: list[int]) -> bool:
+        """Evict victims on the best nodes until the replicas fit. Return False if the nodes run out first."""
+        heap: list[tuple[int, float, int]] = []
+        examined_count, largest = 0, int(vectors.capacity[members].max(initial=0))
+        missing = self._missing_count(vectors, members)
+        while missing > 0:
+            while not heap and examined_count < len(nodes):
+                for index in nodes[examined_count : examined_count + MAX_CANDIDATES]:
+                    self._push_estimate(heap, vectors, index, missing)
+                examined_count += MAX_CANDIDATES
+            if not heap:
+                return False
+            index = heappop(heap)[2]
+            if self._evict_on(self._nodes[index], self._target_count(vectors, index, missing)):
+                missing = self._missing_count(vectors, members)
+                if self._topology == COMPACT and missing < largest:
+                    heap, examined_count = [], 0  # The remainder needs only part of a node, which changes the costs.
+                elif missing > 0:
+                    self._push_estimate(heap, vectors, index, missing)
+        return True
+
+    def _missing_count(self, vectors: FitVectors, members: Ints) -> int:
+        """Return how many replicas still lack room on the nodes in `members`. Zero or less means that the gang fits."""
+        vectors.sync()
+        counts = vectors.fit_counts[members]
+        if self._topology not in (SAME_NODE, COMPACT):
+            return self._size - int(counts.sum())
+        missing = self._size
+        if self._topology == COMPACT:
+            missing -= int(counts[counts == vectors.capacity[members]].sum())
+            counts = counts[counts < vectors.capacity[members]]
+        return 0 if missing <= counts.max(initial=0) else missing
+
+    def _target_count(self, vectors: FitVectors, index: int, missing: int) -> int:
+        """Return how many replicas must fit on a node for evictions there to bring the gang closer to fitting."""
+        is_all_or_nothing = self._topology in (SAME_NODE, COMPACT)
+        wanted = missing if is_all_or_nothing else self._nodes[index].fit_count(self._ask) + 1
+        return min(wanted, int(vectors.capacity[index]))
+
+    def _push_estimate(self, heap: list[tuple[int, float, int]], vectors: FitVectors, index: int, missing: int) -> None:
+        """Push (rule, cost per replica, node index) if evicting victims on the node could make room for more replicas.
+
+        For speed, the estimate changes only this node and ignores the limit on what each tenant must give up.
+        """
+        node, target = self._nodes[index], self._target_count(vectors, index, missing)
+        before, saved = node.fit_count(self._ask), node.snapshot()
+        rule = cost = 0
+        for victim in self._candidates(self._by_node[index]) if before < target else ():
+            places, request = self._allocations[victim[4]]
+            for place in places:
+                if place.node == node.node.name:
+                    node.release(place, request)
+            rule, cost = max(rule, victim[0]), cost + (self._size_of(victim) if self._is_by_size else victim[1])
+            count = node.fit_count(self._ask)
+            if count >= target:
+                gain = target if self._topology in (SAME_NODE, COMPACT) else min(count - before, missing)
+                heappush(heap, (rule, cost / gain, index))
+                break
+        node.restore(saved)
+
+    def _evict_on(self, node: NodeCapacity, target: int) -> bool:
+        """Evict victims on a node until `target` replicas fit there. If that is impossible, evict none."""
+        taken: list[Victim] = []
+        candidates = self._candidates(self._by_node[node.index])
+        for victim in candidates:
+            if node.fit_count(self._ask) < target and self._evict(victim):
+                taken.append(victim)
+        is_enough = node.fit_count(self._ask) >= target
+        if not is_enough and len({self._size_of(victim) for victim in candidates}) > 1:
+            self._rejected += taken
+        for victim in reversed(taken[:-1] if is_enough else taken):
+            self._restore(victim)
+            if is_enough and node.fit_count(self._ask) < target:
+                self._keep(victim)
+        return is_enough
+
+    # -------------------------------------------------------------------------------------------- Quota and bookkeeping
+
+    def _free_quota(self) -> bool:
+        """Evict victims that count against a blocking quota until none blocks the gang. Return whether that worked."""
+        simulation = self._simulation
+        block = simulation.quota_block()
+        while block is not None:
+            first = block
+            for victim in self._candidates(self._victims):
+                workflow, _, _, usage = simulation.allocation_of(victim[4])
+                is_counted = first.resource in usage and any(t.path == first.tenant for t in workflow.tenant.chain())
+                if is_counted and self._evict(victim):
+                    block = simulation.quota_block()
+                    if block is None or (block.tenant, block.resource) != (first.tenant, first.resource):
+                        break
+            else:
+                return False
+        return True
+
+    def _spare_unneeded(self, counts: Counter[str]) -> None:
+        """Restore each victim, most expensive first, if the gang still fits with `counts` replicas on each node."""
+        simulation = self._simulation
+        for victim in sorted(self._evicted.values(), reverse=True):
+            self._restore(victim)
+            shared = {place.node: counts[place.node] for place in self._allocations[victim[4]][0] if counts[place.node]}
+            if not has_capacity(simulation.state.capacity, self._ask, shared) or simulation.quota_block() is not None:
+                self._keep(victim)
+
+    def _suspects(self) -> list[AttemptId]:
+        """Return the victims whose exclusion could make the last pass succeed, without interchangeable duplicates."""
+        distinct: dict[tuple[str, int, str], AttemptId] = {}
+        for victim in (*self._evicted.values(), *self._rejected) if self._was_refused else ():
+            attempt = victim[4]
+            project = self._simulation.state.workflows[attempt.workflow].tenant.path
+            distinct.setdefault((project, self._size_of(victim), self._allocations[attempt][0][0].node), attempt)
+        return list(distinct.values())
+
+    def _candidates(self, victims: list[Victim]) -> list[Victim]:
+        remaining = [victim for victim in victims if victim[4] not in self._evicted and victim[4] not in self._excluded]
+        return sorted(remaining, key=self._size_of) if self._is_by_size else remaining
+
+    def _size_of(self, victim: Victim) -> int:
+        places, request = self._allocations[victim[4]]
+        return len(places) * (request.gpu_count * request.gpu_millis or request.cpu_millis // 1_000 or 1)
+
+    def _evict(self, victim: Victim) -> bool:
+        """Evict a victim unless its tenant has already given up all that it must."""
+        self._work_count += 1
+        if not self._simulation.is_eligible(victim):
+            self._was_refused = True
+            return False
+        self._keep(victim)
+        return True
+
+    def _keep(self, victim: Victim) -> None:
+        self._simulation.end(victim[4])
+        self._evicted[victim[4]] = victim
+
+    def _restore(self, victim: Victim) -> None:
+        self._simulation.undo(victim[4])
+        del self._evicted[victim[4]]

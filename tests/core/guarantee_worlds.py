@@ -1,0 +1,237 @@
+"""Random shared clusters for the tests of the scheduler's guarantees, and a reference search for preemption victims.
+
+`SharedCluster` runs the real scheduler but observes only its events. The reference search uses none of the scheduler's
+code: it recomputes quotas and placement from the list of running jobs.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import combinations
+from random import Random
+
+from ffd.core import events as ev
+from ffd.core.commands import SetQuota
+from ffd.core.model import Node
+from ffd.core.policy import Policy
+from ffd.core.reports import InventoryReported
+from ffd.core.spec import Checkpoint, Gang, Resources, Timeouts
+from ffd.core.state.apply import State
+from ffd.plugins.simulated_task import Behaviour
+from ffd.simulate.engine import UNBOUNDED, World
+from ffd.testing.builders import spec, submit, task
+
+MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
+NODE_GPUS, NODE_CPUS = 8, 64
+Quotas = dict[str, dict[str, tuple[int, int | None]]]  # tenant -> resource -> (nominal, borrowing limit)
+
+
+@dataclass(eq=False)
+class Job:
+    """A single-gang workflow. `gpus` and `cpus` are per replica."""
+
+    project: str
+    gpus: int = 1
+    replicas: int = 1
+    run_ms: int = 30 * DAY
+    cpus: int = 0
+    model: str = ""
+    topology: str = "any"
+    priority: int = 500
+    declared_ms: int = 0  # the run timeout, from which the scheduler estimates the duration
+    grace_ms: int = 0  # if set, the job has a checkpoint and uses its whole grace period
+    name: str = ""  # Jobs with the same name share a duration estimate.
+    fields: dict = field(default_factory=dict)  # other fields of the task
+    starts: list[int] = field(default_factory=list)
+    stops: list[tuple[int, str]] = field(default_factory=list)  # (time, message) of each preemption
+    nodes: list[Node] = field(default_factory=list)  # by replica; empty unless the job is running
+    ended_ms: int | None = None
+
+    def usage(self, models: list[str] | None = None) -> Counter[str]:
+        total = Counter(pods=self.replicas, gpus=self.gpus * self.replicas, cpus=self.cpus * self.replicas)
+        for model in models or [node.gpu_type for node in self.nodes]:
+            total[f"gpus/{model}"] += self.gpus
+        return +total
+
+
+def pool(count: int, model: str = "H100", gpus: int = NODE_GPUS) -> list[Node]:
+    """Build nodes of one GPU model, in racks of four."""
+    size = {"gpu_type": model, "gpu_count": gpus, "cpu_millis": NODE_CPUS * 1_000}
+    return [Node(f"{model}-{k:03}", labels={"rack": f"{model}-{k // 4}"}, **size) for k in range(count)]
+
+
+class SharedCluster:
+    def __init__(self, nodes: list[Node], quotas: Quotas, policy: Policy | None = None, *, check: int = 0) -> None:
+        self.nodes, self.quotas, self.jobs = nodes, quotas, list[Job]()
+        self._by_name = {node.name: node for node in nodes}
+        self._by_attempt: dict[object, Job] = {}
+        self.world = World(State(UNBOUNDED, policy), lambda _, job: Behaviour(job.run_ms), check_every_count=check)
+        self.world.on(ev.ItemAdmitted, self._admitted)
+        self.world.on(ev.AttemptStopping, self._stopping)
+        self.world.on(ev.AttemptEnded, self._ended)
+        self.world.send(InventoryReported(tuple(sorted(nodes, key=lambda node: node.name))))
+        for tenant, limits in quotas.items():
+            changes = {}
+            for resource, (nominal, borrow) in limits.items():
+                unit = 1 if resource == "pods" else 1_000
+                changes[resource] = {"nominal": nominal * unit, "borrow_max": borrow and borrow * unit}
+            self.world.send(SetQuota(tenant=tenant, changes=changes))
+
+    def submit(self, at_ms: int, job: Job) -> Job:
+        self.jobs.append(job)
+        name = job.name or f"job{len(self.jobs)}"
+        gang = task(
+            name,
+            resources=Resources(
+                gpu_count=job.gpus, cpu_millis=job.cpus * 1_000, gpu_types=(job.model,) * bool(job.model)
+            ),
+            gang=Gang(job.replicas, topology=job.topology),
+            timeouts=Timeouts(run_ms=job.declared_ms),
+            checkpoint=Checkpoint(grace_ms=job.grace_ms) if job.grace_ms else None,
+            **job.fields,
+        )
+        self.world.feed([(at_ms, submit(spec(gang, name=name), project=job.project, priority=job.priority), job)])
+        return job
+
+    def run(self, until_ms: int, *, or_start_of: Job | None = None) -> None:
+        while self.world.run(until_ms, steps_count=20) and not (or_start_of and or_start_of.starts):
+            assert self.world.step_count < 50_000, "the scheduler does not come to rest"
+
+    def _admitted(self, at_ms: int, event: ev.ItemAdmitted) -> None:
+        job = self._by_attempt[event.attempt] = self.world.tags[event.attempt.workflow]
+        job.starts.append(at_ms)
+        job.nodes = [self._by_name[place.node] for place in event.places]
+
+    def _stopping(self, at_ms: int, event: ev.AttemptStopping) -> None:
+        if event.cause.kind == "preempted":
+            self._by_attempt[event.attempt].stops.append((at_ms, event.cause.message))
+
+    def _ended(self, at_ms: int, event: ev.AttemptEnded) -> None:
+        job = self._by_attempt.pop(event.attempt)
+        if job.starts[-1] <= at_ms and not any(other is job for other in self._by_attempt.values()):
+            job.nodes = []
+        if event.outcome == "succeeded":
+            job.ended_ms = at_ms
+
+
+# ------------------------------------------------------------------------------------------------- the reference search
+
+
+def ancestry(project: str) -> list[str]:
+    """List the project's tenants from the top down: `a/x` gives `a` and `a/x`."""
+    parts = project.split("/")
+    return ["/".join(parts[: k + 1]) for k in range(len(parts))]
+
+
+class Reference:
+    """A slow model of the rules in docs/scheduling/for-operators.md, applied to the jobs that are running now."""
+
+    def __init__(self, cluster: SharedCluster) -> None:
+        self.cluster, self.quotas = cluster, cluster.quotas
+        self.running = [job for job in cluster.jobs if job.nodes]
+        self.used: dict[str, Counter[str]] = {}
+        self.free = {node.name: [node.gpu_count, NODE_CPUS] for node in cluster.nodes}
+        for job in self.running:
+            self._add(job, 1)
+
+    def _add(self, job: Job, sign: int) -> None:
+        for tenant in ancestry(job.project):
+            used = self.used.setdefault(tenant, Counter())
+            for resource, amount in job.usage().items():
+                used[resource] += sign * amount
+        for node in job.nodes:
+            self.free[node.name][0] -= sign * job.gpus
+            self.free[node.name][1] -= sign * job.cpus
+
+    def guarantee(self, job: Job, usage: Counter[str], depth: int, *, is_pending: bool) -> int:
+        """Rate from 0 to 3 how firmly the quotas of the job's tenants at `depth` and below cover the job."""
+        best = 0
+        for tenant in ancestry(job.project)[depth:]:
+            limits = {name: quota[0] for name, quota in self.quotas.get(tenant, {}).items() if name in usage}
+            used = self.used.get(tenant, Counter())
+            if any(used[name] + usage[name] * is_pending > nominal for name, nominal in limits.items()):
+                break
+            for name in limits:
+                best = max(best, 1 if name == "pods" else 2 if name == "cpus" and job.gpus else 3)
+        return best
+
+    def outranks(self, job: Job, model: str, other: Job, usage: Counter[str]) -> bool:
+        """Return whether `job` on GPUs of `model` may reclaim from `other`, whose `usage` is already counted."""
+        depth = len(set(ancestry(job.project)) & set(ancestry(other.project)))
+        claim = self.guarantee(job, job.usage([model] * job.replicas), depth, is_pending=True)
+        return claim > self.guarantee(other, usage, depth, is_pending=False)
+
+    def fits(self, job: Job, model: str) -> bool:
+        for tenant in ancestry(job.project):
+            for name, amount in job.usage([model] * job.replicas).items():
+                nominal, borrow = self.quotas.get(tenant, {}).get(name, (0, None))
+                if borrow is not None and self.used.get(tenant, Counter())[name] + amount > nominal + borrow:
+                    return False
+        slots, racks = [], Counter[str]()
+        for node in self.cluster.nodes:
+            if node.gpu_type == model:
+                slots.append(self._slots(job, *self.free[node.name]))
+                racks[node.labels["rack"]] += slots[-1]
+        if job.topology == "compact":
+            full = self._slots(job, NODE_GPUS, NODE_CPUS)
+            whole, rest = divmod(job.replicas, full)
+            return slots.count(full) >= whole and (not rest or sum(count >= rest for count in slots) > whole)
+        available = {"any": sum(slots), "same-node": max(slots), "same-rack": max(racks.values())}
+        return available[job.topology] >= job.replicas
+
+    @staticmethod
+    def _slots(job: Job, gpus: int, cpus: int) -> int:
+        return min(gpus // job.gpus, cpus // job.cpus if job.cpus else NODE_GPUS)
+
+    def can_reclaim(self, job: Job, rng: Random) -> bool:
+        """Search for victims that `job` may preempt one after another, and without which it fits."""
+        for model in [job.model] if job.model else sorted({node.gpu_type for node in self.cluster.nodes}):
+            if self._would_be_reclaimed(job, model):
+                continue
+            candidates = [other for other in self.running if self.outranks(job, model, other, other.usage())]
+            if not self._try(job, model, candidates, is_checked=False):
+                continue
+            if any(self._try(job, model, victims) for victims in self._orders(candidates, model, rng)):
+                return True
+        return False
+
+    def _would_be_reclaimed(self, job: Job, model: str) -> bool:
+        """Return whether another pending job could reclaim from `job` as soon as it started."""
+        host = next(node for node in self.cluster.nodes if node.gpu_type == model)
+        job.nodes = [host] * job.replicas
+        self._add(job, 1)
+        pending = [other for other in self.cluster.jobs if not other.nodes and other.ended_ms is None]
+        models = {node.gpu_type for node in self.cluster.nodes}
+        is_unsafe = any(self.outranks(other, each, job, job.usage()) for other in pending for each in models)
+        self._add(job, -1)
+        job.nodes = []
+        return is_unsafe
+
+    def _orders(self, candidates: list[Job], model: str, rng: Random) -> Iterator[list[Job]]:
+        """Yield every subset of a few candidates, or else many random orders that take them node by node."""
+        candidates = sorted(candidates, key=lambda job: job.gpus * job.replicas)
+        if len(candidates) <= 8:
+            for count in range(len(candidates) + 1):
+                yield from map(list, combinations(candidates, count))
+            return
+        nodes = [node for node in self.cluster.nodes if node.gpu_type == model]
+        for _ in range(60):
+            rng.shuffle(nodes)
+            if rng.random() < 0.5:
+                rack = nodes[0].labels["rack"]
+                nodes.sort(key=lambda node: node.labels["rack"] != rack)
+            position = {node.name: k for k, node in enumerate(nodes)}
+            yield sorted(candidates, key=lambda job: min(position.get(node.name, len(nodes)) for node in job.nodes))
+
+    def _try(self, job: Job, model: str, order: list[Job], *, is_checked: bool = True) -> bool:
+        stopped = []
+        for other in order:
+            if not is_checked or self.outranks(job, model, other, other.usage()):
+                self._add(other, -1)
+                stopped.append(other)
+        fits = self.fits(job, model)
+        for other in stopped:
+            self._add(other, 1)
+        return fits

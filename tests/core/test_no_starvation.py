@@ -1,0 +1,133 @@
+"""Test that a gang starts within the documented bound although small jobs never stop arriving (invariant L8)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+from guarantee_worlds import DAY, HOUR, MINUTE, NODE_GPUS, Job, Quotas, SharedCluster, pool
+
+from ffd.core.policy import Policy
+
+STARVATION = 6 * HOUR
+RUN = HOUR  # the longest run time of the small jobs
+OVERTAKES = Policy().overtakes_count
+
+
+def trickle(cluster: SharedCluster, job: Job, every_ms: int = RUN // 2, until_ms: int = 2 * DAY) -> None:
+    for at_ms in range(0, until_ms, every_ms):
+        cluster.submit(at_ms, replace(job, starts=[], stops=[]))
+
+
+def check_no_starvation(seed: int) -> None:
+    """Submit up to three large gangs to a random cluster with streams of small jobs, and check the bound for each."""
+    rng = Random(seed)
+    sizes = {model: rng.choice((1, 2, 4, 8)) for model in rng.sample(("H100", "A100"), rng.randint(1, 2))}
+    projects = rng.choice((("a",), ("a", "b"), ("org/a", "org/b"), ("org/a", "org/b", "c")))
+    model = next(iter(sizes))
+    gpus = NODE_GPUS * rng.randint((sizes[model] + 1) // 2, sizes[model])
+    limits = rng.choice(({}, {"gpus": gpus}, {f"gpus/{model}": gpus}, {"cpus": 2 * gpus}, {"gpus": gpus, "pods": gpus}))
+    top = projects[0].partition("/")[0]
+    quotas: Quotas = {top: {resource: (amount, 0) for resource, amount in limits.items()}} if limits else {}
+    nodes = [node for name, count in sizes.items() for node in pool(count, name)]
+    cluster = SharedCluster(nodes, quotas, Policy(preempt=rng.choice(("all", "off"))), check=97)
+    gang_count = rng.randint(1, 3)
+    turn_ms = STARVATION + 4 * RUN
+    until_ms = 2 * HOUR + gang_count * turn_ms
+    for project in projects:
+        stream = Job(project, rng.choice((0, 1, 1, 2)), cpus=2, priority=rng.choice((500, 500, 510, 600)))
+        stream.model = rng.choice(("", model)) if stream.gpus else ""
+        is_declared = rng.random() < 0.5
+        for at_ms in range(0, until_ms, 20 * MINUTE):
+            run_ms = rng.randint(RUN // 2, RUN - 1)
+            cluster.submit(at_ms, replace(stream, run_ms=run_ms, declared_ms=RUN * is_declared, starts=[], stops=[]))
+    gangs = []
+    for k in range(gang_count):
+        per_replica = rng.choice((1, 4, 8))
+        topology = rng.choice(("any", "any", "compact", "same-rack" if gpus <= 32 else "any"))
+        gang = Job(rng.choice(projects[:2]), per_replica, gpus // per_replica, RUN, 2 * per_replica, topology=topology)
+        gang.model = model if len(sizes) > 1 and rng.random() < 0.7 else ""
+        if not quotas or gang.project.startswith(top):
+            gangs.append(cluster.submit(HOUR + k * MINUTE, gang))
+    cluster.run(until_ms)
+    for k, gang in enumerate(gangs):
+        deadline_ms = HOUR + k * MINUTE + len(gangs) * turn_ms
+        assert gang.starts and gang.starts[0] <= deadline_ms, f"seed {seed}: {gang} starved on {sizes} with {quotas}"
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(20), pytest.param(range(20, 600), marks=pytest.mark.slow)], ids=["quick", "many"]
+)
+def test_every_gang_starts_within_the_bound(seeds: range) -> None:
+    for seed in seeds:
+        check_no_starvation(seed)
+
+
+def small(project: str, **fields: object) -> Job:
+    return Job(project, run_ms=RUN, declared_ms=RUN + 1, **fields)
+
+
+def assert_runs_soon(cluster: SharedCluster, gang: Job) -> None:
+    """With two small jobs an hour, the gang has been overtaken often enough after eight hours."""
+    gang.run_ms = 2 * HOUR
+    cluster.submit(HOUR + 1_000, gang)
+    cluster.run(14 * HOUR)
+    assert gang.starts and gang.starts[0] <= HOUR + OVERTAKES * RUN // 2 + 2 * RUN
+    assert gang.ended_ms and not gang.stops
+
+
+@pytest.mark.parametrize(("limited", "stream", "project"), [("a", "a", "a"), ("org", "org/a", "org/b")])
+def test_gang_that_waits_for_quota_starts(limited: str, stream: str, project: str) -> None:
+    cluster = SharedCluster(pool(8), {limited: {"gpus": (16, 0)}}, check=1)
+    trickle(cluster, small(stream))
+    assert_runs_soon(cluster, Job(project, 8, 2))
+
+
+def test_gang_of_a_tenant_with_a_higher_share_starts() -> None:
+    cluster = SharedCluster(pool(3), {}, check=1)
+    cluster.submit(0, Job("b", 8))
+    cluster.run(0)
+    trickle(cluster, small("a"))
+    assert_runs_soon(cluster, Job("b", 8, 2))
+
+
+def test_gang_starts_while_an_older_gang_waits_for_other_nodes() -> None:
+    cluster = SharedCluster(pool(2) + pool(2, "A100"), {}, check=1)
+    cluster.submit(0, Job("c", 8, 2, model="H100"))
+    cluster.submit(10, Job("d", 8, model="H100"))
+    trickle(cluster, small("a", model="A100"))
+    assert_runs_soon(cluster, Job("e", 8, 2, model="A100"))
+
+
+def test_gang_with_a_slightly_lower_priority_starts_and_is_not_preempted_by_the_jobs_it_waited_for() -> None:
+    cluster = SharedCluster(pool(1), {}, check=1)
+    trickle(cluster, small("a"))
+    assert_runs_soon(cluster, Job("a", 8, priority=490))
+
+
+def test_much_higher_priority_always_goes_first() -> None:
+    cluster = SharedCluster(pool(1), {}, check=1)
+    trickle(cluster, small("a"))
+    gang = cluster.submit(HOUR, Job("a", 8, priority=399))
+    cluster.run(DAY)
+    assert not gang.starts
+    assert all(job.starts == [k * RUN // 2] for k, job in enumerate(cluster.jobs[:48]))
+
+
+def test_gang_that_waits_for_quota_keeps_no_nodes_idle() -> None:
+    cluster = SharedCluster(pool(2), {"a": {"gpus": (16, 0)}}, check=1)
+    cluster.submit(0, Job("a"))
+    cluster.submit(1, Job("a", 8, 2))
+    trickle(cluster, small("b"))
+    cluster.run(DAY)
+    assert all(job.starts == [k * RUN // 2] for k, job in enumerate(cluster.jobs[2:50]))
+
+
+def test_old_backlog_does_not_take_the_share_of_a_newcomer() -> None:
+    cluster = SharedCluster(pool(1), {})
+    for k in range(400):
+        cluster.submit(0, Job("old", run_ms=RUN + k * 1_000))
+        cluster.submit(12 * HOUR, Job("new", run_ms=RUN + k * 1_000))
+    cluster.run(DAY)
+    assert sum(bool(job.nodes) for job in cluster.jobs if job.project == "new") == 4
