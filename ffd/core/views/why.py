@@ -24,6 +24,7 @@ from ffd.core.state.apply import State
 from ffd.core.text import counted, some
 from ffd.core.views.workflows import nodes_of, task_display_state, waits_for
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
+from ffd.core.workflow.subworkflows import failed_inner_task
 from ffd.errors import Refusal
 
 TASKS_EXAMINED_COUNT = 12  # ready tasks explained per workflow; the rest are only counted
@@ -211,6 +212,9 @@ def _explain_task(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
     subject, cause = f"{live.row.handle}/{name}", task.row.cause
     if task.row.state == "unapproved":
         return _explain_unapproved(subject, task)
+    if failed := failed_inner_task(live, name):
+        hint = f"run `ffd why {live.row.handle}/{failed}` for details"
+        return Explain(subject=subject, state="failed", headline=f"failed: its task {failed} failed", hints=(hint,))
     if task.row.state != "waiting":
         headline = _ended(task.row.state, cause)
         if not task.items and not cause:

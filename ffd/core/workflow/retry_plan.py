@@ -29,6 +29,7 @@ from ffd.core.text import did_you_mean, some
 from ffd.core.workflow.dag import Dag, is_met
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveTask, LiveWorkflow
 from ffd.core.workflow.spec_diff import SpecDiff
+from ffd.core.workflow.subworkflows import finally_tasks_to_rerun
 from ffd.errors import Refusal
 
 MISSING_INPUT_CAUSES: Final = ("input", "expression")  # failure causes that can result from a missing upstream output
@@ -162,7 +163,7 @@ def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None
             rerun.update(dict.fromkeys(_failed_producers(live, dag, name)))
     dag.add_downstream(rerun)
     if main:
-        rerun.update(dict.fromkeys(dag.finally_names))
+        rerun.update(dict.fromkeys(finally_tasks_to_rerun(live, dag, {*rerun, *changed})))
     waiting: list[str] = []
     partly: list[tuple[str, int]] = []
     for name in filter(rerun.__contains__, dag.names):
