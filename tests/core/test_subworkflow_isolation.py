@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from ffd.core.commands import Cancel, Retry
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
-from ffd.core.views import workflows
+from ffd.core.views import why, workflows
 from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.source import compile_source
@@ -166,6 +166,43 @@ tasks:
     assert [name for name, page in pages.items() if page.state == "failed"] == ["m__fold_0__fit", "m__fold", "m"]
     assert pages["m"].cause is not None
     assert pages["m"].cause.message == "m__fold_0__fit failed"
+    assert why.explain(state, 1, "m", -1, cluster.now_ms).headline == "failed: its task m__fold_0__fit failed"
+
+
+def test_retry_reruns_finally_only_in_the_copies_that_it_touches() -> None:
+    spec = spec_of("""
+fail_fast: false
+tasks:
+  d: {use: deploy.yaml, foreach: [1, 2, 3]}
+  later: {use: deploy.yaml, needs: [d]}
+""")
+    cluster = run(spec, {"d_1__switch#1": FAILS, "d_2__report#1": FAILS})
+    cluster.launch_requests.clear()
+    cluster.send(Retry(workflow=1))
+    cluster.run()
+    assert reports(cluster) == dict.fromkeys(("d_1__report", "d_2__report", "later__report"), "succeeded")
+    assert cluster.final_states[1][""] == "succeeded"
+
+
+@pytest.mark.parametrize(
+    ("parent", "copy", "fanout", "expected"),
+    [
+        ("run: echo > $FFD_RUN_DIR/data.csv", 'run: cat "$FFD_RUN_DIR"/data.csv', "foreach: [1, 2]", "data.csv"),
+        ("run: cat $FFD_RUN_DIR/loss-*", "run: 'echo > $FFD_RUN_DIR/loss-${{ run.id }}'", "foreach: [1]", "loss-"),
+        ("run: echo > $FFD_RUN_DIR/data.csv", "run: cat $FFD_RUN_DIR/data.csv", "", ""),
+        ("run: echo > $FFD_RUN_DIR/data.csv", "run: cat $FFD_RUN_DIR/../data.csv", "foreach: [1, 2]", ""),
+        (*["run: x, artifacts: {m: {path: $FFD_RUN_DIR/m}}"] * 2, "foreach: [1, 2]", ""),
+    ],
+)
+def test_file_that_copies_cannot_share_with_their_parent_gets_a_warning(
+    parent: str, copy: str, fanout: str, expected: str
+) -> None:
+    text = f"tasks: {{a: {{{parent}}}, b: {{use: {{tasks: {{t: {{{copy}}}}}}}, {fanout}}}}}"
+    compiled = compile_source(text.encode(), "main.yaml")
+    assert compiled.faults == ()
+    assert [warning.message.split("`")[1] for warning in compiled.warnings] == [f"$FFD_RUN_DIR/{expected}"] * bool(
+        expected
+    )
 
 
 def test_params_include_values_that_come_from_task_outputs() -> None:

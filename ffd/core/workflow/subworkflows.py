@@ -7,7 +7,7 @@ and see the state of the whole workflow.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from msgspec.structs import replace
 
@@ -65,6 +65,23 @@ def unstarted_subworkflow(live: LiveWorkflow, name: str) -> str:
     if live.tasks[copy.task].row.state == "succeeded" or any(map(_has_started, _main_tasks(live, copy))):
         return ""
     return copy.prefix.removesuffix(SUBWORKFLOW_SEPARATOR)
+
+
+def finally_tasks_to_rerun(live: LiveWorkflow, dag: Dag, rerun: Container[str]) -> list[str]:
+    """Return the `finally` tasks of `dag` that a manual retry runs again after the tasks in `rerun`.
+
+    These are all `finally` tasks, except those of a sub-workflow that has finished and that the retry does not touch.
+    """
+    previous = {copy.prefix: copy.tasks for copy in live.dag.spec.subworkflows}
+
+    def is_untouched(copy: SubworkflowCopy) -> bool:
+        if previous.get(copy.prefix) != copy.tasks or any(name in rerun for name in copy.tasks):
+            return False
+        states = {live.tasks[name].row.state for name in copy.tasks if live.is_finally(name)}
+        return states <= {"succeeded", "skipped"} and any(map(_has_started, _main_tasks(live, copy)))
+
+    kept = {name for copy in dag.spec.subworkflows if is_untouched(copy) for name in copy.tasks}
+    return [name for name in dag.finally_names if name not in kept]
 
 
 def _main_tasks(live: LiveWorkflow, copy: SubworkflowCopy) -> Iterator[LiveTask]:
