@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from typing import Any
 
@@ -22,7 +23,7 @@ from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import classify_error
 from ffd.plugins.runtime.kubernetes.autoscaling import placeholder_pod, placeholders_path
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
+from ffd.plugins.runtime.kubernetes.kubeconfig import find_access, token_expiry_s
 from ffd.plugins.runtime.kubernetes.nodes import LEVELS, node_of, pool_node
 from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
@@ -43,6 +44,7 @@ NAMESPACE_PERMISSIONS = (
 CLUSTER_PERMISSIONS = (("list", "nodes"), ("watch", "nodes"))
 # These cluster-wide permissions are optional if all of ffd's pods run in a single namespace.
 OPTIONAL_PERMISSIONS = (("list", "pods"), ("watch", "pods"))
+TOKEN_WARNING_S = 7 * 86_400
 MAX_TENANTS = 200  # Maximum number of tenant namespaces to check.
 
 
@@ -76,6 +78,10 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
     try:
         version = (await api.call("GET", "/version", Version)).git_version
         findings = [Finding("cluster", "ok", f"Kubernetes {version} at {access.server}, namespace {pods.rule}")]
+        if (expiry_s := token_expiry_s(access)) is not None:
+            detail = f"the kubeconfig's token expires on {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(expiry_s))}"
+            is_soon = expiry_s - time.time() < TOKEN_WARNING_S
+            findings.append(Finding("token", "warn" if is_soon else "ok", detail, "write a new token to the file"))
         namespaces = (pods.namespace,) if pods.namespace else _tenant_namespaces(pods, projects)
         findings.append(
             await (

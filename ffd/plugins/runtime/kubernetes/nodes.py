@@ -10,14 +10,12 @@ Node labels are interpreted as follows:
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
 from decimal import Decimal
 
 from msgspec.structs import replace
 
 from ffd.core.model import NOTHING_USED, Node, NodePool, Use
-from ffd.errors import PluginError
 from ffd.plugins.runtime.kubernetes import gpu_labels
 from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.objects import (
@@ -65,8 +63,6 @@ LEVELS = {
     ),
     "zone": ("topology.kubernetes.io/zone",),
 }  # fmt: skip
-
-_log = logging.getLogger(__name__)
 
 
 def requests_of(spec: ForeignSpec) -> list[dict[str, str]]:
@@ -218,15 +214,10 @@ class Nodes:
     async def watch_foreign_pods(self) -> None:
         """Watch the pods that ffd does not own in order to track their resource usage. Run until cancelled.
 
-        If ffd lacks permission to watch them, log a warning and return. ffd may then choose a node that is already
-        full, and finds out only when Kubernetes cannot schedule the task's pod.
+        While ffd lacks permission to watch them, it may choose a node that is already full, and finds out only when
+        Kubernetes cannot schedule the task's pod.
         """
-        try:
-            await self.others.run()
-        except PluginError as error:
-            _log.warning("cannot determine the capacity used by other workloads' pods: %s", error.message)
-        finally:
-            self.others.is_synced.set()
+        await watch_optional(self.others, "cannot determine the capacity used by other workloads' pods")
 
     async def watch_volumes(self) -> None:
         """Watch the PersistentVolumes, to learn which nodes can mount them. Run until cancelled."""
