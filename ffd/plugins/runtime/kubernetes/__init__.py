@@ -10,7 +10,8 @@
 * `task_resources` applies the operator's defaults to resource requests, and `autoscaling` requests new nodes.
 * `pod_events` explains pending pods, and `optional_watch` runs the watches that ffd can do without.
 * `reflector` lists and watches objects, whose fields are declared in `objects`.
-* `api`, `api_errors`, `api_discovery` and `kubeconfig` form the API client.
+* `api`, `api_errors` and `api_discovery` form the API client.
+* `kubeconfig`, `kubeconfig_file` and `credential_plugin` provide its address and credentials.
 * `error_policy` decides how each API error is handled, `retries` repeats operations, and `health` tracks those that
   keep failing.
 * `pod_tokens` authenticates calls from pods, and `sdk_volume` provides them with the SDK.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 import aiohttp
@@ -72,12 +72,13 @@ class Api:
         self.health = Health()
         self._access = access
         self._request_slots = asyncio.Semaphore(MAX_CONCURRENT_REQUESTS)
-        connector = aiohttp.TCPConnector(ssl=access.tls or True, limit=0, keepalive_timeout=IDLE_S)
+        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=IDLE_S)
         timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S, sock_connect=CONNECT_S)
-        self._http = aiohttp.ClientSession(access.server, connector=connector, timeout=timeout)
+        self._http = aiohttp.ClientSession(connector=connector, timeout=timeout)
 
     async def close(self) -> None:
         await self._http.close()
+        await self._access.close()
 
     async def call(
         self, method: str, path: str, kind: type[T], body: Any = None, content_type: str = "application/json"
@@ -90,12 +91,14 @@ class Api:
         data = None if body is None else msgspec.json.encode(body)
         async with self._request_slots:
             for attempt in range(TRIES_COUNT):
+                renewal_count = self._access.renewal_count
                 status, response, wait_s = await self._request(method, path, data, content_type)
                 if status < 300:
                     return _decode(response, kind)
                 error = _response_error(request_kind(method, path), status, response)
                 if status == 401 and attempt == 0:
-                    await self._access.renew()
+                    if renewal_count == self._access.renewal_count:
+                        await self._access.renew()
                 elif not isinstance(error, Busy):
                     break
                 elif attempt < TRIES_COUNT - 1:
@@ -103,18 +106,30 @@ class Api:
         raise error
 
     async def _request(self, method: str, path: str, data: bytes | None, content_type: str) -> tuple[int, bytes, float]:
-        headers = {"Content-Type": content_type, **await self._headers()}
+        options = await self._options(("Content-Type", content_type))
         try:
-            async with self._http.request(
-                method, path, data=data, headers=headers, proxy=self._access.proxy or None
-            ) as response:
+            async with self._http.request(method, self._access.server + path, data=data, **options) as response:
                 return response.status, await response.read(), _retry_after_s(response.headers.get("Retry-After", ""))
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise _connection_error(error) from None
+            raise await self._connection_error(error) from None
 
-    async def _headers(self) -> dict[str, str]:
-        authorization = await self._access.authorization()
-        return {"Authorization": authorization} if authorization else {}
+    async def _options(self, *headers: tuple[str, str]) -> dict[str, Any]:
+        """Return the arguments that apply the current credentials and connection settings to a request."""
+        access = self._access
+        if authorization := await access.authorization():
+            headers = (*headers, ("Authorization", authorization))
+        return {
+            "headers": [*headers, *access.impersonation],
+            "ssl": access.tls or True,
+            "server_hostname": access.server_name if access.tls and access.server_name else None,
+            "proxy": access.proxy or None,
+        }
+
+    async def _connection_error(self, error: Exception) -> Unavailable:
+        if isinstance(error, aiohttp.ClientSSLError):  # The kubeconfig may have a new CA or client certificate.
+            with suppress(PluginError):
+                await self._access.renew()
+        return Unavailable(f"the Kubernetes API server is not responding: {str(error) or type(error).__name__}")
 
     @asynccontextmanager
     async def stream(self, path: str, params: dict[str, str], silence_s: float) -> AsyncIterator[AsyncIterator[bytes]]:
@@ -124,16 +139,15 @@ class Api:
         data arrives for `silence_s` seconds (0 means no limit).
         """
         timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=silence_s or None)
-        headers = await self._headers()
+        options = await self._options()
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 response = await self._http.get(
-                    path,
+                    self._access.server + path,
                     params=params,
-                    headers=headers,
                     timeout=timeout,
-                    proxy=self._access.proxy or None,
                     read_bufsize=READ_BUFFER_BYTES,
+                    **options,
                 )
                 error_body = await response.read() if response.status >= 300 else None
             async with response:
@@ -144,7 +158,7 @@ class Api:
                     raise _response_error(request_kind("GET", path), response.status, error_body)
                 yield response.content.iter_any()
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise _connection_error(error) from None
+            raise await self._connection_error(error) from None
 
 
 def _decode(response: bytes, kind: type[T]) -> T:
@@ -152,10 +166,6 @@ def _decode(response: bytes, kind: type[T]) -> T:
         return msgspec.json.decode(response, type=kind)
     except msgspec.DecodeError as error:  # For example, a proxy responded with its sign-in page.
         raise Unavailable(f"cannot decode the response from the Kubernetes API server: {error}") from None
-
-
-def _connection_error(error: Exception) -> Unavailable:
-    return Unavailable(f"the Kubernetes API server is not responding: {str(error) or type(error).__name__}")
 
 
 def _retry_after_s(text: str) -> float:
