@@ -97,12 +97,19 @@ def read_events(current: Any, self: Any, *args: Any, **kwargs: Any) -> Any:
 
 
 def watcher(
-    current: Any, self: Any, parts: Any, runtime: Any, inbox: Any, poison: Any, ephemeral: Any = None, state: Any = None
+    current: Any,
+    self: Any,
+    parts: Any,
+    runtime: Any,
+    inbox: Any,
+    poison: Any,
+    ephemeral: Any = None,
+    files_check: Any = None,
 ) -> None:
     """Start with no barriers or progress reports if the caller does not track them."""
     from ffd.daemon.ephemeral import Ephemeral
 
-    current(self, parts, runtime, inbox, poison, Ephemeral(0) if ephemeral is None else ephemeral, state)
+    current(self, parts, runtime, inbox, poison, Ephemeral(0) if ephemeral is None else ephemeral, files_check)
 
 
 def gpus(current: Any, shared_bytes: int = 0) -> Any:

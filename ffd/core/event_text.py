@@ -101,7 +101,8 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.WorkflowFinalizing: lambda e: f"main tasks {e.state}, starting any `finally` tasks",
     ev.WorkflowEnded: lambda e: _with_cause(e.state, e.cause),
     ev.WorkflowReopened: lambda e: (
-        f"retried{_by(e.by)}{' with an updated workflow file' if e.mended else ''}, round {e.round}"
+        (f"{e.only} " if e.only else "")
+        + f"retried{_by(e.by)}{' with an updated workflow file' if e.mended else ''}, round {e.round}"
         + (f"; removed or weakened the approval of {', '.join(e.weakened_gates)}" if e.weakened_gates else "")
     ),
     ev.WorkflowForgotten: lambda e: "unloaded from memory",

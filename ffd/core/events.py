@@ -137,6 +137,7 @@ class WorkflowReopened(Event, frozen=True, gc=False):
             `Task.has_outdated_checkpoints` and `Task.was_rejected`.
         weakened_gates: The tasks whose approval the new definition removes or weakens.
         cause: A failure that this retry leaves in place, so that the workflow fails again.
+        only: The task that the user named, if the retry covers only that task.
     """
 
     workflow: int
@@ -157,6 +158,7 @@ class WorkflowReopened(Event, frozen=True, gc=False):
     rejected: tuple[str, ...] = ()
     weakened_gates: tuple[str, ...] = ()
     cause: Cause | None = None
+    only: str = ""
 
 
 class WorkflowForgotten(Event, frozen=True, gc=False):

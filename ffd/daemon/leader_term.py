@@ -24,6 +24,7 @@ from ffd.daemon.commits import Commits
 from ffd.daemon.controller import Controller
 from ffd.daemon.demand import Demand
 from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.edited_files import EditedFilesCheck
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.inbox import Entry, Inbox
@@ -157,7 +158,8 @@ class LeaderTerm:
         self.attach_state(state, head.number)
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
-        self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.state)
+        self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
+        self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
         self.controller = Controller(
             parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch
         )
@@ -185,6 +187,7 @@ class LeaderTerm:
             ("controller", self._control),
             ("controller", self.controller.commit_all),
             ("watcher", self.watcher.run),
+            ("watcher", self.files_check.run),
             ("timers", self.timers.fire_all),
             ("timers", self.timers.fire_idle),
             *[("launcher", work) for work in self.launcher.tasks()],

@@ -9,10 +9,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from ffd.core.reports import AnyReport, ReplicaExited
-from ffd.core.state.apply import State
 from ffd.daemon.clock import Backoff
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.edited_files import with_edited_files
+from ffd.daemon.edited_files import EditedFilesCheck
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.inbox import Inbox
 from ffd.daemon.poison import Poison
@@ -24,7 +23,7 @@ class Watcher:
     """The component that reads status reports from `runtime.watch` and forwards them to the controller.
 
     When a replica exits, the watcher adds the attempt's latest progress metrics to the report, so that the final
-    metrics are stored. If it has the core's `state`, it also checks the task's `cache.files` (see `edited_files`).
+    metrics are stored. The exits of tasks with `cache.files` take a detour through `files_check`.
     """
 
     def __init__(
@@ -34,14 +33,14 @@ class Watcher:
         inbox: Inbox,
         poison: Poison,
         ephemeral: Ephemeral,
-        state: State | None = None,
+        files_check: EditedFilesCheck | None = None,
     ) -> None:
         self._deps = parts
         self._runtime = runtime
         self._inbox = inbox
         self._poison = poison
         self._ephemeral = ephemeral
-        self._state = state
+        self._files_check = files_check
         self._backoff = Backoff(parts.entropy, 100.0, 10_000.0)
 
     async def run(self) -> None:
@@ -56,8 +55,8 @@ class Watcher:
                     self._backoff.reset()
                     await self._deps.failpoints.reach("report.before")
                     completed = [self._with_metrics(report) for report in self._poison.without(reports)]
-                    if self._state is not None:
-                        completed = await with_edited_files(completed, self._state, self._deps.settings.limits)
+                    if self._files_check is not None:
+                        completed = self._files_check.hold_back(completed)
                     await self._inbox.report(completed)
             except Unavailable as error:
                 self._deps.log.warning("the runtime is unavailable; restarting the watch", reason=error.message)

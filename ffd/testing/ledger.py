@@ -189,6 +189,8 @@ class Ledger:
         if outcome and not outcome.startswith(e.state):
             yield f"S10 workflow {e.workflow} was aborted as {outcome} but ended as {e.state}"
         failed = [name for name in self._failed(e.workflow) if not self._is_failure_allowed(e.workflow, name)]
+        if not outcome and self._round[e.workflow] > 1:  # a retry of one task can leave cancelled tasks in place
+            failed += [key[1] for key, state in self._finished.items() if key[0] == e.workflow and state == "cancelled"]
         if not outcome and (e.state == "failed") != bool(failed):
             yield f"S10 workflow {e.workflow} ended as {e.state}, but its list of fatal task failures is {failed}"
         if e.state == "failed" and (e.cause is None or not (e.cause.task or e.cause.kind == "workflow-timeout")):
@@ -261,7 +263,7 @@ class Ledger:
             before = self._finished.get((e.workflow, name), "")
             if before and parents and name not in rerun:
                 yield f"S10 {name} of workflow {e.workflow} keeps its result, but its dependencies {parents} run again"
-            is_kept = before == "succeeded" and not self._is_finally(e.workflow, name) and not e.mended
+            is_kept = before == "succeeded" and not self._is_finally(e.workflow, name) and not (e.mended or e.only)
             if name in rerun and not parents and is_kept:
                 yield f"S10 {name} of workflow {e.workflow} runs again although it succeeded and is unchanged"
         for name in rerun:
