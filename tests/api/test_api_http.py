@@ -123,6 +123,16 @@ async def test_control_commands(tmp_path: Path) -> None:
         assert [commands[index].now for index in (0, 4, 5)] == [False, True, True]
 
 
+async def test_cancel_one_item_and_retry_one_task(tmp_path: Path) -> None:
+    async with http(tmp_path) as api:
+        api.daemon.engine.add()
+        await api.request("POST", W + "/1:cancel_item", json={"task": "t", "item": 3})
+        await api.request("POST", W + "/1:retry", json={"task": "t", "may_lose": True, "keep_checkpoints": True})
+        cancel, retry = api.daemon.engine.commands
+        assert (type(cancel).__name__, cancel.task, cancel.item) == ("CancelItem", "t", 3)
+        assert (retry.task, retry.may_lose, retry.keep_checkpoints) == ("t", True, True)
+
+
 async def test_retry_with_an_updated_workflow_file(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
         api.daemon.engine.add(state="failed")

@@ -106,3 +106,32 @@ def test_approve_and_reject_from_python(users: Users) -> None:
     assert run["publish"].state == "unapproved"  # `eval` does not rerun
     users.run("", "approve", f"{run.handle}/publish")  # the owner of the daemon
     assert run.wait(30).state == "succeeded"
+
+
+def test_approval_is_bound_to_one_run_and_its_approvers(users: Users) -> None:
+    for run in ("llm.1", "llm.2"):
+        users.python("bob").submit(WORKFLOW_YAML)
+        users.wait_for_approval_request(run)
+    assert (
+        "'llm' is ambiguous: it could refer to llm.2, llm.1"
+        in users.run("anna", "approve", "llm/publish", code=7).stderr
+    )
+    users.python("anna").run("llm.1")["publish"].reject()
+    assert users.run("anna", "approve", "llm/publish").stdout == "llm.2/publish approved\n"
+
+    ungated = WORKFLOW_YAML.replace(", approve: [group:llm-leads]", "")
+    denied = users.run("bob", "retry", "llm.1", "--with", "-", input=ungated, code=4).stderr
+    assert "bob is not allowed to remove or weaken the approval of llm.1/publish" in denied
+    allowed = users.run("", "retry", "llm.1", "--with", "-", input=ungated).stderr
+    assert "warning: the updated workflow file removes or weakens the approval of publish" in allowed
+    assert "removed or weakened the approval of publish" in users.run("bob", "events", "llm.1").stdout
+
+
+def test_cancel_and_retry_one_item_of_a_sweep(users: Users) -> None:
+    script = "[ $FFD_ITEM$FFD_ATTEMPT != 01 ] || sleep 600"
+    tasks = {"t": {"foreach": [0, 1], "retry": 3, "run": script}, "bad": {"run": "false"}}
+    run = users.python("bob").submit({"name": "s", "project": "research", "fail_fast": False, "tasks": tasks})
+    assert users.run("bob", "cancel", "s.1/t[0]").stdout == "s.1/t[0] cancelled\n"
+    assert [item["state"] for item in run.wait(30)["t"].items()] == ["failed", "succeeded"]
+    assert users.run("bob", "retry", "s.1/t").stderr == "s.1: 1 of 2 tasks run again: t (1 of 2 items)\n"
+    assert (run.wait(30).state, run["t"].state) == ("failed", "succeeded")

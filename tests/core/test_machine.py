@@ -29,6 +29,7 @@ from ffd.core.commands import (
     Accepted,
     Approve,
     Cancel,
+    CancelItem,
     Cordon,
     Done,
     Drain,
@@ -298,6 +299,10 @@ class Core(RuleBasedStateMachine):
     def approves(self, workflow: int, task: str, by: str, reject: bool, is_last: bool) -> None:
         self.world.send(Approve(workflow=workflow, task=task, by=by, reject=reject), is_last=is_last)
 
+    @rule(workflow=workflows, task=st.sampled_from(NAMES), item=st.integers(-1, 2), is_last=st.booleans())
+    def cancels_an_item(self, workflow: int, task: str, item: int, is_last: bool) -> None:
+        self.world.send(CancelItem(workflow=workflow, task=task, item=item), is_last=is_last)
+
     @precondition(lambda self: self.world.ended())
     @rule(data=st.data(), key=st.sampled_from(("", "k3")), updated_spec=st.none() | specs(), may_lose=st.booleans())
     def retries(self, data: Any, key: str, updated_spec: Spec | None, may_lose: bool) -> None:
@@ -307,7 +312,13 @@ class Core(RuleBasedStateMachine):
             # Newly compiled specs always use the current semantics version.
             updated_spec = msgspec.structs.replace(updated_spec, rules=SEMANTICS_VERSION)
         command = Retry(workflow=workflow, rows=rows, key=key, payload_digest=str(workflow), mended=updated_spec)
-        self.world.send(msgspec.structs.replace(command, may_lose=may_lose))
+        task = data.draw(st.just("") | st.sampled_from(NAMES))
+        keep_checkpoints, is_admin = data.draw(st.booleans()), data.draw(st.booleans())
+        self.world.send(
+            msgspec.structs.replace(
+                command, may_lose=may_lose, task=task, keep_checkpoints=keep_checkpoints, is_admin=is_admin
+            )
+        )
 
     @rule(
         how=st.sampled_from((Cordon, Uncordon, Uncordon, Drain)),

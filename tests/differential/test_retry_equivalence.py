@@ -12,7 +12,7 @@ SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slo
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_retry_with_an_updated_file_equals_a_fresh_run(runner, tmp_path, seed):
     rng = Random(seed)
-    project = random_project(rng, Options(cache=0.5))
+    project = random_project(rng, Options(places=("directory", "run_dir"), cache=0.6))
     last = list(project.main.steps.values())[-1]
     assert isinstance(last, Step)
     broken = [last, *(step for step in project.steps() if rng.random() < 0.1)]  # the last step always runs
@@ -25,7 +25,7 @@ def test_a_retry_with_an_updated_file_equals_a_fresh_run(runner, tmp_path, seed)
         step.broken = rng.random() < 0.5  # some steps are fixed in the workflow file, and the others outside it
     project.sources[FIXED_FILE] = ""
     params = {}
-    for _ in range(rng.randint(1, 4)):
+    for _ in range(rng.randint(2, 4)):
         params |= project.edit(rng)
     runner.retry_with(workflow, project, tmp_path / "retried", params)
     expected = runner.run(project, tmp_path / "fresh", no_cache=True)

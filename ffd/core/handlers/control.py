@@ -175,6 +175,7 @@ def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: 
         rejected=standing_rejections(live, (*waiting, *need_approval), command),
         weakened_gates=review.weakened_gates,
         cause=remaining_failure(live, diff.dag, plan) if command.task else None,
+        only=command.task,
     )
     if command.mended is None:
         return event
