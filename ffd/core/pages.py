@@ -369,7 +369,7 @@ class WhatIfPage(Page, frozen=True, kw_only=True):
     check: str = ""
     detail: str = ""
     nodes: tuple[str, ...] = ()
-    start_at_ms: int = 0  # estimated start time if the item would wait, or 0 if unknown
+    start_at_ms: int = 0  # earliest start time if the item would wait, or 0 if unknown
 
 
 class WaitPage(Page, frozen=True, kw_only=True):
@@ -407,6 +407,7 @@ class Explain(Page, frozen=True, kw_only=True):
     holders: tuple[HolderPage, ...] = ()
     what_ifs: tuple[WhatIfPage, ...] = ()
     groups: tuple[WaitPage, ...] = ()
+    is_lower_bound: bool = False  # `start_at_ms` is only the earliest possible start, because other gangs may go first
 
 
 class QueuePage(Page, frozen=True, kw_only=True):

@@ -100,7 +100,7 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
     # A tenant's own lane competes with its children. The root is exempt, because its lane is the single queue for all
     # projects.
     competes_with_children = head is not None and tenant.children and tenant.parent is not None
-    own_key = _own_key(state, tenant) if competes_with_children else None
+    own_key = own_key_of(state, tenant) if competes_with_children else None
     heap = branch.heap
     while heap:
         key, child = heap[0]
@@ -176,7 +176,7 @@ def _key(branch: Branch, share: int) -> Key:
     return borrows(tenant, branch.kind.shape.resources), share, tenant.served_at_count, tenant.path
 
 
-def _own_key(state: State, tenant: Tenant) -> Key:
+def own_key_of(state: State, tenant: Tenant) -> Key:
     """Return the fair-share sort key for gangs that were submitted to `tenant` itself and not to a child tenant.
 
     These gangs compete with the child tenants as if they belonged to one more child, which is always borrowing.
@@ -267,7 +267,7 @@ def in_order(state: State) -> Iterator[list[Lane]]:
         with_lanes = [branch for branch in branches if branch.lane is not None]
         if with_lanes:
             tenant = with_lanes[0].tenant
-            heappush(heap, ((*path, _own_key(state, tenant)) if tenant.children else path, True, with_lanes))
+            heappush(heap, ((*path, own_key_of(state, tenant)) if tenant.children else path, True, with_lanes))
         for key, children in _children(state, branches).items():
             heappush(heap, ((*path, key), False, children))
 
@@ -293,7 +293,7 @@ def path_of(state: State, branch: Branch) -> tuple[Key, ...]:
     """Return the fair-share sort key of each tenant from the top of the tenant tree down to `branch`."""
     path: list[Key] = []
     if branch.tenant.children:
-        path.append(_own_key(state, branch.tenant))
+        path.append(own_key_of(state, branch.tenant))
     current: Branch | None = branch
     while current is not None and current.parent is not None:
         path.append(key_of(state, current))

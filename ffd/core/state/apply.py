@@ -453,6 +453,8 @@ class State(NodeState):
         _sequence, name, sample_count, _mean = estimate
         if self.keeps_rows:
             self._dirty_meta[f"learnt/{slot}"] = _encode(estimate)
+            if task.timeouts.run_ms:
+                self._dirty_meta[f"run-time/{slot}"] = _encode((name, self.duration_estimates.run_times[name]))
         if self.duration_estimates.refresh_queue_mean(live.series, name.rpartition("/")[2]):
             self._reorder_queue(live, task.name)
             self._invalidate_end_times(live, task.name, is_first=sample_count == 1)

@@ -29,6 +29,7 @@ _decode_nodes = msgspec.msgpack.Decoder(tuple[Node, ...] | int).decode
 _decode_node = msgspec.msgpack.Decoder(Node).decode
 _decode_mark = msgspec.msgpack.Decoder(NodeMark).decode
 _decode_estimate = msgspec.msgpack.Decoder(DurationEstimate).decode
+_decode_run_time = msgspec.msgpack.Decoder(tuple[str, tuple[int, int]]).decode
 _decode_tenant = msgspec.msgpack.Decoder(TenantRow | None).decode  # None marks a removed tenant
 _decode_past_usage = msgspec.msgpack.Decoder(tuple[int, dict[str, dict[str, int]]]).decode
 _decode_key = msgspec.msgpack.Decoder(tuple[int, str, str, int]).decode
@@ -107,6 +108,8 @@ class PersistentState(IndexedState):
             _decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")
         ):
             state.duration_estimates.load(estimate)
+        for name in sorted(name for name in rows.meta if name.startswith("run-time/")):
+            state.duration_estimates.load_run_time(*_decode_run_time(rows.meta[name]))
         results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
         state.result_cache.load({name.removeprefix("result/"): blob for name, blob in results.items()})
         state.adopt(rows)

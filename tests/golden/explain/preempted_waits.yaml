@@ -42,7 +42,7 @@ expected:
     order         wait    ahead in the queue: 1 gang in this project with the same priority, submitted earlier
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
-    reservation   pass    no reservation, because be.1/a is ahead of it with the same resource request; start time unknown (no duration estimate for wide.1/a of guar)
+    reservation   pass    no reservation, because be.1/a holds the one for this resource request; start time unknown (no duration estimate for wide.1/a of guar)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with nodes=+2x8:H100

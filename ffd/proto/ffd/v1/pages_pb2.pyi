@@ -494,7 +494,7 @@ class WaitPage(_message.Message):
     def __init__(self, task: _Optional[str] = ..., item_count: _Optional[int] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ...) -> None: ...
 
 class Explain(_message.Message):
-    __slots__ = ("subject", "state", "headline", "checks", "position", "hints", "cause", "tail", "reason", "start_at_ms", "holders", "what_ifs", "groups")
+    __slots__ = ("subject", "state", "headline", "checks", "position", "hints", "cause", "tail", "reason", "start_at_ms", "holders", "what_ifs", "groups", "is_lower_bound")
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     HEADLINE_FIELD_NUMBER: _ClassVar[int]
@@ -508,6 +508,7 @@ class Explain(_message.Message):
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     WHAT_IFS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    IS_LOWER_BOUND_FIELD_NUMBER: _ClassVar[int]
     subject: str
     state: str
     headline: str
@@ -521,7 +522,8 @@ class Explain(_message.Message):
     holders: _containers.RepeatedCompositeFieldContainer[HolderPage]
     what_ifs: _containers.RepeatedCompositeFieldContainer[WhatIfPage]
     groups: _containers.RepeatedCompositeFieldContainer[WaitPage]
-    def __init__(self, subject: _Optional[str] = ..., state: _Optional[str] = ..., headline: _Optional[str] = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., position: _Optional[int] = ..., hints: _Optional[_Iterable[str]] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., tail: _Optional[str] = ..., reason: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[HolderPage, _Mapping]]] = ..., what_ifs: _Optional[_Iterable[_Union[WhatIfPage, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[WaitPage, _Mapping]]] = ...) -> None: ...
+    is_lower_bound: bool
+    def __init__(self, subject: _Optional[str] = ..., state: _Optional[str] = ..., headline: _Optional[str] = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., position: _Optional[int] = ..., hints: _Optional[_Iterable[str]] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., tail: _Optional[str] = ..., reason: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[HolderPage, _Mapping]]] = ..., what_ifs: _Optional[_Iterable[_Union[WhatIfPage, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[WaitPage, _Mapping]]] = ..., is_lower_bound: bool = ...) -> None: ...
 
 class QueuePage(_message.Message):
     __slots__ = ("position", "project", "gang", "waiting_count", "head", "reason", "expected_at_ms")
