@@ -334,4 +334,5 @@ def _expected_start(page: QueuePage) -> str:
     """
     if not page.expected_at_ms:
         return ""
-    return f"in {terminal.duration(max(page.expected_at_ms - terminal.now_ms(), 0))}"
+    later = " or later" if page.position > 1 else ""  # the estimate does not include the gangs ahead
+    return f"in {terminal.duration(max(page.expected_at_ms - terminal.now_ms(), 0))}{later}"

@@ -45,7 +45,7 @@ def test_rows_stored_under_a_larger_limit_load_correctly() -> None:
     assert estimates.duration_ms("p/flow", task("a")) == 0
 
 
-def test_estimate_is_a_learned_fraction_of_the_timeout() -> None:
+def test_estimate_scales_with_the_timeout_once_that_has_predicted_better() -> None:
     """Tasks with the same name can thus have different estimates, and accurate timeouts are used unchanged."""
     estimates = DurationEstimates(8)
     day = task("a", timeouts=Timeouts(run_ms=24 * HOUR_MS))
@@ -54,6 +54,9 @@ def test_estimate_is_a_learned_fraction_of_the_timeout() -> None:
     assert estimates.basis("p/flow", day) == "learnt"
     assert estimates.duration_ms("p/flow", day) == pytest.approx(HOUR_MS, rel=0.001)
     twelve = task("a", timeouts=Timeouts(run_ms=12 * HOUR_MS))
+    assert estimates.duration_ms("p/flow", twelve) == HOUR_MS
+    estimates.observe("p/flow", twelve, HOUR_MS // 2)
+    assert estimates.duration_ms("p/flow", day) == pytest.approx(HOUR_MS, rel=0.001)
     assert estimates.duration_ms("p/flow", twelve) == pytest.approx(HOUR_MS / 2, rel=0.001)
     for hours in (1, 10, 3):
         known = task("known", timeouts=Timeouts(run_ms=hours * HOUR_MS))

@@ -14,16 +14,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ffd.core.explain.admission_checks import enabled, parallel, quota, suspended
 from ffd.core.explain.shortfall import (
     Nearest,
-    basis_of,
     holder_pages,
     holders_for,
     holders_on,
     is_reservation_intact,
     nearest,
 )
+from ffd.core.explain.start_forecast import UNKNOWN_START, start_forecast
 from ffd.core.model import Place
 from ffd.core.pages import Check, HolderPage
 from ffd.core.queue.groups import (
@@ -36,7 +38,7 @@ from ffd.core.queue.groups import (
     item_key,
 )
 from ffd.core.quota.admission import QuotaBlock, allowed_models
-from ffd.core.resources import MODEL_PREFIX
+from ffd.core.resources import MODEL_PREFIX, amounts_on
 from ffd.core.scheduler.backfill import (
     Reservation,
     affinity_domains,
@@ -45,6 +47,7 @@ from ffd.core.scheduler.backfill import (
     forbids_backfill,
     is_enforced,
     is_usable_by,
+    reserved_quota_block,
 )
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.feasibility import (
@@ -56,12 +59,15 @@ from ffd.core.scheduler.feasibility import (
 )
 from ffd.core.scheduler.fit_index import Models
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
-from ffd.core.scheduler.pending_item import PendingItem, Visibility, entry_of, rounded_duration_text, time_until_text
+from ffd.core.scheduler.pending_item import PendingItem, Visibility, rounded_duration_text, time_until_text
 from ffd.core.scheduler.placement import find_places
-from ffd.core.scheduler.preemption import choose_victims, defer_preemption_until_ms, lends, may_preempt
-from ffd.core.scheduler.queue_order import Candidate, head_of, path_of
-from ffd.core.scheduler.queue_position import QueuePosition, ahead_of, ahead_text
+from ffd.core.scheduler.precedence import choose_victims_around_holds
+from ffd.core.scheduler.preemption import defer_preemption_until_ms, lends, may_preempt, patience_deadline_ms
+from ffd.core.scheduler.queue_order import Candidate, bonus_of, head_of, path_of
+from ffd.core.scheduler.queue_position import QueuePosition, ahead_of, ahead_text, current_entry
 from ffd.core.scheduler.retry_placement import exclude_suspect, suspect_text, suspect_to_avoid
+from ffd.core.scheduler.starvation import Hold, binding_holds, held_quota_block
+from ffd.core.scheduler.victim_rules import next_unprotected_ms
 from ffd.core.state.apply import State
 from ffd.core.text import counted, duration_text, some
 
@@ -78,6 +84,8 @@ class CheckResults(NamedTuple):
         ahead: The work ahead of the item in the queue, or None if the position was not computed.
         holders: The attempts that are using resources that the item needs.
         reservation: The item's reservation, or a forecast of the reservation that it would get.
+        start_at_ms: The start time that the checks mention, or 0.
+        is_lower_bound: Whether `start_at_ms` is only the earliest possible start.
     """
 
     checks: tuple[Check, ...]
@@ -85,6 +93,8 @@ class CheckResults(NamedTuple):
     ahead: QueuePosition | None
     holders: tuple[HolderPage, ...]
     reservation: Reservation | None
+    start_at_ms: int = 0
+    is_lower_bound: bool = False
 
     def check(self, name: str) -> Check | None:
         return next((check for check in self.checks if check.name == name), None)
@@ -151,25 +161,34 @@ class _Examination:
         self.lane: Lane = state.lane_for(it.live, it.task, it.is_small)
         self.shape = self.lane.kind.shape
         self.domains = affinity_domains(state, it.live, it.task)
-        self.entry: Entry = entry_of(state, it, self.lane)
+        self.entry: Entry = current_entry(state, self.lane, it)
         self.block: QuotaBlock | None = None
         self.places: tuple[Place, ...] | None = None
         self.near: Nearest | None = None
         self.reservation: Reservation | None = None  # the item's actual or forecast reservation
         self.is_own = False
+        self.ahead: QueuePosition | None = None
+        self.start = UNKNOWN_START
+        self.can_preempt_later = False
         self.holders: tuple[HolderPage, ...] = ()
 
     def run(self) -> CheckResults:
         state, subject = self.state, self.subject
         checks = [suspended(self.live), parallel(subject), enabled(self.tenant), self._quota()]
         is_queued = all(check.verdict == "pass" for check in checks[:3])
-        ahead = ahead_of(state, self.lane, subject, self.visibility) if is_queued and not self.is_brief else None
+        self.ahead = ahead = (
+            ahead_of(state, self.lane, subject, self.visibility) if is_queued and not self.is_brief else None
+        )
         checks += [self._order(ahead), self._cluster(), self._capacity()]
         if is_queued and all(check.verdict != "fail" for check in checks) and not needs_new_nodes(state, subject.task):
-            checks += [self._reservation(), self._preemption()]
+            reservation, preemption = self._reservation(), self._preemption()
+            checks += [self._with_start(reservation), preemption]
         if not state.ready_queue.journal.is_open and not self.is_brief:
             state.ready_queue.drop_empty()  # remove the temporary lane created for an item that is not queued
-        return CheckResults(tuple(checks), self._reason(checks), ahead, self.holders, self.reservation)
+        start_at_ms, is_lower_bound, _ = self.start
+        return CheckResults(
+            tuple(checks), self._reason(checks), ahead, self.holders, self.reservation, start_at_ms, is_lower_bound
+        )
 
     def _reason(self, checks: list[Check]) -> str:
         """Return the name of the check that best explains the wait, or "" if all checks pass.
@@ -297,6 +316,12 @@ class _Examination:
             return self._held_back()
         if self.is_brief:
             return Check(name="reservation", verdict="wait" if self._is_held() else "pass", detail="")
+        hold = self._own_hold()
+        if hold is not None:
+            self.reservation = self._forecast() if self.block is None else None
+            nodes = list(dict.fromkeys(place.node for place in hold.reservation.places))
+            detail = f"it has waited so long that the scheduler is holding {some(nodes) or 'quota'} for it"
+            return Check(name="reservation", verdict="pass", detail=detail, facts={"nodes": nodes[:100]})
         existing = self.state.reservations.get(self.shape)
         owner = reserved_for(self.state, existing, self.shape) if existing is not None else None
         self.is_own = owner is not None and item_key(owner) == item_key(self.entry)
@@ -308,18 +333,50 @@ class _Examination:
             self.reservation = existing
             self.holders = holders_for(self.state, existing, self.visibility, self.now_ms) or self.holders
             nodes = list(dict.fromkeys(place.node for place in existing.places))
-            facts = {"nodes": nodes[:100], "start_at_ms": _timestamp_or_zero(existing.start_at_ms)}
-            detail = f"has a reservation on {some(nodes)}; {self._start_text(existing)}"
-            return Check(name="reservation", verdict="pass", detail=detail, facts=facts)
+            detail = f"has a reservation on {some(nodes)}"
+            return Check(name="reservation", verdict="pass", detail=detail, facts={"nodes": nodes[:100]})
         if self.block is not None:
             return Check(name="reservation", verdict="pass", detail="no reservation while it is waiting for quota")
         self.reservation = self._forecast()
         if self.reservation is not None and not self.holders:
             self.holders = holders_for(self.state, self.reservation, self.visibility, self.now_ms)
-        when = self._start_text(self.reservation) if self.reservation else "start time unknown"
-        facts = {"start_at_ms": _timestamp_or_zero(self.reservation.start_at_ms)} if self.reservation else {}
-        detail = f"no reservation, because {self._why_no_reservation(owner)}; {when}"
-        return Check(name="reservation", verdict="pass", detail=detail, facts=facts)
+        when = "" if self.reservation else "; start time unknown"
+        detail = f"no reservation, because {self._why_no_reservation(owner)}{when}"
+        return Check(name="reservation", verdict="pass", detail=detail)
+
+    def _own_hold(self) -> Hold | None:
+        """Return the hold that protects the item from starvation, unless it is already preempting other gangs."""
+        hold: Hold | None = self.state.ready_queue.holds.get(self.lane)
+        head = head_of(self.state, self.lane) if hold is not None else None
+        is_own = head is not None and item_key(head.entry) == item_key(self.entry)
+        return hold if is_own and self._own_preemption() is None else None
+
+    def _own_preemption(self) -> Reservation | None:
+        """Return the reservation of the preemption that makes room for the item, if there is one."""
+        found: Reservation | None = self.state.reservations.get(self.shape)
+        owner = reserved_for(self.state, found, self.shape) if found is not None and found.victims else None
+        return found if owner is not None and item_key(owner) == item_key(self.entry) else None
+
+    def _with_start(self, check: Check) -> Check:
+        """Add the start time to the reservation check. A gang that preempts others need not wait for their end."""
+        if self.reservation is None or self.can_preempt_later:
+            return check
+        plan, is_first = self.reservation, self.ahead is not None and self.ahead.position == 1
+        earliest = self._forecast() if self.is_own and not plan.victims else None
+        if earliest is not None and earliest.start_at_ms < plan.start_at_ms:
+            # Resources will be free sooner than planned, but backfilled gangs may use them until the planned time.
+            plan, is_first = earliest, False
+        self.start = start_forecast(
+            self.state,
+            self.subject,
+            plan,
+            self.visibility,
+            self.now_ms,
+            is_first=is_first,
+            is_own=self.is_own,
+        )
+        facts = {**check.facts, "start_at_ms": self.start.at_ms}
+        return replace(check, detail=f"{check.detail}; {self.start.text}", facts=facts)
 
     def _is_held(self) -> bool:
         """Return whether the scheduler has found that starting this gang would delay another gang's reservation.
@@ -337,16 +394,18 @@ class _Examination:
         """
         policy = self.state.policy
         if self.is_own:
-            return "gangs ahead of it took the reserved resources"
+            return "other gangs took the reserved resources"
         if owner is not None:
-            return f"{self.visibility.entry(self.state, owner)} is ahead of it with the same resource request"
+            return f"{self.visibility.entry(self.state, owner)} holds the one for this resource request"
         if not policy.backfill:
             return "backfill is disabled"
         count = self.state.max_reservations
         if len(self.state.reservations) >= count:
             if count > 1:
-                return f"only {count} gangs can reserve nodes at a time, and gangs ahead of it have done so"
-            return "only one gang can reserve nodes at a time, and a gang ahead of it has done so"
+                return f"only {count} gangs can reserve nodes at a time, and others have done so"
+            return "only one gang can reserve nodes at a time, and another has done so"
+        if len(self.state.ready_queue.shapes) > 1:
+            return "the scheduler has not reserved nodes for this resource request"
         return "no other pending work could overtake it"
 
     def _forecast(self) -> Reservation | None:
@@ -355,30 +414,6 @@ class _Examination:
             return None
         with state.allocations.trial():  # discard the end times computed here, so that they do not affect scheduling
             return reserve_before_expiry(state, self.entry, self.shape, self.domains, models, self.now_ms)
-
-    def _start_text(self, reservation: Reservation) -> str:
-        """Describe the expected start time of a reservation and what the estimate is based on."""
-        state = self.state
-        if reservation.victims:
-            when = time_until_text(reservation.start_at_ms, self.now_ms)
-            return f"starts {when} at the latest, once the preempted gangs have stopped"
-        running = [attempt for attempt in reservation.counts_on if state.is_live(attempt)]
-        if reservation.start_at_ms >= FOREVER_MS:
-            unknown = [self.visibility.attempt(state, attempt) for attempt in running if not basis_of(state, attempt)]
-            left = max(0, state.policy.overtakes_count - (state.ready_queue.admitted_count - reservation.made_at_count))
-            overtakes = f"; at most {counted(left, 'more gang')} may overtake it" if left and self.is_own else ""
-            return f"start time unknown (no duration estimate for {some(unknown) or 'the running tasks'}){overtakes}"
-        names = [self.visibility.attempt(state, attempt) for attempt in running]
-        sources = [
-            "past" if source == "learnt" else source for attempt in running if (source := basis_of(state, attempt))
-        ]
-        basis = f" (based on {' and '.join(dict.fromkeys(sources))} durations)" if sources else ""
-        when = time_until_text(reservation.start_at_ms, self.now_ms)
-        late = ""
-        if reservation.late_nodes:
-            late = f"; postponed because a task on {some([*reservation.late_nodes])} ran longer than expected"
-        ends = f"{some(names)} {'end' if len(names) > 1 else 'ends'}" if names else "the running tasks end"
-        return f"expected to start {when}, when {ends}{basis}{late}"
 
     def _held_back(self) -> Check:
         """Check whether the item, which fits now, must wait so that it does not delay a gang ahead of it.
@@ -395,6 +430,9 @@ class _Examination:
             if (shape is not self.shape or not is_usable_by(other, self.lane))
             and (other.victims or self._is_before(other, candidate))
         ]
+        holds = binding_holds(state, self.lane, self.live.row.priority)
+        starving = [hold.reservation for hold in holds]
+        others += starving
         delayed = conflicts(state, others, self.places, subject.ask)
         duration_ms = self.lane.kind.duration_ms
         ends_at_ms = self.now_ms + duration_ms if duration_ms else FOREVER_MS
@@ -404,12 +442,22 @@ class _Examination:
             not delayed
             or find_unreserved_places(state, others, self.shape, size, self.domains, self._models(size)) is not None
         ):
-            return Check(name="reservation", verdict="pass", detail="would not delay any reservation")
+            requested = amounts_on(subject.ask, size, state.models_of(self.places, subject.ask))
+            block = reserved_quota_block(state, others, self.tenant, requested)
+            block = block or held_quota_block(state, holds, self.tenant, requested, ends_at_ms)
+            if block is None:
+                return Check(name="reservation", verdict="pass", detail="would not delay any reservation")
+            detail = f"held back: the {block.resource} quota that it needs is set aside for another gang"
+            return Check(name="reservation", verdict="wait", detail=detail)
         first = delayed[0]
         gang = self.visibility.entry(state, first.entry)
-        if first.start_at_ms < FOREVER_MS:
+        if first.start_at_ms < FOREVER_MS and first not in starving:
             gang += f" (due to start {time_until_text(first.start_at_ms, self.now_ms)})"
-        if not duration_ms:
+        if first in starving:
+            detail = f"held back: {gang} has waited so long that the scheduler is holding the nodes for it"
+        elif first.victims:
+            detail = f"held back: the free resources are needed by {gang}, for which other gangs are being preempted"
+        elif not duration_ms:
             detail = f"held back: it has no duration estimate, so starting it now could delay {gang}"
         elif FOREVER_MS in (first.start_at_ms, ends_at_ms):
             detail = f"held back: starting it now could delay {gang}, whose start time is unknown"
@@ -441,8 +489,8 @@ class _Examination:
     def _preemption(self) -> Check:
         """Report the gangs that are being preempted for the item, or explain why there are none."""
         detail = "" if self.is_brief else self._why_no_preemption()
-        own = self.state.reservations.get(self.shape)
-        if own is not None and own.victims and item_key(own.entry) == item_key(self.entry):
+        own = self._own_preemption()
+        if own is not None:
             victims = [self.visibility.attempt(self.state, who) for who in own.victims if self.state.is_live(who)]
             when = time_until_text(own.start_at_ms, self.now_ms)
             verb = "is" if len(victims) == 1 else "are"
@@ -460,15 +508,19 @@ class _Examination:
         if len(state.allocations) > MAX_ACTIVE_ATTEMPTS or not may_preempt(state, self.shape, self.live):
             return f"cannot preempt other gangs: {self._why_no_victims()}"
         if block is None and self.reservation is None:
-            return "it would not fit even if all running gangs were preempted"
+            return "it would not fit on the usable nodes even if all running gangs were preempted"
         if self._starts_soon():
-            return f"not needed: it starts within {duration_text(policy.patience_ms)} anyway"
+            return f"not yet: enough resources should become free within {duration_text(policy.patience_ms)}"
         candidate = candidate_of(state, self.lane, self.entry)
         is_dirty = state.ready_queue.is_dirty
-        victims = choose_victims(state, candidate, self.live, self.domains, block, self.now_ms)
+        victims = choose_victims_around_holds(state, candidate, self.live, self.domains, block, self.now_ms)
         state.ready_queue.is_dirty = is_dirty  # an explanation must not trigger a scheduling cycle
+        if victims is None and next_unprotected_ms(state, self.now_ms):
+            self.can_preempt_later = True
+            return "not yet: some running gangs have not reached the minimum run time that protects them"
         if victims is None:
             return "the gangs that it may preempt would not free enough resources or are about to end"
+        self.can_preempt_later = True
         return "it will preempt other gangs when its turn comes"
 
     def _why_no_victims(self) -> str:
@@ -481,14 +533,16 @@ class _Examination:
         return reason + (", and its project has no lower-priority work" if self.state.policy.preempt == "all" else "")
 
     def _starts_soon(self) -> bool:
-        """Return whether the item is expected to start within `policy.patience_ms` without preemption."""
+        """Return whether the item is expected to start without preemption before its patience runs out."""
         state = self.state
-        if self.block is None:
-            reservation = self.reservation
-            return reservation is not None and reservation.start_at_ms <= self.now_ms + state.policy.patience_ms
+        deadline_ms = patience_deadline_ms(state, self.lane, self.entry, self.now_ms)
+        if self.block is None or deadline_ms <= self.now_ms:
+            return self.reservation is not None and self.reservation.start_at_ms <= deadline_ms
         with state.allocations.trial():  # discard the end times computed here, as `_forecast` does
             return bool(
-                defer_preemption_until_ms(state, self.shape, self.tenant, self.domains, self.block, self.now_ms)
+                defer_preemption_until_ms(
+                    state, self.shape, self.tenant, self.domains, self.block, self.now_ms, deadline_ms
+                )
             )
 
 
@@ -501,9 +555,10 @@ def _pluralize(phrase: str) -> str:
 def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
     """Wrap a queue entry in a `Candidate`, whose `urgency` can be compared to see which gang is scheduled first.
 
-    `lane` is the sub-queue that holds the entry. Any priority that the gang has gained by waiting is ignored.
+    `lane` is the sub-queue that holds the entry.
     """
-    return Candidate(path_of(state, lane.branch), entry[ENTRY_RANK], entry, 0, lane)
+    bonus = bonus_of(state, lane)
+    return Candidate(path_of(state, lane.branch), entry[ENTRY_RANK] - (bonus.of(entry) if bonus else 0), entry, 0, lane)
 
 
 def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None:
@@ -522,7 +577,3 @@ def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None
         default=None,
     )
     return ahead.entry if ahead is not None else None
-
-
-def _timestamp_or_zero(at_ms: int) -> int:
-    return at_ms if at_ms < FOREVER_MS else 0

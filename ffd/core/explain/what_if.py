@@ -33,7 +33,6 @@ from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import BYTES, COUNTS, RESOURCES, parse_amount
 from ffd.core.scheduler.backfill import affinity_domains, fulfil, register_preemption
 from ffd.core.scheduler.cycle import Cycle
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import PendingItem, Visibility
 from ffd.core.scheduler.placement import ANY, find_places
 from ffd.core.scheduler.proposal import Proposal
@@ -97,13 +96,12 @@ def try_changes(state: State, it: PendingItem, changes: Changes, sight: Visibili
             return started
         results = examine(state, changed, sight, now_ms)
     check = results.check(results.reason)
-    start_ms = results.reservation.start_at_ms if results.reservation else FOREVER_MS
     return WhatIfPage(
         changes=changes.texts,
         outcome="waits",
         check=results.reason,
         detail=check.detail if check else "gangs ahead of it would take the freed resources",
-        start_at_ms=start_ms if start_ms < FOREVER_MS else 0,
+        start_at_ms=results.start_at_ms,
     )
 
 

@@ -6,6 +6,7 @@ can be a lower bound.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
@@ -21,8 +22,9 @@ from ffd.core.queue.groups import (
     item_key,
 )
 from ffd.core.quota.fair_share import BILLION
+from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, entry_of
-from ffd.core.scheduler.queue_order import bonus_of, key_of
+from ffd.core.scheduler.queue_order import bonus_of, key_of, own_key_of
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
 
@@ -94,25 +96,38 @@ def ahead_of(state: State, lane: Lane, it: PendingItem, sight: Visibility) -> Qu
 
 
 def _tenants_ahead(state: State, lane: Lane, visibility: Visibility) -> tuple[list[TenantAhead], int, bool]:
+    """List the tenants that go first, at every level of the tree. Return (visible tenants, hidden count, is exact).
+
+    At each level, the competitors are a tenant's children and the gangs that were submitted to the tenant itself.
+    """
     tenants: list[TenantAhead] = []
     hidden, is_exact = 0, True
-    current = lane.branch
-    while current.parent is not None:
-        own_key = key_of(state, current)
-        siblings = islice(current.parent.tenant.children.values(), MAX_TENANTS_EXAMINED)
-        is_exact = is_exact and len(current.parent.tenant.children) <= MAX_TENANTS_EXAMINED
-        for tenant in siblings:
-            branches = state.ready_queue.branches.get(tenant.path)
-            if tenant is current.tenant or not branches or not tenant.is_open:
-                continue
-            key = min(key_of(state, branch) for branch in branches.values())
-            if key < own_key and any(has_work(state, branch) for branch in branches.values()):
+    child: Branch | None = None
+    parent: Branch | None = lane.branch
+    while parent is not None:
+        own = parent.tenant if child is None else child.tenant
+        own_key = own_key_of(state, own) if child is None else key_of(state, child)
+        is_exact = is_exact and len(parent.tenant.children) <= MAX_TENANTS_EXAMINED
+        for tenant, key in _competitors(state, parent.tenant):
+            if tenant is not own and key < own_key:
                 if visibility.tenant(tenant.path):
-                    tenants.append(_compare_tenants(tenant.label, current.tenant.label, key, own_key))
+                    tenants.append(_compare_tenants(tenant.label, own.label, key, own_key))
                 else:
                     hidden += 1
-        current = current.parent
+        child, parent = parent, parent.parent
     return tenants, hidden, is_exact
+
+
+def _competitors(state: State, parent: Tenant) -> Iterator[tuple[Tenant, Key]]:
+    """Yield each child with pending gangs, and the parent itself if it has some of its own, with their sort keys."""
+    branches = state.ready_queue.branches
+    for tenant in islice(parent.children.values(), MAX_TENANTS_EXAMINED):
+        keys = [key_of(state, branch) for branch in branches.get(tenant.path, {}).values() if has_work(state, branch)]
+        if keys:
+            yield tenant, min(keys)
+    lanes = (branch.lane for branch in branches.get(parent.path, {}).values())
+    if parent.children and any(lane is not None and lane.head(state, None) is not None for lane in lanes):
+        yield parent, own_key_of(state, parent)
 
 
 def _compare_tenants(tenant: str, own: str, key: Key, own_key: Key) -> TenantAhead:
@@ -151,6 +166,12 @@ def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int,
                 by_order += other[ENTRY_RANK] == rank
                 by_aging += other[ENTRY_RANK] > rank
     return by_priority, by_order, by_aging, budget > 0
+
+
+def current_entry(state: State, lane: Lane, it: PendingItem) -> Entry:
+    """Return the item's queue entry, which records how long it has waited, or a new entry if it cannot be found."""
+    entry = entry_of(state, it, lane)
+    return _find_entry(lane, entry, it.key) or entry
 
 
 def _find_entry(lane: Lane, entry: Entry, key: tuple[int, int, int]) -> Entry | None:

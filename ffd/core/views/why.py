@@ -17,7 +17,6 @@ from ffd.core.explain.what_if import HYPOTHETICAL_NODE_PREFIX, parse_changes, su
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import Check, Explain, HolderPage, WaitPage, WhatIfPage
 from ffd.core.scheduler.demand import scale_up_text
-from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, label, subject_of, time_until_text
 from ffd.core.spec import Need
 from ffd.core.state.apply import State
@@ -301,7 +300,6 @@ def _waiting_page(
     cause: Cause | None,
 ) -> Explain:
     check = results.check(results.reason)
-    start_ms = results.reservation.start_at_ms if results.reservation else FOREVER_MS
     is_blocked = check is not None and check.verdict == "wait" and results.reason in CONTENTION_REASONS
     holders = results.holders if is_blocked else ()
     headline = check.detail if check else "nothing is blocking it, so it is about to start"
@@ -317,7 +315,8 @@ def _waiting_page(
         cause=cause,
         tail=cause.tail if cause else "",
         reason=results.reason,
-        start_at_ms=start_ms if start_ms < FOREVER_MS else 0,
+        start_at_ms=results.start_at_ms,
+        is_lower_bound=results.is_lower_bound,
         holders=holders,
         what_ifs=what_ifs,
     )
@@ -335,7 +334,11 @@ def _hints(
         if page.outcome == "starts":
             yield f"would start now with {' and '.join(page.changes)}{_where(page)}"
         elif page.outcome == "waits":
-            when = f"; expected to start {time_until_text(page.start_at_ms, now_ms)}" if page.start_at_ms else ""
+            when = (
+                f"; it could start {time_until_text(page.start_at_ms, now_ms)} at the earliest"
+                if page.start_at_ms
+                else ""
+            )
             check = page.check or "order"
             yield f"with {' and '.join(page.changes)} it would still wait ({check}): {page.detail}{when}"
         else:

@@ -3,9 +3,14 @@
 For a task without `timeout.run`, the estimate is the moving average of its earlier run times, or 0 if unknown. The task
 may run longer than this estimate.
 
-For a task with `timeout.run`, ffd averages the fraction of the timeout that earlier attempts used. For example, if
-attempts with a 1h timeout took 30m, an attempt with a 10h timeout is expected to take 5h. This handles tasks that share
-a name but declare different sizes. The timeout remains a hard upper bound.
+For a task with `timeout.run`, ffd keeps two averages: the run time, and the fraction of the timeout that was used. They
+agree until the timeout changes. Suppose that attempts with a 1h timeout took 30m, and the next one has a 10h timeout:
+
+* By default it is expected to take 30m too, because users often raise a timeout without changing the work.
+* It is expected to take 5h if the fraction has predicted recent attempts better. This handles tasks that share a name
+  but declare different sizes.
+
+The timeout remains a hard upper bound.
 
 Each estimate is stored as a row with its sample count and average. When the table is full, the oldest estimate is
 evicted. Estimates affect only the order in which tasks start.
@@ -24,6 +29,11 @@ SMOOTHING_SAMPLES: Final = 10  # after this many samples, each new sample has a 
 FULL_TIMEOUT: Final = 1_000_000_000  # the fixed-point value for 100% of a timeout
 FRACTION_SUFFIX: Final = "%"  # marks the names of estimates that are fractions of a timeout
 REORDER_DIVISOR: Final = 4  # reorder the queue when an average changes by more than 1/4
+
+MAX_LEAD: Final = 3  # how many predictions one average can be ahead of the other
+
+# For a task with a timeout: (average run time, how many more recent attempts the fraction has predicted better).
+RunTime = tuple[int, int]
 
 UNKNOWN: Final[dict[str, DurationEstimate]] = {}
 NO_QUEUE_MEANS: Final[dict[str, int]] = {}
@@ -57,7 +67,7 @@ class DurationEstimates:
     each estimate, which is updated only when the estimate changes significantly.
     """
 
-    __slots__ = ("_estimates", "_max_entries", "_queue_means", "_slots", "next_sequence")
+    __slots__ = ("_estimates", "_max_entries", "_queue_means", "_slots", "next_sequence", "run_times")
 
     def __init__(self, bound_count: int) -> None:
         self._max_entries = bound_count
@@ -65,12 +75,14 @@ class DurationEstimates:
         self._estimates: dict[str, dict[str, DurationEstimate]] = {}
         self._queue_means: dict[str, dict[str, int]] = {}
         self.next_sequence = 0
+        self.run_times: dict[str, RunTime] = {}  # by the name of the estimate
 
     def copied(self) -> DurationEstimates:
         """Return an independent copy of the current estimates."""
         copy = DurationEstimates(self._max_entries)
         for estimate in self:
             copy.load(estimate)
+        copy.run_times = dict(self.run_times)
         return copy
 
     def observe(self, series: str, task: Task, ran_ms: int) -> tuple[int, DurationEstimate] | None:
@@ -81,8 +93,25 @@ class DurationEstimates:
         declared_ms = task.timeouts.run_ms
         if ran_ms < MIN_SAMPLE_MS and (not declared_ms or self.duration_ms(series, task) < MIN_SAMPLE_MS):
             return None
-        sample = max(1, ran_ms * FULL_TIMEOUT // declared_ms) if declared_ms else ran_ms
-        return self.learn(series, estimate_key(task.name, declared_ms), sample)
+        if not declared_ms:
+            return self.learn(series, task.name, ran_ms)
+        key = estimate_key(task.name, declared_ms)
+        before = self.get(series, key)
+        update = self.learn(series, key, max(1, ran_ms * FULL_TIMEOUT // declared_ms))
+        self.run_times[update[1][1]] = (
+            (ran_ms, 0) if before is None else self._next_run_time(before, declared_ms, ran_ms)
+        )
+        return update
+
+    def _next_run_time(self, before: DurationEstimate, declared_ms: int, ran_ms: int) -> RunTime:
+        """Add a run time to its average, and score which of the two averages predicted it better."""
+        _sequence, name, count, fraction = before
+        scaled_ms = estimate_ms(declared_ms, fraction)
+        mean_ms, lead = self.run_times.get(name, (scaled_ms, 0))
+        unscaled_ms = min(mean_ms, declared_ms)
+        if abs(scaled_ms - mean_ms) * REORDER_DIVISOR > mean_ms:  # similar predictions prove nothing
+            lead += 1 if abs(scaled_ms - ran_ms) <= abs(unscaled_ms - ran_ms) else -1
+        return mean_ms + (ran_ms - mean_ms) // min(count + 1, SMOOTHING_SAMPLES), max(-MAX_LEAD, min(MAX_LEAD, lead))
 
     def learn(self, series: str, task: str, sample: int) -> tuple[int, DurationEstimate]:
         """Add a sample to a task's moving average. Return the estimate's row number in the store and its new value.
@@ -107,6 +136,12 @@ class DurationEstimates:
         self._insert(series, task, learnt)
         self.refresh_queue_mean(series, task)  # nothing is queued yet, so no reordering is needed
 
+    def load_run_time(self, name: str, run_time: RunTime) -> None:
+        """Restore the stored run time of the estimate `name`, unless the estimate has been evicted."""
+        series, _, task = name.rpartition("/")
+        if self.get(series, task) is not None:
+            self.run_times[name] = run_time
+
     def _insert(self, series: str, task: str, estimate: DurationEstimate) -> int:
         sequence = estimate[0]
         slot = sequence % self._max_entries
@@ -126,6 +161,7 @@ class DurationEstimates:
         """
         existing = self.get(series, task)
         if existing is not None and existing[0] % self._max_entries == slot:
+            self.run_times.pop(existing[1], None)
             for index in (self._estimates, self._queue_means):
                 tasks = index.get(series, {})
                 tasks.pop(task, None)
@@ -148,7 +184,10 @@ class DurationEstimates:
         estimate = self.get(series, estimate_key(task.name, declared_ms))
         if estimate is None:
             return estimate_ms(declared_ms, 0)
-        _sequence, _name, _count, mean = estimate
+        _sequence, name, _count, mean = estimate
+        run_time = self.run_times.get(name) if declared_ms else None
+        if run_time is not None and run_time[1] <= 0:
+            return max(1, min(run_time[0], declared_ms))
         return estimate_ms(declared_ms, mean)
 
     def basis(self, series: str, task: Task) -> Literal["", "declared", "learnt"]:

@@ -84,7 +84,8 @@ def explanation_lines(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -
     if page.start_at_ms:
         left_ms = page.start_at_ms - now_ms
         expected = f"at {terminal.clock(page.start_at_ms)}, in {terminal.duration(left_ms)}" if left_ms > 0 else "now"
-        yield state_styles.line("expected to start ", (expected, state_styles.BOLD))
+        label = "earliest possible start: " if page.is_lower_bound else "expected to start "
+        yield state_styles.line(label, (expected, state_styles.BOLD))
     if page.checks:
         yield Text("")
         yield from table(page.checks, CHECKS, now_ms)

@@ -19,7 +19,7 @@ expected:
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         wait    needs 3 x (8 GPUs): 0 of 3 replicas fit now; short by 3 replicas (24 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
-    reservation   pass    no reservation, because gangs ahead of it took the reserved resources; expected to start in 3h, when runs.1/a, urgent.1/a end (based on declared durations)
+    reservation   pass    no reservation, because other gangs took the reserved resources; expected to start in 3h, when runs.1/a, urgent.1/a end (based on declared durations)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
   - would start now with nodes=+4x8:H100

@@ -1,0 +1,141 @@
+"""Check the statements of `ffd why` against each other, and against what the scheduler does afterwards.
+
+Every task runs for exactly its declared time and nothing new arrives, so a forecast has no excuse for being wrong.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core.commands import Drain, SetQuota, SetTenant
+from ffd.core.model import AttemptId, Node
+from ffd.core.pages import Explain
+from ffd.core.policy import Policy
+from ffd.core.reports import Poke
+from ffd.core.spec import Gang, Timeouts
+from ffd.core.views.why import explain
+from ffd.testing.builders import gpus, nodes, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+
+MINUTE_MS, HOUR_MS = 60_000, 3_600_000
+SEEDS = [*range(14), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(14, 300))]
+
+
+def exact_cluster(inventory: tuple[Node, ...], policy: Policy | None = None) -> Cluster:
+    def behave(attempt: AttemptId, rank: int) -> Behaviour:
+        timeout_ms = world.state.workflows[attempt.workflow].dag.tasks[attempt.task].timeouts.run_ms
+        return Behaviour(start_ms=0, stop_ms=0, run_ms=timeout_ms - 1)
+
+    world = Cluster(inventory, behave, policy=policy, now_ms=HOUR_MS, is_checked=False)
+    return world
+
+
+def busy_cluster(seed: int) -> Cluster:
+    rng = Random(seed)
+    inventory = tuple(Node(f"n{k}", rng.choice(["H100", "H100", "A100"]), 4) for k in range(rng.randint(2, 5)))
+    policy = Policy(reservations_count=rng.choice([1, 1, 2]), aging_admissions_count=rng.choice([1, 100]))
+    if rng.random() < 0.5:
+        policy = replace(policy, starvation_ms=HOUR_MS, overtakes_count=1, min_runtime_ms=rng.choice([0, HOUR_MS]))
+    world = exact_cluster(inventory, policy)
+    world.send(SetTenant(tenant="a", user_fair_share=rng.random() < 0.2))
+    if rng.random() < 0.2:
+        world.send(Drain(nodes=("n0",), at_ms=world.now_ms + 12 * HOUR_MS))
+    projects = rng.choice([["a"], ["a", "b"], ["a", "a/x", "a/y", "b"]])
+    for project in projects:
+        if rng.random() < 0.3:
+            quota = {"nominal": rng.choice([4_000, 8_000]), "borrow_max": rng.choice([0, None])}
+            world.send(SetQuota(tenant=project, changes={"gpus": quota}))
+    priorities = rng.choice([[500], [500, 500, 501, 700]])
+    for number in range(rng.randint(8, 24)):
+        gang = rng.choice([Gang(), Gang(), Gang(2), Gang(3), Gang(3, min_replicas=1, wait_ms=HOUR_MS)])
+        request = gpus(rng.choice([1, 2, 4]), *rng.choice([(), (), ("H100",)]))
+        timeouts = Timeouts(run_ms=rng.choice([20, 45, 180, 600]) * MINUTE_MS)
+        job = spec(task("t", resources=request, gang=gang, timeouts=timeouts), name=f"job{number}")
+        world.send(submit(job, project=rng.choice(projects), priority=rng.choice(priorities), by=rng.choice("uv")))
+        world.run(rng.choice([1_000, 1_000, 7 * MINUTE_MS, 50 * MINUTE_MS]))
+    world.send(Poke())
+    return world
+
+
+def answers(world: Cluster) -> dict[int, Explain]:
+    pending = [key for key, live in world.state.workflows.items() if live.tasks["t"].items[0].state == "ready"]
+    return {workflow: explain(world.state, workflow, "t", 0, world.now_ms) for workflow in pending}
+
+
+def contradictions(page: Explain, pending_count: int) -> Iterator[str]:
+    lines = {check.name: check.detail for check in page.checks}
+    text = " | ".join(lines.values())
+    says_expected = "expected to start" in text or "expected start" in text
+    if page.position == 1 and "ahead of it" in text:
+        yield "it is next in line, yet a gang is ahead of it"
+    if page.position != 1 and says_expected:
+        yield "the expected start ignores the queue"
+    if "not before" in text and ("it will preempt" in text or "anyway" in text):
+        yield "the lower bound conflicts with the line about preemption"
+    if "no other pending work" in text and "held back" in text:
+        yield "it is held back by work that does not exist"
+    if page.reason in ("", "order"):
+        yield "nothing blocks it, although the scheduler is idle"
+    if ("at the latest" in text) != (page.reason == "preemption"):
+        yield "the lines disagree on whether gangs are being preempted for it"
+    if page.position > pending_count:
+        yield "more gangs are ahead of it than are pending"
+    if bool(page.start_at_ms) != (says_expected or "not before" in text or "at the latest" in text):
+        yield "the text and start_at_ms disagree"
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_lines_never_contradict_each_other(seed: int) -> None:
+    world = busy_cluster(seed)
+    for _ in range(4):
+        pages = answers(world)
+        for page in pages.values():
+            assert not list(contradictions(page, len(pages))), page.checks
+        assert not pages or sum(page.position == 1 for page in pages.values()) == 1, "exactly one gang is next in line"
+        world.run(3 * HOUR_MS)
+        world.send(Poke())
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_start_times_come_true(seed: int) -> None:
+    world = busy_cluster(seed)
+    pages, seen_count = answers(world), len(world.event_log)
+    world.run()
+    for workflow, page in pages.items():
+        is_disturbed = False  # a later preemption changes the end times that the forecast was based on
+        for at_ms, event in world.event_log[seen_count:] if page.start_at_ms else ():
+            is_disturbed |= isinstance(event, ev.AttemptStopping)
+            if isinstance(event, ev.ItemAdmitted) and event.attempt.workflow == workflow:
+                text, late_ms = " ".join(check.detail for check in page.checks), at_ms - page.start_at_ms
+                assert "not before" in text or late_ms < 1_000, text
+                assert "at the latest" in text or is_disturbed or late_ms > -1_000, text
+                break
+
+
+def test_sixth_job_is_not_told_the_start_of_the_second() -> None:
+    world = exact_cluster(nodes(1, gpu_count=8))
+    job = submit(spec(task("t", resources=gpus(8), timeouts=Timeouts(run_ms=HOUR_MS))))
+    world.send(job, job)
+    world.run(1_000)
+    assert "expected to start in 59m59s" in answers(world)[2].checks[-2].detail
+    world.send(job, job, job, job)
+    second, *_, sixth = answers(world).values()
+    assert "expected to start in 59m59s" in second.checks[-2].detail and not second.is_lower_bound
+    assert "not before 59m59s from now" in sixth.checks[-2].detail and sixth.is_lower_bound
+
+
+def test_raising_a_timeout_does_not_stretch_the_learned_duration() -> None:
+    world = Cluster(nodes(1, gpu_count=1), {"t": Behaviour(start_ms=0, run_ms=3_000)}, now_ms=HOUR_MS)
+    for timeout_ms in (MINUTE_MS, 24 * HOUR_MS, 24 * HOUR_MS):
+        job = submit(spec(task("t", resources=gpus(1), timeouts=Timeouts(run_ms=timeout_ms))))
+        world.send(job, job)
+        world.run(1)
+        (page,) = answers(world).values()
+        assert page.start_at_ms - world.now_ms == (MINUTE_MS if timeout_ms == MINUTE_MS else 3_000) - 1
+        world.run()
+        world.restart()
