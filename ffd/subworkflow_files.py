@@ -71,7 +71,7 @@ def _used_names(text: bytes) -> list[str]:
         name = (match[1] or match[2] or match[3]).decode("utf-8", "replace")
         if match[1]:
             name = _ESCAPE.sub(lambda escape: chr(int(escape[1] or escape[2] or "2f", 16)), name)
-        if name.endswith(ENDINGS) and not _UNUSABLE.search(name):
+        if name.lower().endswith(ENDINGS) and not _UNUSABLE.search(name):
             names.append(name)
     return names
 

@@ -98,6 +98,9 @@ def read_params(path: str | None) -> dict[str, Any]:
         raise click.UsageError(f"{source.filename}: expected a map of parameters")
     diagnostics = Diagnostics(parsed.locate, WARNINGS_COUNT)
     diagnostics.warn_of_numbers(parsed.mapping, ())
+    for name, value in parsed.mapping.items():
+        if isinstance(value, str):
+            diagnostics.warn_of_quotes(value, (name,))
     for text in render_diagnostics(source, diagnostics.sorted_warnings()):
         terminal.say(f"warning: {text}")
     return parsed.mapping

@@ -1,4 +1,4 @@
-"""Explain what became of the first submission when an idempotency key is used again.
+"""Explain the outcome of the first submission when an idempotency key is used again.
 
 The core remembers only a digest and a workflow ID for each key. The details come from the first workflow, which may
 have ended or been deleted since.

@@ -11,9 +11,14 @@ from typing import Any
 import msgspec
 
 from ffd.core.document import Nowhere, Path
-from ffd.source.tree import Builder, Positions
+from ffd.source.tree import FENCE_HINT, Builder, Positions
 
 _TOKEN = re.compile(r'[ \t\r\n]*(?:("[^"\\]*(?:\\.[^"\\]*)*")|([{}\[\],:])|([^\s{}\[\],:"]+)|(.))', re.DOTALL)
+_HINTS = (  # How the text at the position of an error starts, and what to do about it.
+    (("```",), FENCE_HINT),
+    (("//", "/*", "#"), "JSON has no comments: remove the comment, or use YAML"),
+    (("NaN", "Infinity", "-Infinity"), "JSON allows only finite numbers"),
+)
 _BYTE = re.compile(r"\(byte (\d+)\)")
 
 
@@ -80,4 +85,5 @@ def report_syntax_error(data: bytes, text: str, error: msgspec.DecodeError, buil
     message = _BYTE.sub("", message).removeprefix("JSON is malformed: ").strip()
     if "truncated" in message:
         message = "unexpected end of file"
-    builder.fault(f"invalid JSON: {message}", min(offset, max(len(text) - 1, 0)))
+    hint = next((hint for starts, hint in _HINTS if text.startswith(starts, offset)), "")
+    builder.fault(f"invalid JSON: {message}", min(offset, max(len(text) - 1, 0)), hint)

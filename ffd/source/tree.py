@@ -15,6 +15,7 @@ import msgspec
 
 from ffd.core.document import DocumentLimits, Fault, Path, show_path
 
+FENCE_HINT = "remove the ``` lines, which mark a code block in Markdown"
 WRAP_COLUMN = 80  # YAML libraries wrap a long string at the first space after this column.
 _JOINED_BREAK = re.compile(r"(?<=\S)[ \t]*\r?\n(?![ \t]*\r?\n)")  # A line break that no blank line follows.
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from ffd.source.tree import Builder, ParseAborted
+from ffd.source.tree import FENCE_HINT, Builder, ParseAborted
 
 _INT = re.compile(r"[-+]?[0-9]+", re.ASCII)
 _OCTAL = re.compile(r"0o[0-7]+", re.ASCII)
@@ -99,7 +99,9 @@ def read_yaml(text: str, builder: Builder) -> None:
             raise builder.too_deep(offset) from None  # libyaml reads ahead and can reach its own limit first.
         context = f" {error.context}" if error.context else ""
         hint = next((hint for start, hint in _HINTS if start in problem), "")
-        if _COLON_IN_EXPRESSION.match(text, text.rfind("\n", 0, offset) + 1):
+        if text.startswith("```", offset):
+            hint = FENCE_HINT
+        elif _COLON_IN_EXPRESSION.match(text, text.rfind("\n", 0, offset) + 1):
             hint = "quote any string that contains `: `, even if the colon is inside ${{ }}"
         elif _TEXT_AFTER_QUOTES.match(text, text.rfind("\n", 0, offset) + 1):
             hint = "a YAML string ends at its closing quote: write `run: |` and put the command on the next line"

@@ -118,3 +118,30 @@ def test_parameter_file_warns_about_numbers_that_lose_digits(capsys: pytest.Capt
     write("params.yaml", "rate: 0.1\nversion: 3.10\n")
     assert read_params("params.yaml") == {"rate": 0.1, "version": 3.1}
     assert capsys.readouterr().err.startswith("warning: params.yaml:2:10: version: this value is parsed as the number")
+
+
+def test_parameter_file_warns_about_curly_quotes(capsys: pytest.CaptureFixture[str]) -> None:
+    write("params.yaml", "model: \u201cbig\u201d\n")
+    read_params("params.yaml")
+    assert "params.yaml:1:8: model: the curly quotes will be included" in capsys.readouterr().err
+
+
+def test_extension_of_a_subworkflow_may_be_upper_case() -> None:
+    write("main.yaml", "tasks: {a: {use: SUB.YAML}}")
+    write("SUB.YAML", SUB)
+    assert scripts(by_cli("main.yaml")) == ["echo größer"]
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "hint"),
+    [
+        ("a.yaml", "```yaml\ntasks: {}\n```\n", "Markdown"),
+        ("a.json", "```json\n{}\n```\n", "Markdown"),
+        ("a.json", '{"name": "é",\n// note\n"tasks": {}}', "no comments"),
+        ("a.json", "// note\n{}", "no comments"),
+        ("a.json", '{"params": {"x": NaN}}', "finite numbers"),
+    ],
+)
+def test_syntax_error_names_a_common_cause(name: str, text: str, hint: str) -> None:
+    write(name, text)
+    assert hint in by_cli(name).faults[0].hint

@@ -1,4 +1,4 @@
-"""Test what a submission is told when its idempotency key has been used before."""
+"""Test the response to a submission whose idempotency key has been used before."""
 
 from __future__ import annotations
 

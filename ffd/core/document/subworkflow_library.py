@@ -92,7 +92,7 @@ def find_document(
     if isinstance(use, dict):
         text = _InlineDocument(use, locate, path)
         return Document(text, place._replace(trail=trail), path)
-    if "${{" in use or "://" in use or "\0" in use or not use.endswith(FILE_EXTENSIONS):
+    if "${{" in use or "://" in use or "\0" in use or not use.lower().endswith(FILE_EXTENSIONS):
         message = f"expected a workflow file such as ./train.yaml, or an inline workflow, got {quote(use)}"
         hint = "the file name must end with .yaml, .yml or .json"
         if "${{" in use or "://" in use:
