@@ -217,6 +217,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     secrets: dict[str, str] = {}  # environment variable -> NAME/KEY of a secret; only the runtime sees the value
     cache: Cache | None = None
     approve: tuple[str, ...] = ()  # approvers as user:NAME or group:NAME; any one suffices; empty if not required
+    preemptible: bool = True  # if False, the task is not preempted as long as its project's nominal quota covers it
 
     @property
     def is_fanout(self) -> bool:

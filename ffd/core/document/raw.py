@@ -160,6 +160,7 @@ class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
     approve: list[str] | UnsetType = UNSET
     artifacts: dict[str, RawArtifact] | UnsetType = UNSET
     use: str | dict[str, Any] | UnsetType = UNSET
+    preemptible: bool | UnsetType = UNSET
 
 
 class RawTtl(Raw, frozen=True, gc=False):

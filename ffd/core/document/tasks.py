@@ -132,6 +132,7 @@ class TaskReader:
             _EMPTY if raw.secrets is UNSET else self._secrets(raw.secrets, env, (*path, "secrets")),
             cache,
             () if raw.approve is UNSET else self._approve(name, raw.approve, (*path, "approve")),
+            raw.preemptible is not False,
         )
 
     # --------------------------------------------------------------------------------------- run, command, call and use
