@@ -97,7 +97,7 @@ class SharedCluster:
 
     def run(self, until_ms: int, *, or_start_of: Job | None = None) -> None:
         while self.world.run(until_ms, steps_count=20) and not (or_start_of and or_start_of.starts):
-            assert self.world.step_count < 50_000, "the scheduler does not come to rest"
+            assert self.world.step_count < 200 + 10 * len(self.jobs), "the scheduler does not come to rest"
 
     def _admitted(self, at_ms: int, event: ev.ItemAdmitted) -> None:
         job = self._by_attempt[event.attempt] = self.world.tags[event.attempt.workflow]

@@ -53,6 +53,7 @@ TASK: Samples = {
     "outputs": ({"o": "int"}, {"outputs"}),
     "checkpoint": (True, {"checkpoint"}),
     "allow_failure": (True, {"allow_failure"}),
+    "preemptible": (False, {"preemptible"}),
     "volumes": ([{"claim": "data", "mount": "/data"}], {"volumes"}),
     "template": ("rdma", {"template"}),
     "secrets": ({"KEY": "wandb"}, {"secrets"}),

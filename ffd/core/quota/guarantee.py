@@ -41,7 +41,7 @@ def claims_of(project: Tenant, requested: Amounts) -> Claims:
     claims: Claims = {}
     strength = NONE
     for level in project.chain() if project.has_quota else ():
-        strength = _strength_at(level, requested, strength, is_pending=True)
+        strength = _strength_at(level, level.usage, requested, strength, is_pending=True)
         if strength and level.parent is not None:
             claims[level.parent] = strength
     return claims
@@ -53,8 +53,13 @@ def guarantee_below(ancestor: Tenant | None, project: Tenant, usage: Amounts) ->
     for level in project.chain():
         if level is ancestor:
             break
-        strength = _strength_at(level, usage, strength, is_pending=False)
+        strength = _strength_at(level, level.usage, usage, strength, is_pending=False)
     return strength
+
+
+def covers(tenant: Tenant, used: Amounts, requested: Amounts) -> bool:
+    """Return whether the tenant's own nominal quotas would fully guarantee `requested` on top of `used`."""
+    return _strength_at(tenant, used, requested, NONE, is_pending=True) == FULL
 
 
 def common_ancestor(first: Tenant, second: Tenant) -> Tenant:
@@ -66,13 +71,13 @@ def common_ancestor(first: Tenant, second: Tenant) -> Tenant:
     raise AssertionError("the tenants have different roots")
 
 
-def _strength_at(level: Tenant, usage: Amounts, inherited: int, *, is_pending: bool) -> int:
+def _strength_at(level: Tenant, used: Amounts, usage: Amounts, inherited: int, *, is_pending: bool) -> int:
     strength = inherited
     for resource, quota in level.row.quotas.items():
         amount = usage.get(resource, 0)
         if not amount:
             continue
-        if level.usage.get(resource, 0) + (amount if is_pending else 0) > quota.nominal:
+        if used.get(resource, 0) + (amount if is_pending else 0) > quota.nominal:
             return NONE
         is_main_resource = resource.startswith("gpus") or "gpus" not in usage
         strength = max(strength, PODS if resource == "pods" else FULL if is_main_resource else SECONDARY)

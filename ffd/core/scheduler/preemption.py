@@ -21,7 +21,17 @@ from collections.abc import Iterator
 from itertools import takewhile
 
 from ffd.core.model import AttemptId, Cause, Place
-from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, NEVER, Branch, Entry, Lane, Shape
+from ffd.core.queue.groups import (
+    ENTRY_ATTEMPT,
+    ENTRY_ITEM,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    NEVER,
+    Branch,
+    Entry,
+    Lane,
+    Shape,
+)
 from ffd.core.quota.admission import QuotaBlock
 from ffd.core.quota.guarantee import FULL, NONE, claims_of
 from ffd.core.quota.tenant_tree import Tenant
@@ -34,7 +44,7 @@ from ffd.core.scheduler.pending_item import label
 from ffd.core.scheduler.placement import model_choices
 from ffd.core.scheduler.queue_order import Candidate
 from ffd.core.scheduler.release_search import ReleaseCandidates, allocation_of
-from ffd.core.scheduler.victim_rules import FAIR_SHARE, LENT, best_claims, quota_models
+from ffd.core.scheduler.victim_rules import FAIR_SHARE, LENT, LOWER_PRIORITY, best_claims, quota_models
 from ffd.core.scheduler.victim_search import Solution, VictimSearch, cost_of
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
@@ -66,7 +76,9 @@ def choose_victims(
                 return None  # The attempts that are already stopping will free enough resources.
             victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
             solution = VictimSearch(simulation, victims).run() if victims else None
-            if solution is not None and _is_acceptable(simulation, solution):
+            if solution is not None and _is_acceptable(
+                simulation, solution, is_rerun=candidate.entry[ENTRY_ATTEMPT] > 0
+            ):
                 solutions.append(solution)
     if not solutions:
         return None
@@ -90,16 +102,33 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     return [*separate, models] if choices == [None] and len(models) > 1 and shape.sizes()[-1] > 1 else separate
 
 
-def _is_acceptable(simulation: SimulatedEviction, solution: Solution) -> bool:
-    """Check that the preemption respects `victims_count`, and that the gang would not be preempted in turn."""
-    state, ask = simulation.state, simulation.shape.ask
+def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, is_rerun: bool) -> bool:
+    """Check that the preemption respects `victims_count` and cannot start a loop (invariant L7).
+
+    The gang must be safe from reclaim. In addition, a victim that is left with a stronger guarantee than the gang could
+    reclaim from a third gang, which could preempt this one in turn. Fair share never stops such a victim. Priority does
+    so only if the gang has not run before (`is_rerun`).
+    """
+    state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
     victims, places = solution
     if not victims or sum(victim[0] != LENT for victim in victims) > state.policy.victims_count:
         return False
+    models = state.models_of(places, ask)
     with simulation.trial():
         for victim in victims:
             simulation.end(victim[4])
-        return is_safe_from_reclaim(state, simulation.tenant, ask, len(places), state.models_of(places, ask))
+        if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+            return False
+        usage = amounts_on(ask, len(places), models)
+        own = claims_of(tenant, usage)
+        state.tenancy.charge(tenant, usage)
+        for rule, _, _, _, attempt in victims:
+            if rule == FAIR_SHARE or (rule == LOWER_PRIORITY and is_rerun):
+                workflow, _, _, released = simulation.allocation_of(attempt)
+                claims = claims_of(workflow.tenant, released)
+                if any(strength > own.get(level, NONE) for level, strength in claims.items()):
+                    return False
+        return True
 
 
 def _stopping_attempts(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Iterator[AttemptId]:

@@ -7,8 +7,8 @@ There are three rules. Victims under an earlier rule are preferred.
     FAIR_SHARE       The victim has no guarantee, and its tenant keeps at least the share that the pending gang's tenant
                      will have. Needs `fair_share_preemption`.
 
-No rule applies to an attempt that has run for less than `min_runtime_ms`, or to a task with `preemptible: false` whose
-project is within its nominal quota.
+No rule applies to an attempt that has run for less than `min_runtime_ms`, or to the tasks with `preemptible: false`
+that fit in their project's nominal quota.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from typing import Final
 from ffd.core.model import Attempt, AttemptId
 from ffd.core.queue.groups import Shape
 from ffd.core.quota.fair_share import share_with_billionths
-from ffd.core.quota.guarantee import FULL, NONE, Claims, claims_of, common_ancestor, guarantee_below
+from ffd.core.quota.guarantee import FULL, NONE, Claims, claims_of, common_ancestor, covers, guarantee_below
+from ffd.core.quota.tenant_rules import project_of
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.resources import MODEL_PREFIX, Amounts, amounts, amounts_on
+from ffd.core.resources import MODEL_PREFIX, Amounts, add_amounts, amounts, amounts_on
 from ffd.core.scheduler.fit_index import Models
 from ffd.core.scheduler.release_search import ReleaseCandidates
 from ffd.core.state.allocations import AllocationEntry
@@ -136,6 +137,7 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
     low-priority attempt in order to restart, and both would lose their work.
     """
     victims: list[Victim] = []
+    covered: dict[AttemptId, None] | None = None
     for rule, (sequence, attempt, live) in allocations:
         item = live.tasks[attempt.task].items[attempt.item]
         if item.state == "admitted":
@@ -143,7 +145,11 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
         running = item.live
         if running is None or item.state not in ("launching", "running"):
             continue
-        if not _is_protected(state, live, attempt, running, now_ms):
+        if not live.dag.tasks[attempt.task].preemptible:
+            covered = _non_preemptible(state, live.row.project) if covered is None else covered
+            if attempt in covered:
+                continue
+        if not state.policy.min_runtime_ms or now_ms >= _protected_until_ms(state, running):
             victims.append((rule, work_lost(live, attempt, running, now_ms), live.row.priority, sequence, attempt))
     if len({priority for _, _, priority, _, _ in victims}) > 1:
         max_lost = 0
@@ -153,8 +159,22 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
     return victims
 
 
-def _is_protected(state: State, live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: int) -> bool:
-    return bool(state.policy.min_runtime_ms) and now_ms < _protected_until_ms(state, running)
+def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:
+    """Return the project's attempts with `preemptible: false` that fit in its nominal quota, counting oldest first."""
+    tenant, attempts = state.tenancy.tenant(project), list[tuple[int, AttemptId, Amounts]]()
+    for path in (project, *(child for child in tenant.children if project_of(child) == project)):
+        for _, attempt, live in state.allocations.of(path):
+            task, running = live.dag.tasks[attempt.task], live.tasks[attempt.task].items[attempt.item].live
+            if running is not None and not task.preemptible:
+                usage = amounts_on(task.resources, len(running.places), running.models)
+                attempts.append((running.admitted_at_ms, attempt, usage))
+    covered: dict[AttemptId, None] = {}
+    used: Amounts = {}
+    for _, attempt, usage in sorted(attempts):
+        if covers(tenant, used, usage):
+            covered[attempt] = None
+            add_amounts(used, usage, 1)
+    return covered
 
 
 def _protected_until_ms(state: State, running: Attempt) -> int:
