@@ -217,7 +217,7 @@ def _update_node_health(
         if node:
             work.emit(ev.NodeFailed(node, cause.kind, attempt_id))
     if work.state.failures.nodes or health.marks:
-        review_hardware(work, attempt_id, attempt, outcome)
+        review_hardware(work, attempt_id, attempt, outcome, cause)
 
 
 def _stop_rest(

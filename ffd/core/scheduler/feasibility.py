@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 
 from ffd.core.cluster.capacity import NodeCapacity, could_host, mismatch_reason
+from ffd.core.cluster.failure_history import SUSPECT_REASON
 from ffd.core.cluster.node_capacity import condition_text, without_others
 from ffd.core.cluster.node_health import closed_text
 from ffd.core.cluster.node_pools import pool_fits
@@ -135,7 +136,9 @@ def _closed_status(state: State, node_capacity: NodeCapacity) -> str:
     The phrase omits who cordoned the node and why, because `ffd nodes` shows those details.
     """
     if not state.health.mark(node_capacity.node.name).is_closed:
-        return "ends too early"  # `node_expiry` closed the node for this task only.
+        # `node_expiry` or `retry_placement` closed the node for this task only.
+        is_suspect = state.capacity.closed.get(node_capacity.node.name) == SUSPECT_REASON
+        return SUSPECT_REASON if is_suspect else "ends too early"
     return f"is {closed_text(state.health.mark(node_capacity.node.name)).partition(' ')[0].rstrip(':;') or 'closed'}"
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from ffd.core.cluster.capacity import ClusterCapacity
-from ffd.core.cluster.failure_history import Device
+from ffd.core.cluster.failure_history import SUSPECT_REASON, Device
 from ffd.core.cluster.node_health import gpus_text
 from ffd.core.model import Place
 from ffd.core.scheduler.backfill import Reservation, affinity_domains, find_unreserved_places
@@ -113,4 +113,4 @@ def _exclude(capacity: ClusterCapacity, device: Device) -> None:
     if gpus:
         capacity.adjust_gpus(node, gpus, -1)
     elif node not in capacity.closed:
-        capacity.close(node, "failed several items in a row")
+        capacity.close(node, SUSPECT_REASON)
