@@ -15,6 +15,7 @@ from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported
 from ffd.core.spec import Retry
 from ffd.core.views.cluster import gpu_pages, node_detail
+from ffd.core.views.why import explain
 from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 
@@ -172,3 +173,13 @@ def test_task_that_retries_only_errors_is_retried_after_a_gpu_error_in_its_log()
     world.send(submit(spec(task("t", resources=gpus(1), retry=Retry(max_count=1, causes=("error",))))))
     world.run()
     assert [event.outcome for event in world.of(ev.AttemptEnded)] == ["failed", "succeeded"]
+
+
+@pytest.mark.parametrize(("resources", "avoided"), [("{gpus: 1}", "GPU 1 of n2"), ("{gpus: 2}", "n2")])
+def test_why_names_the_hardware_that_a_retry_avoids(resources: str, avoided: str) -> None:
+    world = cluster(nodes(2, gpu_count=2), lambda place: place.node == "n2" and 1 in place.gpus, Behaviour(exit_code=1))
+    world.send(sweep(9, resources=resources))
+    world.run(20_000)
+    page = explain(world.state, 1, "t", -1, world.now_ms)
+    assert f"this retry avoids {avoided}, where several items failed in a row" in page.headline
+    assert not [check for check in page.checks if "too early" in check.detail]

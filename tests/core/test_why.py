@@ -164,6 +164,7 @@ def test_what_if_predicts_outcome_of_real_change(recipe: Recipe, data: st.DataOb
         (page,) = why(cluster, (live, name, number), what_if=tuple(texts)).what_ifs
     except Refusal:
         assume(False)
+    assume(page.outcome != "unknown")
     twin = recipe.build()
     apply_what_if(twin, live.row.id, name, number, tuple(texts))
     item = twin.state.workflows[live.row.id].tasks[name].items[number]

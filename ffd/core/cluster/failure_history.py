@@ -16,7 +16,7 @@ the length of a quarantine and the limits on how much of the cluster can be in q
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from typing import TypeVar
 
@@ -27,6 +27,7 @@ from ffd.core.cluster.node_health import MAX_FAILURES
 from ffd.core.model import REMOVED, Attempt, AttemptId, Cause, Place
 from ffd.core.policy import Policy
 
+SUSPECT_REASON = "has failed several items in a row"
 ROW_PREFIX = "failures/"
 MAX_NODES = 1_000  # nodes with a failure history; the node whose last failure is the oldest is evicted first
 MAX_AGE_MS = 7 * 86_400_000  # the longest time that a retry can take to confirm a failure
@@ -73,10 +74,11 @@ class FailureHistory:
     The methods that change the history return the meta rows to write.
     """
 
-    __slots__ = ("_by_item", "_by_task", "nodes")
+    __slots__ = ("_by_item", "_by_task", "_suspects", "nodes")
 
     def __init__(self) -> None:
         self.nodes: dict[str, tuple[Failure, ...]] = {}
+        self._suspects: dict[str, tuple[tuple[int, ...], int]] = {}  # cached results of `suspect`
         self._by_item: dict[ItemKey, Counter[Device]] = {}
         self._by_task: dict[tuple[int, str], Counter[Device]] = {}
 
@@ -98,7 +100,7 @@ class FailureHistory:
         ):
             return {}  # one loss is one failure, however many attempts it ends
         gpus = () if cause.kind in WHOLE_NODE_CAUSES else attempt.places[cause.rank].gpus
-        same = [other for other in earlier if (other.item, other.gpus) == (item, gpus)]
+        same = [other for other in earlier if other.item == item and other.gpus == gpus]
         kept = [other for other in earlier if other not in same and other.at_ms > at_ms - MAX_AGE_MS]
         failure = Failure(item, cause.kind, gpus, at_ms, same[0].first_at_ms if same else at_ms)
         rows = self._set(cause.node, (*kept, failure)[-MAX_FAILURES:])
@@ -126,9 +128,11 @@ class FailureHistory:
         """Forget the failures on the given GPUs, or on the whole node if `gpus` is empty."""
         if node not in self.nodes:
             return {}
-        return self._set(node, tuple(one for one in self.nodes[node] if gpus and not _overlap(one.gpus, gpus)))
+        cleared = frozenset(gpus)
+        return self._set(node, tuple([one for one in self.nodes[node] if gpus and cleared.isdisjoint(one.gpus)]))
 
     def _set(self, node: str, failures: tuple[Failure, ...]) -> dict[str, bytes]:
+        self._suspects.pop(node, None)
         before = frozenset(self.nodes.pop(node, ()))
         for failure in before.symmetric_difference(failures):  # the order does not affect the counts
             change = -1 if failure in before else 1
@@ -155,7 +159,7 @@ class FailureHistory:
         return [
             failure
             for failure in self.nodes.get(node, ())
-            if max(failure.at_ms, failure.confirmed_at_ms) > since_ms
+            if (failure.confirmed_at_ms or failure.at_ms) > since_ms
             and (
                 failure.confirmed_at_ms
                 or failure.kind == "node-lost"
@@ -169,11 +173,14 @@ class FailureHistory:
         Retries wait for other hardware until the end time. The GPUs are empty if the whole node is the suspect, and the
         end time is 0 if nothing is.
         """
-        found = culprit(self.nodes.get(node, ()), policy.quarantine_failures_count)
-        if found is None:
-            return (), 0
-        since_ms = sorted(failure.first_at_ms for failure in found.failures)[policy.quarantine_failures_count - 1]
-        return found.gpus, since_ms + policy.quarantine_window_ms
+        if node in self.nodes and node not in self._suspects:
+            count = policy.quarantine_failures_count
+            found = culprit(self.nodes[node], count)
+            self._suspects[node] = (), 0
+            if found is not None:
+                since_ms = sorted([failure.first_at_ms for failure in found.failures])[count - 1]
+                self._suspects[node] = found.gpus, since_ms + policy.quarantine_window_ms
+        return self._suspects.get(node, ((), 0))
 
 
 def culprit(failures: Sequence[Failure], item_count: int) -> Culprit | None:
@@ -181,13 +188,16 @@ def culprit(failures: Sequence[Failure], item_count: int) -> Culprit | None:
 
     `failures` must all be on one node. The node as a whole is blamed only if no GPU accounts for enough of them.
     """
-    items: dict[int, set[ItemKey]] = {}
+    if len(failures) < item_count:
+        return None
+    items: defaultdict[int, set[ItemKey]] = defaultdict(set)
     for failure in failures:
         for gpu in failure.gpus:
-            items.setdefault(gpu, set()).add(failure.item)
+            items[gpu].add(failure.item)
     gpus = tuple(sorted(gpu for gpu, failed in items.items() if len(failed) >= item_count))
     if gpus:
-        return Culprit(gpus, tuple(failure for failure in failures if _overlap(failure.gpus, gpus)))
+        blamed = frozenset(gpus)
+        return Culprit(gpus, tuple([failure for failure in failures if not blamed.isdisjoint(failure.gpus)]))
     node = Culprit((), tuple(failure for failure in failures if not failure.is_gpu_only))
     return node if node.item_count >= item_count else None
 
@@ -205,10 +215,6 @@ def _after_success(failure: Failure, gpus: Sequence[int]) -> Failure | None:
         return failure
     left = tuple(gpu for gpu in failure.gpus if gpu not in gpus)
     return replace(failure, gpus=left, is_gpu_only=True) if left else None
-
-
-def _overlap(gpus: Iterable[int], others: Collection[int]) -> bool:
-    return any(gpu in others for gpu in gpus)
 
 
 def _count(index: dict[_Key, Counter[Device]], key: _Key, device: Device, change: int) -> None:

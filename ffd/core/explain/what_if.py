@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from ffd.core.cluster.capacity import could_host, mismatch_reason
 from ffd.core.explain.checks import CheckResults, examine
-from ffd.core.model import Node
+from ffd.core.model import AttemptId, Node
 from ffd.core.pages import WhatIfPage
 from ffd.core.quota.admission import allowed_models, check_gang
 from ffd.core.quota.tenant_tree import Tenant
@@ -78,7 +78,7 @@ class Changes(NamedTuple):
 
 
 class _WorkLimitError(Exception):
-    """Raised when a `--what-if` change would be too expensive to simulate."""
+    """Raised when a `--what-if` change is too expensive or too complex to simulate."""
 
 
 def try_changes(state: State, it: PendingItem, changes: Changes, sight: Visibility, now_ms: int) -> WhatIfPage:
@@ -163,10 +163,12 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
     their resources within the dry run.
     """
     state, admitted_count = dry_run.state, 0
+    exempt: set[AttemptId] = set()
     for _ in range(MAX_ADMISSIONS):
         cycle = Cycle(state, now_ms)
         while (proposal := cycle.next()) is not None:
             attempt = proposal.attempt
+            _check_max_parallel(state, attempt, exempt)
             if (attempt.workflow, attempt.task, attempt.item) == (subject.live.row.id, subject.name, subject.number):
                 return proposal
             if proposal.reservation is not None:
@@ -182,6 +184,25 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
         if cycle.is_done:
             return None
     raise _WorkLimitError("there is too much work ahead of it to simulate")
+
+
+def _check_max_parallel(state: State, attempt: AttemptId, exempt: set[AttemptId]) -> None:
+    """Give up if the dry run schedules more items than `max_parallel` would allow after the real change.
+
+    A task that can never run is exempt from `max_parallel`, and a dry run cannot apply the limit again. `exempt`
+    collects the attempts of such tasks.
+    """
+    live = state.workflows[attempt.workflow]
+    if live.dag.vertices[attempt.task].order not in live.infeasible:
+        return
+    exempt.add(attempt)
+    tasks = [other.task for other in exempt if other.workflow == attempt.workflow]
+    for limit, count in (
+        (live.dag.tasks[attempt.task].max_parallel, tasks.count(attempt.task)),
+        (live.dag.spec.max_parallel, len(tasks) + len(live.slot_holders)),
+    ):
+        if 0 < limit < count:
+            raise _WorkLimitError("the change would bring a `max_parallel` limit into play, which is not simulated")
 
 
 # ------------------------------------------------------------------------------------------------------------ parsing

@@ -11,17 +11,27 @@ from ffd.core import events as ev
 from ffd.core.cluster.failure_history import HARDWARE_CAUSES, Culprit, culprit, item_key
 from ffd.core.cluster.node_health import drain_timer, length_ms, longest_ms, node_timer, quarantine_ms
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import Attempt, AttemptId, Outcome
+from ffd.core.model import Attempt, AttemptId, Cause, Outcome
 from ffd.core.reports import TimerFired
 from ffd.core.scheduler.retry_placement import is_whole_node
 from ffd.core.state.apply import State
 from ffd.core.text import counted, duration_text
 
 
-def review_hardware(work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome) -> None:
-    """End the probation of a successful attempt's GPUs, and review the nodes on which the attempt's item has failed."""
+def review_hardware(
+    work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
+) -> None:
+    """Review the node on which an attempt has failed or, after a success, the nodes on which its item failed before.
+
+    A success also ends the probation of the attempt's GPUs.
+    """
     state = work.state
-    for place in attempt.places if outcome == "succeeded" else ():
+    if outcome != "succeeded":
+        if cause is not None and cause.node in state.failures.nodes:
+            review_node(work, cause.node)
+            set_node_timer(work, cause.node)
+        return
+    for place in attempt.places:
         marks = state.health.mark(place.node).gpus
         proven = tuple(gpu for gpu in place.gpus if gpu in marks and not marks[gpu].until_at_ms)
         if proven:

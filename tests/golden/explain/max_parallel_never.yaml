@@ -17,8 +17,6 @@ expected:
     cluster       fail    will never run here: every node has H100
     space         wait    needs 1 A100, but no node has enough free resources
 
-  - would start now with gpu_type=H100, on n1
-
   $ ffd why one.1/next
   one.1/next is queued: the workflow is at its max_parallel limit of 1: small is running
 
