@@ -2,6 +2,7 @@
 
     ./dev bench scheduling          run all eight
     ./dev bench scheduling 3 4      run only benchmarks 3 and 4
+    ./dev bench scheduling 4:72     run benchmark 4 for one cluster size (or 4:any for the default topology)
 
 Each module describes its method. Set FFD_BENCH_DATA to the directory that contains the public workload traces.
 """
@@ -28,6 +29,8 @@ BENCHMARKS = {
 
 def main(*selected: str) -> None:
     """Run the benchmarks with the given numbers, or all of them by default, and print the results."""
+    cases = [number.partition(":")[2] for number in selected if number.startswith("4:")]
+    selected = tuple("4" if number.startswith("4:") else number for number in selected)
     unknown = [number for number in selected if number not in BENCHMARKS]
     if unknown:
         print(f"unknown benchmark {', '.join(unknown)}; choose from: {', '.join(BENCHMARKS)}", file=sys.stderr)
@@ -36,4 +39,5 @@ def main(*selected: str) -> None:
         return
     show([("benchmark", "target", "measured", "result")])
     for name in dict.fromkeys(BENCHMARKS[number] for number in selected or BENCHMARKS if number in BENCHMARKS):
-        show(importlib.import_module(f"bench.scheduling.{name}").run())
+        module = importlib.import_module(f"bench.scheduling.{name}")
+        show(module.run(*cases) if name == "backfill" else module.run())

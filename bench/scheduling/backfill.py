@@ -1,36 +1,57 @@
 """Scheduler benchmark 4: check that backfill reduces the mean wait without starving large gangs.
 
-The default policy runs the Philly trace twice. The first run treats the trace's virtual clusters as tenants. The second
-puts all jobs in one project, so that fair share has no effect.
+The default policy runs the Philly trace on three cluster sizes, so that it is not judged at a single load. A fourth
+case uses the largest cluster and sets no topology. Each case runs twice: with the trace's virtual clusters as tenants,
+and with all jobs in one project, so that fair share has no effect. The baseline is the EASY backfilling in `reference`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from functools import cache
+from statistics import fmean
 
-from bench.scheduling.philly import Replay, jobs, reference, replay
+from bench.scheduling.philly import NODES_COUNT, jobs, reference, replay
+from bench.scheduling.reference import queue_times
 from bench.scheduling.rows import Row, at_most, expect_zero, info_row
 from ffd.core.policy import Policy
 
 LARGE = 8  # A gang with more GPUs than this needs several nodes.
+CASES = {"80": (80, False), "72": (72, False), "68": (68, False), "any": (80, True)}  # (nodes, default topology)
 
 
-def run() -> Iterator[Row]:
-    published = reference()["pooled"]["backfill"]
-    for label, result in (("tenants", replay(Policy(), shares=True)), ("one project", replay(Policy()))):
-        yield from _rows(label, result, published)
+def run(*cases: str) -> Iterator[Row]:
+    """Run the named cases, or all of them."""
+    for case in cases or CASES:
+        if case not in CASES:
+            yield info_row(f"4:{case}", "unknown case", f"choose from: {', '.join(CASES)}")
+            continue
+        for shares in (True, False):
+            yield from _rows(*CASES[case], shares=shares)
 
 
-def _rows(label: str, result: Replay, published: dict[str, Any]) -> Iterator[Row]:
-    trace = jobs()
-    mean_s, large_s = published["queue_mean_s"], published["by_gpus"]["9+"]["queue_mean_s"]
-    yield at_most(f"4 {label}: mean wait", result.mean_s(), 1.05 * mean_s, note=f"reference backfill {mean_s:,.1f} s")
-    large = result.mean_s([job.gpus > LARGE for job in trace])
-    yield at_most(f"4 {label}: mean wait, more than 8 GPUs", large, 1.10 * large_s, note=f"reference {large_s:,.1f} s")
-    yield expect_zero(f"4 {label}: incomplete or misplaced gangs", result.partial_count)
-    yield info_row(
-        f"4 {label}: preempted", f"{result.preempted_count:,}", f"{result.lost_gpu_s / 3600:,.0f} GPU hours lost"
+@cache
+def _baseline(node_count: int) -> tuple[float, float]:
+    """Return the reference's mean wait in seconds, for all jobs and for large gangs."""
+    if node_count == NODES_COUNT:
+        published = reference()["pooled"]["backfill"]
+        return published["queue_mean_s"], published["by_gpus"]["9+"]["queue_mean_s"]
+    waits = queue_times(list(jobs()), node_count, "backfill")
+    return fmean(waits), fmean(wait for wait, job in zip(waits, jobs(), strict=True) if job.gpus > LARGE)
+
+
+def _rows(node_count: int, default_topology: bool, *, shares: bool) -> Iterator[Row]:
+    trace, (mean_s, large_s) = jobs(), _baseline(node_count)
+    result = replay(Policy(), node_count=node_count, shares=shares, default_topology=default_topology)
+    label = (
+        f"4 {node_count} nodes{', no topology' if default_topology else ''}, {'tenants' if shares else 'one project'}"
     )
+    yield at_most(f"{label}: mean wait", result.mean_s(), mean_s, note="the target is the reference")
+    large = result.mean_s([job.gpus > LARGE for job in trace])
+    yield at_most(f"{label}: above 8 GPUs", large, 1.10 * large_s, note=f"reference {large_s:,.1f} s")
+    if not default_topology:
+        yield expect_zero(f"{label}: misplaced gangs", result.partial_count)
+    lost = f"{result.lost_gpu_s / 3600:,.0f} GPU hours lost"
+    yield info_row(f"{label}: preempted", f"{result.preempted_count:,}", lost)
     first_s = sum(result.first_s) / len(trace)
-    yield info_row(f"4 {label}: mean time to first start", f"{first_s:,.1f} s", f"simulated in {result.took_s:.0f} s")
+    yield info_row(f"{label}: time to first start", f"{first_s:,.1f} s", f"simulated in {result.took_s:.0f} s")

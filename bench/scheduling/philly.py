@@ -1,7 +1,8 @@
 """Replay the Philly trace (October 2017; Jeon et al., USENIX ATC '19), with one single-gang workflow per job.
 
 A gang with up to 8 GPUs runs on one node. A larger gang uses the `compact` topology: it fills whole empty nodes and
-puts the remainder on the best-fitting other node. Each job declares its exact duration as `timeout.run`.
+puts the remainder on the best-fitting other node. With `default_topology`, a job instead sets no topology and has
+replicas of up to 8 GPUs. Each job declares its exact duration as `timeout.run`.
 
 The trace is not in the repository. Set FFD_BENCH_DATA to the directory that contains the traces.
 """
@@ -14,6 +15,7 @@ import json
 import time
 from collections.abc import Iterator
 from functools import cache
+from math import gcd
 from typing import Any
 
 import msgspec
@@ -58,20 +60,23 @@ def nodes(count: int) -> tuple[Node, ...]:
 
 
 @cache
-def document(gpus: int, duration_s: int, checkpoint: bool) -> Spec:
+def document(gpus: int, duration_s: int, checkpoint: bool, default_topology: bool = False) -> Spec:
     """Build the single-task workflow for a job.
 
     The name includes the job's size and duration, so that different jobs do not share a duration estimate. After a
     preemption, the task resumes if `checkpoint` is true and starts over otherwise.
     """
     level = "same-node" if gpus <= GPUS else "compact"
+    per_replica = 1
+    if default_topology:
+        level, per_replica = "any", gpus if gpus <= GPUS else gcd(gpus, GPUS)
     name = f"gang{gpus}_{duration_s}"
     task = Task(
         name,
         "command",
         argv=("train",),
-        resources=Resources(gpu_count=1),
-        gang=Gang(replicas=gpus, topology=level if gpus > 1 else "any"),
+        resources=Resources(gpu_count=per_replica),
+        gang=Gang(replicas=gpus // per_replica, topology=level if gpus > 1 else "any"),
         timeouts=Timeouts(run_ms=duration_s * MS),
         checkpoint=Checkpoint(grace_ms=0) if checkpoint else None,
     )
@@ -140,6 +145,7 @@ def replay(
     shares: bool = False,
     checkpoint: bool = False,
     check_every_count: int = 5_000,
+    default_topology: bool = False,
 ) -> Replay:
     """Replay a trace with ffd's scheduler.
 
@@ -154,7 +160,7 @@ def replay(
     )
     recorder = Recorder(trace, world)
     world.send(InventoryReported(nodes(node_count)), *(tenants() if shares else ()))
-    world.feed(_submissions(trace, shares, checkpoint))
+    world.feed(_submissions(trace, shares, checkpoint, default_topology))
     start_s = time.process_time()
     world.run()
     result = recorder.replay
@@ -168,9 +174,11 @@ def _behavior(launch: ef.Launch, job: Job) -> Behaviour:
     return Behaviour(duration_ms=job.duration_s * MS)
 
 
-def _submissions(trace: tuple[Job, ...], shares: bool, checkpoint: bool) -> Iterator[tuple[int, Submit, int]]:
+def _submissions(
+    trace: tuple[Job, ...], shares: bool, checkpoint: bool, default_topology: bool
+) -> Iterator[tuple[int, Submit, int]]:
     for k, job in enumerate(trace):
-        spec = document(job.gpus, job.duration_s, checkpoint)
+        spec = document(job.gpus, job.duration_s, checkpoint, default_topology)
         command = Submit(spec=spec, spec_digest=spec.name, project=job.tenant if shares else "default")
         yield job.at_s * MS, command, k
 

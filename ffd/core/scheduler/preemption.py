@@ -50,6 +50,8 @@ from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
+MAX_FAIR_SHARE_RUNS = 3  # A gang that has been started this many times no longer preempts by fair share.
+
 
 def choose_victims(
     state: State,
@@ -76,9 +78,7 @@ def choose_victims(
                 return None  # The attempts that are already stopping will free enough resources.
             victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
             solution = VictimSearch(simulation, victims).run() if victims else None
-            if solution is not None and _is_acceptable(
-                simulation, solution, is_rerun=candidate.entry[ENTRY_ATTEMPT] > 0
-            ):
+            if solution is not None and _is_acceptable(simulation, solution, runs_count=candidate.entry[ENTRY_ATTEMPT]):
                 solutions.append(solution)
     if not solutions:
         return None
@@ -102,16 +102,19 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     return [*separate, models] if choices == [None] and len(models) > 1 and shape.sizes()[-1] > 1 else separate
 
 
-def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, is_rerun: bool) -> bool:
+def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_count: int) -> bool:
     """Check that the preemption respects `victims_count` and cannot start a loop (invariant L7).
 
     The gang must be safe from reclaim. In addition, a victim that is left with a stronger guarantee than the gang could
     reclaim from a third gang, which could preempt this one in turn. Fair share never stops such a victim. Priority does
-    so only if the gang has not run before (`is_rerun`).
+    so only if the gang has not run before (`runs_count`). Any remaining loop through fair share ends after
+    `MAX_FAIR_SHARE_RUNS` rounds.
     """
     state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
     victims, places = solution
     if not victims or sum(victim[0] != LENT for victim in victims) > state.policy.victims_count:
+        return False
+    if runs_count >= MAX_FAIR_SHARE_RUNS and any(victim[0] == FAIR_SHARE for victim in victims):
         return False
     models = state.models_of(places, ask)
     with simulation.trial():
@@ -123,7 +126,7 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, is_reru
         own = claims_of(tenant, usage)
         state.tenancy.charge(tenant, usage)
         for rule, _, _, _, attempt in victims:
-            if rule == FAIR_SHARE or (rule == LOWER_PRIORITY and is_rerun):
+            if rule == FAIR_SHARE or (rule == LOWER_PRIORITY and runs_count):
                 workflow, _, _, released = simulation.allocation_of(attempt)
                 claims = claims_of(workflow.tenant, released)
                 if any(strength > own.get(level, NONE) for level, strength in claims.items()):
