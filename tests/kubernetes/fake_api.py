@@ -104,7 +104,7 @@ UNSCHEDULABLE = {
     "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
     "message": "0/1 nodes are available: 1 Insufficient nvidia.com/gpu.",
 }  # fmt: skip
-COLLECTIONS = ("events", "persistentvolumes", "pods", "nodes", "workloads", "resourceflavors", "podgroups")
+COLLECTIONS = ("events", "persistentvolumes", "pods", "nodes", "workloads", "resourceflavors", "podgroups", "queues")
 
 
 class FakeApi:
@@ -310,7 +310,8 @@ class FakeApi:
         affinity = (
             spec.get("affinity", {}).get("nodeAffinity", {}).get("requiredDuringSchedulingIgnoredDuringExecution")
         )
-        if affinity is None or spec.get("schedulingGroup") or pod["status"].get("conditions"):
+        has_own_scheduler = spec.get("schedulingGroup") or spec.get("schedulerName")
+        if affinity is None or has_own_scheduler or pod["status"].get("conditions"):
             return
         node = affinity["nodeSelectorTerms"][0]["matchFields"][0]["values"][0]
         labels = self.objects.get(f"/api/v1/nodes/{node}", {}).get("metadata", {}).get("labels", {})

@@ -381,13 +381,14 @@ def _classify_start_error(waiting: Waiting) -> PodOutcome:
 def _unschedulable_reason(message: str) -> str:
     """Explain why a pod cannot run on the node that ffd chose, given the Kubernetes scheduler's message.
 
-    The message covers all nodes, so the parts about other nodes are dropped. A typical message is:
+    The message covers all nodes, so the parts about other nodes are dropped. Volcano's has the same form, but
+    says "unavailable". A typical message is:
 
         0/4 nodes are available: 1 Insufficient cpu, 3 node(s) didn't match Pod's node affinity. preemption: ...
 
     For this message, the result is "the node does not have enough free cpu".
     """
-    _, is_list, details = message.partition(" nodes are available: ")
+    _, is_list, details = message.replace(" are unavailable: ", " are available: ").partition(" nodes are available: ")
     if not is_list:
         return message
     reasons = []

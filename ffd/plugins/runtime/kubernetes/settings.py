@@ -95,8 +95,8 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     # Namespace for task pods, or e.g. `ml-{tenant}` for one per tenant; "" = the context's namespace.
     namespace: str = ""
     name: Annotated[str, msgspec.Meta(pattern="^[a-z][a-z0-9-]{0,14}$")] = "ffd"  # Prefix of all pod names.
-    gang_backend: Literal["ffd", "kueue", "podgroup"] = "ffd"  # Component that starts a gang's pods together.
-    queue: Annotated[str, msgspec.Meta(pattern="^[a-z0-9{}-]+$")] = "default"  # Kueue queue; may contain `{tenant}`.
+    gang_backend: Literal["ffd", "kueue", "podgroup", "volcano"] = "ffd"  # Starts a gang's pods together.
+    queue: Annotated[str, msgspec.Meta(pattern="^[a-z0-9{}-]+$")] = "default"  # Kueue or Volcano queue.
     image: str = ""  # Image for tasks that do not set `image`.
     user_id: int = 1000  # UID of task containers; 0 = the image's default user.
     service_account: str = ""  # Service account of task pods; may contain `{tenant}`; "" = the namespace's default.
