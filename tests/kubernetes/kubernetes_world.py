@@ -15,6 +15,7 @@ from fake_api import FakeApi
 from fake_kueue import FakeKueue
 from fake_nodes import FakeNodes, Life
 from fake_podgroups import FakePodGroups
+from fake_volcano import FakeVolcano
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
@@ -133,6 +134,8 @@ def add_backend(world: KubernetesWorld) -> None:
         FakeKueue(world.api, gpus=1_000)
     elif world.settings_table.gang_backend == "podgroup":
         FakePodGroups(world.api)
+    elif world.settings_table.gang_backend == "volcano":
+        FakeVolcano(world.api, gpus=1_000)
 
 
 @asynccontextmanager

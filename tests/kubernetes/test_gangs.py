@@ -81,7 +81,8 @@ def test_no_replica_starts_until_all_pods_exist(backend: str, tmp_path: Path) ->
 def test_cluster_without_gang_backend_is_rejected(backend: str, tmp_path: Path) -> None:
     async def scenario(world: KubernetesWorld) -> None:
         async with opened(world) as watched:
-            reason = {"kueue": "Kueue is not installed", "podgroup": "the cluster does not support PodGroups"}[backend]
+            is_built_in = backend == "podgroup"
+            reason = "the cluster does not support PodGroups" if is_built_in else f"{backend.title()} is not installed"
             with pytest.raises(PluginError, match=f"kubernetes.gang_backend is {backend}, but {reason}"):
                 await watched.runtime.list()
 

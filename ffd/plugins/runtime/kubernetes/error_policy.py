@@ -42,7 +42,7 @@ DENIED_BY_POLICY = r"admission webhook .* denied the request|ValidatingAdmission
 REPLACED = r"UID in (the )?precondition|metadata\.uid: Invalid value"  # A newer object has the same name.
 RULES = (
     Rule("", (429,), "", "retry"),
-    Rule("POST pods|PATCH pods", (), DENIED_BY_POLICY, "fail task"),  # A policy can choose any status code.
+    Rule("POST pods|PATCH pods|POST podgroups", (), DENIED_BY_POLICY, "fail task"),  # With any status code.
     Rule("POST .*", (409,), "^AlreadyExists", "done"),
     Rule("DELETE .*|PATCH .*", (404,), "", "done"),
     Rule("DELETE .*|PATCH .*", (409, 422), REPLACED, "done"),

@@ -1,6 +1,6 @@
 """Gang scheduling on Kubernetes: the backend interface and the table of backends.
 
-1. `prepare` adds a scheduling gate to each pod of a gang before the pod is created.
+1. `prepare` adds a scheduling gate, or its equivalent, to each pod of a gang before the pod is created.
 2. `assemble` runs once all of the gang's pods exist.
 3. `release` removes each pod's gate, either immediately or after a later update to the pod.
 4. `dissolve` cleans up after the attempt ends.
@@ -21,6 +21,7 @@ from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, FfdGangs
 from ffd.plugins.runtime.kubernetes.gang_kueue import KueueGangs
 from ffd.plugins.runtime.kubernetes.gang_podgroup import PodGroups
+from ffd.plugins.runtime.kubernetes.gang_volcano import VolcanoGangs
 from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
@@ -72,6 +73,10 @@ class Gangs(Protocol):
         """
         ...
 
+    def is_held(self, pod: Pod) -> bool:
+        """Return whether a pod is waiting for the rest of its gang or for a queue. No timeout applies to such a pod."""
+        ...
+
     def obstacle(self, pod: Pod, node: str) -> str:
         """Return a human-readable reason why a pod or its gang is pending, or "" if the backend knows of none.
 
@@ -84,4 +89,9 @@ class Gangs(Protocol):
         ...
 
 
-BACKENDS: dict[str, type[Gangs]] = {"ffd": FfdGangs, "kueue": KueueGangs, "podgroup": PodGroups}
+BACKENDS: dict[str, type[Gangs]] = {
+    "ffd": FfdGangs,
+    "kueue": KueueGangs,
+    "podgroup": PodGroups,
+    "volcano": VolcanoGangs,
+}

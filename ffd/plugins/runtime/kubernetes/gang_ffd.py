@@ -29,6 +29,7 @@ class Cluster(NamedTuple):
         namespace: The pods' namespace, or "" if each tenant has its own.
         labels_of: Returns the labels of the named node.
         refuse: Fails a gang that can never start. It takes the gang's name and a reason.
+        admitted: Tells the runtime that `is_held` has become false for an attempt's pods without a change to them.
     """
 
     api: Api
@@ -36,6 +37,7 @@ class Cluster(NamedTuple):
     namespace: str
     labels_of: Callable[[str], Mapping[str, str]]
     refuse: Callable[[str, str], None]
+    admitted: Callable[[AttemptId], None] = lambda attempt: None
 
 
 def node_affinity(node: str) -> Json:
@@ -78,6 +80,9 @@ class FfdGangs:
 
     def release(self, pod: Pod, node: str) -> Json | None:
         return {"spec": REMOVE_GATE} if is_gated(pod) else None
+
+    def is_held(self, pod: Pod) -> bool:
+        return bool(pod.spec.scheduling_gates)
 
     def obstacle(self, pod: Pod, node: str) -> str:
         return ""

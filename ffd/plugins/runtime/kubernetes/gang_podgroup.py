@@ -103,6 +103,8 @@ class PodGroups(FfdGangs):
         try:
             await self._api.call("POST", self._path(pod.metadata.namespace), Conditioned, group)
         except Refused as error:
+            if error.action == "fail task":
+                raise Unstartable(f"Kubernetes rejected the task's PodGroup: {error.message}") from None
             if error.action != "done":
                 raise permission_error(error) from None
 

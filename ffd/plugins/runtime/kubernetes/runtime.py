@@ -38,7 +38,7 @@ from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins.runtime.kubernetes.autoscaling import Placeholders
 from ffd.plugins.runtime.kubernetes.doctor import check_cluster
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name, is_gated
+from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name
 from ffd.plugins.runtime.kubernetes.health import Health
 from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
 from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
@@ -149,7 +149,9 @@ class KubernetesRuntime:
                 self._events = PodEvents(api, self._spawn)
                 try:
                     backend = BACKENDS[settings.gang_backend]
-                    cluster = Cluster(api, settings, pods.namespace, self._nodes.labels_of, self._reject_gang)
+                    cluster = Cluster(
+                        api, settings, pods.namespace, self._nodes.labels_of, self._reject_gang, self._on_admitted
+                    )
                     self._gangs = await backend.open(cluster)
                     query = {"labelSelector": f"{OWNER}={settings.name}"}
                     earlier = await earlier_pods(api, pods, self._root, query, self._on_pod)
@@ -266,13 +268,19 @@ class KubernetesRuntime:
             self._spawn(self._finalize(replica))
         elif outcome.stage == "waiting":
             self._events.follow(replica.pod)
-            if outcome.kind:
+            is_held = self._gangs.is_held(replica.pod)
+            if outcome.kind and not is_held:
                 self._on_start_error(replica)
-            if replica.pending is None and not replica.pod.spec.scheduling_gates:
+            if replica.pending is None and not is_held:
                 wait_s = self._settings.pending_ms / 1000
                 replica.pending = asyncio.get_running_loop().call_later(wait_s, self._on_pending_timeout, replica)
             if replica.node and not replica.is_ungated and self._gangs.release(replica.pod, replica.node):
                 self._spawn(self._retries.until_done(lambda: self._release(replica), "start pods"))
+
+    def _on_admitted(self, attempt: AttemptId) -> None:
+        for replica in self._attempts.get(attempt, {}).values():
+            if not replica.is_over:
+                self._advance(replica)
 
     def _on_start_error(self, replica: Replica) -> None:
         """Handle an error that keeps a pod from starting, because Kubernetes would leave the pod pending forever.
@@ -428,7 +436,9 @@ class KubernetesRuntime:
     async def _withdraw(self, attempt: AttemptId) -> None:
         """Delete the pods of an incomplete gang without reporting their end, so that they can be created again."""
         replicas = list(self._attempts.get(attempt, {}).values())
-        if any(each.is_over or each.is_delete_requested or each.node or not is_gated(each.pod) for each in replicas):
+        if any(
+            one.is_over or one.is_delete_requested or one.node or not self._gangs.is_held(one.pod) for one in replicas
+        ):
             return
         for replica in replicas:
             self._withdrawn.add(replica.pod.metadata.uid)
