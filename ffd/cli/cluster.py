@@ -172,7 +172,10 @@ def cordon(session: Session, names: tuple[str, ...], labels: dict[str, str], why
 @KEY
 @pass_session
 def uncordon(session: Session, names: tuple[str, ...], labels: dict[str, str], key: str) -> None:
-    """Resume scheduling on nodes after a cordon, drain or quarantine, and cancel a scheduled drain."""
+    """Resume scheduling on nodes after a cordon, drain or quarantine.
+
+    This also cancels a scheduled drain.
+    """
     _print_node_states(session.call(lambda client: client.uncordon(names, labels=labels, key=key)), "open")
 
 

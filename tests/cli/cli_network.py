@@ -338,7 +338,7 @@ def as_public(event: EventPage) -> PublicEvent | None:
     fields = dict.fromkeys(kind.__struct_fields__) | event.data
     fields["cause"] = msgspec.convert(fields["cause"], Cause) if fields.get("cause") else None
     fields["places"] = msgspec.convert(fields.get("places") or [], list[Place])
-    fields["items"] = fields.get("items") or []
+    fields |= {name: fields.get(name) or [] for name in ("items", "weakened_gates", "gpus")}
     form = FORMS[kind]
     if form is None:
         return None

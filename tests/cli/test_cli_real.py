@@ -244,7 +244,7 @@ tasks:
     assert first.stdout == "eval#1 | 22 3 s3://runs/w/1\n", first.stderr
     page = json.loads(ffd(environment, "describe", "w.1/train[1]", "-o", "json").stdout)
     assert f'"uri": "{model}"' in json.dumps(page) and sha256(b"22").hexdigest() in json.dumps(page)
-    assert f"{model} (2B)" in ffd(environment, "items", "w.1/train").stdout
+    assert f"{model} (2B)" in ffd(environment, "items", "w.1/train", "-o", "wide").stdout
 
     def rerun_count() -> int:
         result = ffd(environment, "run", "-", "--progress", "json", input=source)
