@@ -67,7 +67,7 @@ from ffd.core.scheduler.queue_order import Candidate, bonus_of, head_of, path_of
 from ffd.core.scheduler.queue_position import QueuePosition, ahead_of, ahead_text, current_entry
 from ffd.core.scheduler.retry_placement import exclude_suspect, suspect_text, suspect_to_avoid
 from ffd.core.scheduler.starvation import Hold, binding_holds, held_quota_block
-from ffd.core.scheduler.victim_rules import next_unprotected_ms
+from ffd.core.scheduler.victim_rules import RULE_NAMES, next_unprotected_ms
 from ffd.core.state.apply import State
 from ffd.core.text import counted, duration_text, some
 
@@ -353,9 +353,12 @@ class _Examination:
 
     def _own_preemption(self) -> Reservation | None:
         """Return the reservation of the preemption that makes room for the item, if there is one."""
-        found: Reservation | None = self.state.reservations.get(self.shape)
-        owner = reserved_for(self.state, found, self.shape) if found is not None and found.victims else None
-        return found if owner is not None and item_key(owner) == item_key(self.entry) else None
+        own: list[Reservation] = [found for found in self.state.reservations.values() if found.lane is self.lane]
+        for found in own:  # The first reservation goes to the first gang in the lane, and the others to their owners.
+            owner = reserved_for(self.state, found, self.shape) if found is own[0] else found.entry
+            if owner is not None and item_key(owner) == item_key(self.entry):
+                return found
+        return None
 
     def _with_start(self, check: Check) -> Check:
         """Add the start time to the reservation check. A gang that preempts others need not wait for their end."""
@@ -488,7 +491,7 @@ class _Examination:
 
     def _preemption(self) -> Check:
         """Report the gangs that are being preempted for the item, or explain why there are none."""
-        detail = "" if self.is_brief else self._why_no_preemption()
+        detail = "" if self.is_brief else self._why_no_preemption() + self._last_preemption_text()
         own = self._own_preemption()
         if own is not None:
             victims = [self.visibility.attempt(self.state, who) for who in own.victims if self.state.is_live(who)]
@@ -498,6 +501,16 @@ class _Examination:
             detail = f"{who}, so it starts {when}"
             return Check(name="preemption", verdict="wait", detail=detail, facts={"victim_count": len(victims)})
         return Check(name="preemption", verdict="pass", detail=detail)
+
+    def _last_preemption_text(self) -> str:
+        """Say for which gang and by which rule the item was last preempted, or return "" if it was not."""
+        key = self.live.row.id, self.subject.name, self.subject.number
+        if key not in self.state.ready_queue.preempted_for:
+            return ""
+        gang, project, rule = self.state.ready_queue.preempted_for[key]
+        sight = self.visibility
+        gang = gang + sight.project_suffix(project) if sight.project(project) else "another tenant's gang"
+        return f"; it was last preempted for {gang} ({RULE_NAMES[rule]})"
 
     def _why_no_preemption(self) -> str:
         state, policy, block = self.state, self.state.policy, self.block
