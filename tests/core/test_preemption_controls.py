@@ -9,6 +9,7 @@ from guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
 from ffd.core.commands import SetTenant
 from ffd.core.policy import Policy
+from ffd.core.views.why import explain
 from ffd.errors import Refusal
 from ffd.settings import load
 
@@ -103,6 +104,19 @@ def test_cause_names_the_rule_and_only_workflows_of_the_same_project() -> None:
         "stopped to return borrowed resources to a tenant that is within its nominal quota",
         "stopped to make room for a tenant that has less than its fair share",
     ]
+
+
+@pytest.mark.parametrize(
+    ("projects", "expected"), [(None, "secret.1/secret of a"), (frozenset({"b"}), "another tenant's gang")]
+)
+def test_why_names_the_preemptor_only_to_users_who_may_see_it(projects: frozenset[str] | None, expected: str) -> None:
+    cluster = SharedCluster(pool(1), {"a": {"gpus": (8, None)}})
+    cluster.submit(0, Job("b", 8))
+    cluster.submit(HOUR, Job("a", 8, name="secret"))
+    cluster.run(2 * HOUR)
+    page = explain(cluster.world.state, 1, "job1", 0, 2 * HOUR, projects=projects)
+    assert f"last preempted for {expected} (quota reclaim)" in page.checks[-1].detail
+    assert projects is None or "secret" not in repr(page)
 
 
 # ----------------------------------------------------------------------------------------------------------- GPU models

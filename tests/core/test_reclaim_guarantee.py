@@ -185,3 +185,15 @@ def test_borrower_is_not_pushed_below_its_nominal_quota_by_more_than_one_gang() 
         cluster.submit(0, Job("b"))
     assert wait_of(cluster, HOUR, Job("a", gpus=8)) == 2 * DAY
     assert not preempted(cluster)
+
+
+@pytest.mark.parametrize("quotas", [{}, {"org": {"gpus": (32, 0)}}], ids=["capacity", "pool"])
+def test_equal_gangs_reclaim_at_the_same_time(quotas: Quotas) -> None:
+    """Each victim uses its whole grace period. The last four gangs exceed their tenant's quota."""
+    cluster = SharedCluster(pool(4), {"org/a": own(12), "org/c": own(4), **quotas}, check=3)
+    for _ in range(32):
+        cluster.submit(0, Job("org/b", grace_ms=10 * MINUTE))
+    gangs = [cluster.submit(HOUR, Job(project)) for project in ["org/c"] * 4 + ["org/a"] * 16]
+    cluster.run(DAY)
+    assert all(gang.starts[0] <= HOUR + 10 * MINUTE + SLACK for gang in gangs[:16])
+    assert sum(len(job.stops) for job in cluster.jobs) == 16

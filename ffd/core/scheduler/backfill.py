@@ -56,6 +56,7 @@ class Reservation(NamedTuple):
         late_nodes: The nodes on which tasks overran their estimates and postponed the start.
         also_kept: The earlier placements of a postponed reservation, as (places, counts_on). They stay reserved too.
         rules: The rule under which each of the `victims` is preempted (see `victim_rules`).
+        key: The key in `State.reservations`, if it may differ from the lane's shape (see `parallel_preemption`).
     """
 
     entry: Entry
@@ -69,6 +70,7 @@ class Reservation(NamedTuple):
     late_nodes: tuple[str, ...] = ()
     also_kept: tuple[tuple[tuple[Place, ...], tuple[AttemptId, ...]], ...] = ()
     rules: tuple[int, ...] = ()
+    key: Shape | None = None
 
     @property
     def alternatives(self) -> Iterator[Reservation]:
@@ -114,6 +116,16 @@ def reserve(
         attempt for attempt in ended if any(place.node in reserved_nodes for place in allocation_of(state, attempt)[0])
     )
     return Reservation(entry, shape.ask, end_times[ended[-1]], places, counts_on, state.ready_queue.admitted_count)
+
+
+def wants_reservation(state: State, shape: Shape) -> bool:
+    """Return whether gangs with this resource request would benefit from a reservation.
+
+    A reservation helps only if gangs with a different request are pending, because only those could overtake. It is
+    pointless for a request that is known not to fit even on the empty cluster.
+    """
+    is_infeasible = shape.infeasible_at == state.capacity.inventory_version
+    return not is_infeasible and len(state.ready_queue.shapes) > 1
 
 
 def is_enforced(state: State, reservation: Reservation) -> bool:
@@ -178,7 +190,7 @@ def fulfil(state: State, lane: Lane, places: tuple[Place, ...]) -> None:
 def register_preemption(state: State, found: Reservation) -> None:
     """Register the reservation of a gang whose preemption victims are about to be stopped."""
     assert found.lane is not None
-    state.reservations[found.lane.kind.shape] = found
+    state.reservations[found.key or found.lane.kind.shape] = found
     state.ready_queue.stamp += 1
 
 

@@ -53,10 +53,12 @@ from ffd.core.scheduler.backfill import (
     is_used_up,
     reserved_places,
     reserved_quota_block,
+    wants_reservation,
 )
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.late_reservations import expire_reservations, has_pending_gang
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
+from ffd.core.scheduler.parallel_preemption import next_preemptor, with_storage_key
 from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.precedence import Obligations, choose_victims_around_holds
 from ffd.core.scheduler.preemption import defer_preemption_until_ms, patience_deadline_ms, safe_size
@@ -150,17 +152,8 @@ class Cycle:
         if shape.blocked_at != state.capacity.version or not state.policy.backfill:
             return True
         return shape in state.reservations or (
-            len(state.reservations) < state.max_reservations and self._wants_reservation(shape)
+            len(state.reservations) < state.max_reservations and wants_reservation(state, shape)
         )
-
-    def _wants_reservation(self, shape: Shape) -> bool:
-        """Return whether gangs with this resource request would benefit from a reservation.
-
-        A reservation helps only if gangs with a different request are pending, because only those could overtake. It is
-        pointless for a request that is known not to fit even on the empty cluster.
-        """
-        is_infeasible = shape.infeasible_at == self._state.capacity.inventory_version
-        return not is_infeasible and len(self._state.ready_queue.shapes) > 1
 
     # -------------------------------------------------------------------------------------------------------- Main loop
 
@@ -279,6 +272,7 @@ class Cycle:
         while self._completed_preemptions:
             shape = next(iter(self._completed_preemptions))
             reservation = self._completed_preemptions.pop(shape)
+            del self._enforced[shape]  # The reservation is now either used or no longer usable.
             candidate = head_of(self._state, reservation.lane) if reservation.lane is not None else None
             proposal = None
             if candidate is not None:
@@ -288,7 +282,6 @@ class Cycle:
                     proposal = self._try_admit(candidate, max_replicas)[0] or self._admit_on_reserved_nodes(
                         candidate, reservation
                     )
-            del self._enforced[shape]  # The reservation is now either used or no longer usable.
             if proposal is not None:
                 return proposal
         return None
@@ -510,7 +503,7 @@ class Cycle:
         """
         state, shape = self._state, candidate.lane.kind.shape
         reservation = state.reservations.get(shape)
-        if reservation is None and self._wants_reservation(shape) and self._ensure_reservation_slot():
+        if reservation is None and wants_reservation(state, shape) and self._ensure_reservation_slot():
             reservation = self._forecast(candidate, workflow, name)
             if reservation is not None:
                 state.reservations[shape] = reservation
@@ -552,12 +545,18 @@ class Cycle:
         """
         state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
         forecast = state.reservations.get(shape)
-        if (forecast is not None and forecast.victims) or not self._search_budget.begin(lane, workflow, self._now_ms):
+        preemptor, until_ms = next_preemptor(state, candidate, self._now_ms)
+        if preemptor is None:
+            self._search_budget.check_again(lane, workflow, until_ms)
+            return None
+        is_parallel, candidate = preemptor is not candidate, preemptor
+        workflow, name = self._task_of(candidate)
+        if not self._search_budget.begin(lane, workflow, self._now_ms):
             return None
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
-        deadline_ms, until_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms), 0
-        if deadline_ms > self._now_ms and block is not None:
+        deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
+        if deadline_ms > self._now_ms and (block is not None or is_parallel):
             until_ms = defer_preemption_until_ms(
                 state, shape, workflow.tenant, domains, block, self._now_ms, deadline_ms
             )
@@ -577,7 +576,10 @@ class Cycle:
                 self._search_budget.record_failure(lane, workflow, block)
             return None
         self.needs_rerun = self.needs_rerun or shape in state.reservations
-        self._enforced[shape] = reservation
+        reservation = with_storage_key(state, reservation, shape)
+        self._enforced[reservation.key or shape] = reservation
+        if lane.count > 1:
+            self._search_budget.check_again(lane, workflow, self._now_ms + 1)
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 
 

@@ -214,11 +214,11 @@ def defer_preemption_until_ms(
     shape: Shape,
     tenant: Tenant,
     domains: frozenset[str],
-    block: QuotaBlock,
+    block: QuotaBlock | None,
     now_ms: int,
     deadline_ms: int | None = None,
 ) -> int:
-    """Decide whether a gang that is blocked by a quota should wait for running attempts instead of preempting.
+    """Decide whether a gang without a forecast of its start should wait for running attempts instead of preempting.
 
     The gang should wait if the attempts expected to end by the deadline would free enough quota and capacity. In that
     case, return the time at which the first of them should end. Otherwise return 0. The default deadline is

@@ -84,6 +84,11 @@ class VictimSearchBudget:
             self._state.ready_queue.preemption_deferred[lane] = until_ms
             lane.kind.shape.defer_search((live.tenant.path, live.row.priority), until_ms, self._versions())
 
+    def check_again(self, lane: Lane, live: LiveWorkflow, at_ms: int) -> None:
+        """Request a preemption check for a lane at `at_ms` if its gangs may be entitled to preempt. 0 means never."""
+        if at_ms and self._uses_cache and may_preempt(self._state, lane.kind.shape, live):
+            self._state.ready_queue.preemption_deferred[lane] = at_ms
+
     def record_failure(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
         """Record a failed victim search. `block` is the quota that blocks the gang, or None if it lacks capacity."""
         self._cache_failure(lane.kind.shape, live, is_without_room=True)

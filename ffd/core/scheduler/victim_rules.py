@@ -33,6 +33,7 @@ from ffd.core.workflow.live import LiveWorkflow
 LENT: Final = 0
 LOWER_PRIORITY: Final = 1
 FAIR_SHARE: Final = 2
+RULE_NAMES: Final = {LENT: "quota reclaim", LOWER_PRIORITY: "higher priority", FAIR_SHARE: "fair share"}
 # (rule, lost work, priority, admission sequence, attempt). The smallest tuple is preempted first.
 Victim = tuple[int, int, int, int, AttemptId]
 

@@ -24,7 +24,7 @@ expected:
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for wide.1/a of guar); at most 16 more gangs may overtake it
-    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
+    preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work; it was last preempted for wide.1/a of guar (quota reclaim)
 
   previous attempt: preempted: stopped to return borrowed resources to a tenant that is within its nominal quota
 
