@@ -746,7 +746,11 @@ class SupportsProjectChecks(Protocol):
 
 
 class SupportsDemand(Protocol):
-    """A runtime that can request more nodes, e.g. from an autoscaler or a batch system."""
+    """A runtime that can request more nodes, e.g. from an autoscaler or a batch system.
+
+    If the runtime knows what new nodes look like, it can report `NodePoolsReported`. The daemon then treats the tasks
+    that fit a pool as feasible, and passes only whole gangs that it has assigned to a pool (`Waiting.pool`).
+    """
 
     async def demand(self, waiting: tuple[Waiting, ...], /) -> None:
         """Receive the pending tasks in queue order, so that the runtime can request more nodes for them.
