@@ -53,6 +53,11 @@ def test_run_exit_code_and_output_reflect_the_result(
     assert result.stdout == printed
 
 
+def test_the_temporary_daemon_warns_that_it_ignores_the_settings_file(environment: dict[str, str]) -> None:
+    result = ffd({**environment, "FFD_CONFIG": "cluster.toml"}, "run", "-", input="tasks: {a: {run: echo}}")
+    assert "ignores FFD_CONFIG and runs tasks on this machine" in result.stderr
+
+
 def test_read_commands_work_without_a_daemon(environment: dict[str, str], home: Path) -> None:
     """Inspect a failed workflow without starting any tasks, then retry it in an embedded daemon."""
     fixed = home / "fixed"

@@ -40,6 +40,7 @@ SUCCEEDING = {
     "memory": {"image": PYTHON, "resources": {"shm": "64Mi"}, "run": "python3 -c 'b\"x\" * (200 << 20)'"},
     "entrypoint": {"image": PYTHON, "template": "entrypoint", "run": 'test "$ACTIVATED" = yes'},
 }
+OVER_DISK = "dd if=/dev/zero of=$HOME/x bs=1M count=30; sleep 999"
 # The child of the script needs two seconds after SIGTERM, and then looks for the sidecar's process.
 STOPPED = """sh -c 'trap "sleep 2; ps | grep -c [s]leep.99999$; exit" TERM; echo ready; sleep 999 & wait'; echo no"""
 
@@ -67,6 +68,7 @@ def main(directory: Path) -> None:
         missing = json.loads(json.dumps(runs).replace('"runs"', '"missing"'))
         missing[0]["spec"]["hostPath"] = {"path": str(directory / "missing"), "type": "Directory"}
         apply(plane, *runs, *missing)
+        plane.kubectl("-n", "ffd", "wait", "--for=jsonpath={.status.phase}=Bound", "--timeout=90s", "pvc", "--all")
         with injecting(plane, patch_for):
             anyio.run(run_tasks, plane, directory)
 
@@ -95,7 +97,7 @@ async def check_tasks(client: Client) -> None:
         cause = (await client.why(name)).cause
         return cause.kind, cause.message
 
-    full = await submit(full={"resources": {"disk": "10Mi"}, "run": "dd if=/dev/zero of=~/x bs=1M count=30; sleep 999"})
+    full = await submit(full={"resources": {"disk": "10Mi"}, "run": OVER_DISK})
     refused, stopped = await submit(refused={"run": "true"}), await submit(stopped={"run": STOPPED})
     unmounted = await submit(unmounted={"run": "true", "volumes": [{"claim": "missing", "mount": "/d"}]})
     succeeding = await submit(**SUCCEEDING)
@@ -113,7 +115,8 @@ async def check_tasks(client: Client) -> None:
         kind == "error"
         and "the init container vault, which the cluster added to the pod, exited with code 3" in message
     )
-    headline = (await client.why(unmounted)).headline
+    while "Kubernetes reports" not in (headline := (await client.why(unmounted)).headline):
+        pass
     assert "Kubernetes reports FailedMount: " in headline and "is not a directory" in headline, headline
     kind, message = await failure_of(full)
     assert kind == "error" and "more storage than it requested" in message, (kind, message)

@@ -93,6 +93,11 @@ OVER_DISK = {
     "message": "Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. ",
 }
 DENIED = "failed to resolve reference: unexpected status from HEAD request to https://r/v2/x/manifests/1: 403 Forbidden"
+UNBOUND = {
+    "type": "PodScheduled",
+    "reason": "Unschedulable",
+    "message": "0/2 nodes are available: pod has unbound immediate PersistentVolumeClaims. not found",
+}
 SETUP = "the init container setup, which the cluster added to the pod,"
 
 
@@ -104,6 +109,7 @@ SETUP = "the init container setup, which the cluster added to the pod,"
         (with_init("Pending", RUNNING), "waiting", "", f"{SETUP} is still running"),
         (with_init("Pending", {"waiting": {"reason": "ErrImagePull"}}), "waiting", "image-pull", SETUP),
         (with_init("Pending", {"waiting": {"reason": "CrashLoopBackOff"}}), "waiting", "error", "keeps failing"),
+        (classify("Pending", {}, conditions=[UNBOUND]), "waiting", "", "one of the task's claims has no volume yet"),
         (classify("Failed", exited(137), **OVER_DISK), "ended", "error", "more storage than it requested: Pod eph"),
         (classify("Failed", status_unknown("The container used to be Running"), **OVER_DISK), "ended", "error", "10Mi"),
         (classify("Pending", {"waiting": {"reason": "ErrImagePull", "message": DENIED}}), "waiting", "error",

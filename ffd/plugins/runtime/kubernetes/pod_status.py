@@ -116,6 +116,9 @@ NO_ACCESS = re.compile(
     r"\b40[13] (Unauthorized|Forbidden)|pull access denied|unauthorized:|authorization failed|no basic auth credentials"
 )
 NO_CLAIM = re.compile(r"persistentvolumeclaim .* (not found|is being deleted)")
+# The failure category for scheduler messages that are not about the node. Provisioning a volume can take many minutes,
+# so it is not an error, and only kubernetes.pending_ms limits it.
+UNSCHEDULABLE_KINDS = ((NO_CLAIM, "error"), (re.compile("unbound immediate PersistentVolumeClaims"), ""))
 
 # Patterns in the Kubernetes scheduler's message, each with the text that ffd shows instead. The message also covers the
 # nodes that the pod's affinity excludes. OTHER_NODES matches those parts, which are omitted.
@@ -351,7 +354,7 @@ def _classify_waiting(pod: Pod, state: ContainerState) -> PodOutcome:
         return PodOutcome("waiting", message=f"{_init_container(running[-1])} is still running")
     for condition in pod.status.conditions:
         if condition.type == "PodScheduled" and condition.reason == "Unschedulable":
-            kind = "error" if NO_CLAIM.search(condition.message) else "launch"
+            kind = next((kind for pattern, kind in UNSCHEDULABLE_KINDS if pattern.search(condition.message)), "launch")
             return PodOutcome(
                 "waiting",
                 kind=kind,
