@@ -27,7 +27,7 @@ from ffd.api.access import Access, Change
 from ffd.api.capability_warnings import capability_warnings
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.core.commands import Accepted, Submit
-from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params, tasks_with_files
+from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params
 from ffd.core.document.params import number_warnings
 from ffd.core.spec import Spec
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
@@ -56,7 +56,6 @@ class _Compiled(msgspec.Struct, frozen=True):
     by_params: bool  # whether the spec depends on the parameter values
     asked: tenant_policy.RequestedResources  # resources that the project needs permission to use
     cache_files: tuple[str, ...]
-    with_files: tuple[str, ...]  # names of the cached tasks that produce file artifacts
     row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
 
 
@@ -108,8 +107,6 @@ class Submitter:
             digests = await access.engine.file_digests(submission.base_dir, compiled.cache_files)
         elif compiled.cache_files and has_files:
             warnings += (NO_BASE_DIR_WARNING,)
-        if compiled.with_files:
-            digests |= await access.engine.lost_artifacts(compiled.with_files)
         result = SubmitResult(0, "", project, warnings=warnings)
         if submission.dry_run:
             return result, None
@@ -399,7 +396,6 @@ def _compile(
         by_params,
         tenant_policy.requested_resources(spec),
         cache_file_paths(spec),
-        tasks_with_files(spec),
         row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
     )
 

@@ -6,12 +6,42 @@ identifies its target and is idempotent, so the daemon can safely repeat it afte
 
 from __future__ import annotations
 
+import re
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
 from ffd.core.model import AttemptId, Place, Timer
 from ffd.core.spec import ARTIFACT, Gang, Resources, Volume
+
+_VARIABLE = re.compile(r"\$(\w+|{\w+})", re.ASCII)
+
+
+def split_variables(pieces: Sequence[str], only: str = "") -> list[str]:
+    """Split a value at its variable references, or at the references to `only`. Names are at the odd indices.
+
+    `pieces` alternates between text from the workflow file and substituted values, which are never expanded. For
+    example, `("$HOME/part-", "US$total", "")` gives `["", "HOME", "/part-US$total"]`.
+    """
+    parts = [""]
+    for index, piece in enumerate(pieces):
+        for position, text in enumerate([piece] if index % 2 else _VARIABLE.split(piece)):
+            if position % 2 and only in ("", text.strip("{}")):
+                parts += [text.strip("{}"), ""]
+            else:
+                parts[-1] += f"${text}" if position % 2 else text
+    return parts
+
+
+class Artifact(msgspec.Struct, frozen=True, gc=False):
+    """A file or directory as it was when `task` registered it as the artifact `name`."""
+
+    task: str
+    name: str
+    path: str
+    size: int
+    sha256: str  # empty if no checksum was recorded
 
 
 class Effect(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -58,6 +88,22 @@ class Launch(Effect, frozen=True, gc=False):
     secrets: dict[str, str] = {}  # environment variable -> NAME/KEY of the secret
     grace_ms: int = 0  # grace period for stopping, which also applies to stops that ffd did not request
     run_subdir: str = ""  # if set, FFD_RUN_DIR is this subdirectory of the workflow's run directory
+    gang: Gang | None = None  # None unless the workflow file has `gang`
+    inputs: tuple[Artifact, ...] = ()  # upstream artifacts to verify before the program starts
+    env_pieces: dict[str, tuple[str, ...]] = {}  # for `split_variables`: the values with both `$` and an expression
+
+    @property
+    def is_gang(self) -> bool:
+        """Whether the replicas get the rendezvous variables, such as MASTER_ADDR. A gang can have a single replica."""
+        return self.gang is not None or len(self.places) > 1 or self.launcher != "none"
+
+    def split_variables(self, name: str) -> list[str]:
+        """Split the value of `env[name]` at the variable references that the workflow file itself contains."""
+        return split_variables(self.env_pieces.get(name) or (self.env[name],))
+
+    def split_at_self_references(self, name: str) -> list[str]:
+        """Return the text around each `$NAME` in the value of NAME, e.g. `["/opt/bin:", ""]` for `/opt/bin:$PATH`."""
+        return split_variables(self.env_pieces.get(name) or (self.env[name],), only=name)[::2]
 
     def identity(self) -> dict[str, str]:
         """Return the environment variables that identify the workflow, task, item and attempt."""
@@ -100,6 +146,15 @@ class Settled(Effect, frozen=True, gc=False):
     """
 
     attempt: AttemptId
+
+
+class CheckArtifacts(Effect, frozen=True, gc=False):
+    """A request to verify the artifacts of cached results that a task's items would reuse. See `ArtifactsChecked`."""
+
+    workflow: int
+    round: int
+    task: str
+    items: tuple[tuple[int, tuple[Artifact, ...]], ...]  # (item index, the artifacts of its cached result)
 
 
 class SetTimer(Effect, frozen=True, gc=False):
@@ -147,4 +202,4 @@ class Waiting(msgspec.Struct, frozen=True, gc=False):
     closed_nodes: tuple[str, ...] = ()  # the pool's nodes that ffd will not use, e.g. because of a quarantine
 
 
-AnyEffect = Launch | Stop | Settled | SetTimer | ClearTimers | Forget | Again
+AnyEffect = Launch | Stop | Settled | CheckArtifacts | SetTimer | ClearTimers | Forget | Again

@@ -331,7 +331,7 @@ def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
             yield f"S7 {label}/{name}: items {unused} hold an unused max_parallel slot, and {slotless} run without one"
         if live.is_aborted(name):
             continue  # the items of an aborted task do not wait for slots, even if they have not ended yet
-        awaiting_lookup = deferred.awaiting_cache_lookup(name)
+        awaiting_lookup = deferred.awaiting_cache_lookup(name) | {n for each, n in live.artifact_checks if each == name}
         ready = [n for n, item in enumerate(task.items) if item.state == "ready" and n not in awaiting_lookup]
         waiting = [number for number in ready if (order, number) not in live.slot_holders]
         if is_infeasible:
@@ -363,7 +363,8 @@ def _check_queue(state: State) -> Iterator[str]:
                 if item.state == "ready" and live.holds_slot(name, number) and _may_be_queued(live, name):
                     count = queued[live.row.id, live.dag.vertices[name].order, number]
                     deferred = state.deferred_work.get(live.row.id)
-                    if count != (deferred is None or deferred.is_queued(name, number)):
+                    is_queued = deferred is None or deferred.is_queued(name, number)
+                    if count != (is_queued and (name, number) not in live.artifact_checks):
                         yield f"L2 {live.row.handle}/{name}[{number}] is ready but appears in the queue {count} times"
     if not state.wants_cycle():
         proposal = plan(state, state.now_ms)

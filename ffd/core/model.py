@@ -42,7 +42,7 @@ REQUEUED_CAUSES: frozenset[str] = frozenset({"preempted"})
 # already stops scheduling on it.
 NODE_CAUSES: frozenset[str] = frozenset({"node-lost", "gpu-error", "launch"})
 # The causes that a runtime may report for a replica. Any other cause is treated as "error".
-RUNTIME_CAUSES: frozenset[str] = frozenset({"error", "oom", "timeout"}) | INFRASTRUCTURE_CAUSES
+RUNTIME_CAUSES: frozenset[str] = frozenset({"error", "oom", "timeout", "input"}) | INFRASTRUCTURE_CAUSES
 # An attempt that is stopped for one of these causes ends as cancelled.
 CANCELLATION_CAUSES: frozenset[str] = frozenset({"cancelled", "fail-fast", "workflow-timeout"})
 TERMINAL: frozenset[str] = frozenset({"succeeded", "failed", "skipped", "cancelled"})
@@ -374,8 +374,8 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     gone: dict[str, int] = {}  # attempt counts of the tasks that an updated workflow file removed
     suspensions: tuple[int, ...] = ()  # alternating suspend and resume timestamps in the current round
     no_cache: bool = False  # run every task even if a cached result exists
-    # The digest of each file or directory in `cache.files` at the start of this round. The map also holds the stale
-    # artifacts of cached results: each absolute path maps to its last change time, or to "" if it was deleted.
+    # The digest of each file or directory in `cache.files` at the start of this round. Absolute paths, which storage
+    # format 3 used for stale artifacts, are ignored.
     file_digests: dict[str, str] = {}
     given: tuple[str, ...] | None = None  # the params that a user set; None if stored before format 4
     user_tenant: str = ""  # the tenant that is charged, if the project has fair share between users

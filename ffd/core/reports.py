@@ -140,6 +140,15 @@ class InputsRead(Report, frozen=True, gc=False):
     attempt: AttemptId
 
 
+class ArtifactsChecked(Report, frozen=True, gc=False):
+    """The result of the effect `CheckArtifacts`."""
+
+    workflow: int
+    round: int
+    task: str
+    items: tuple[tuple[int, bool], ...]  # (item index, whether all artifacts of its cached result are intact)
+
+
 class Recovered(Report, frozen=True, gc=False):
     """The replicas that the runtime found during recovery.
 
@@ -171,6 +180,7 @@ AnyReport = (
     | OutputsReported
     | InputsRead
     | CheckpointReported
+    | ArtifactsChecked
     | Recovered
     | Poke
 )

@@ -119,6 +119,7 @@ class Gang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash
     on_failure: Literal["restart-all"] = "restart-all"
     success: Literal["all", "leader"] = "all"
     wait_ms: int = 0
+    is_single: bool = False  # the workflow file asks for a gang of one replica, which gets the rendezvous variables
 
 
 class Retry(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

@@ -18,7 +18,7 @@ from ffd.core import commands, effects, reports
 from ffd.core import events as ev
 from ffd.core.decision import Decision
 from ffd.core.expr import Meter
-from ffd.core.handlers import completion, control, launch, nodes, queue_timeouts, report_handlers
+from ffd.core.handlers import cache_lookup, completion, control, launch, nodes, queue_timeouts, report_handlers
 from ffd.core.handlers.cancel_item import cancel_item
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.handlers.submit import submit
@@ -57,6 +57,7 @@ HANDLE: dict[type, Stage] = {
     reports.OutputsReported: report_handlers.outputs_reported,
     reports.CheckpointReported: report_handlers.checkpoint_reported,
     reports.InputsRead: report_handlers.inputs_read,
+    reports.ArtifactsChecked: cache_lookup.artifacts_checked,
     reports.Recovered: launch.recovered,
     reports.Poke: report_handlers.poked,
 }

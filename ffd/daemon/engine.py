@@ -18,7 +18,7 @@ import msgspec
 import ffd
 from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.commands import Accepted, Answer, AnyCommand, Approve, Done, Retry, Submit
-from ffd.core.document import cache_file_paths, tasks_with_files
+from ffd.core.document import cache_file_paths
 from ffd.core.handlers.approval import late_approval_error
 from ffd.core.handlers.preconditions import key_scope
 from ffd.core.limits import Limits as CoreLimits
@@ -43,7 +43,7 @@ from ffd.core.pages import (
     WorkflowPage,
 )
 from ffd.core.reports import CheckpointReported, InputsRead, OutputsReported
-from ffd.core.spec import ARTIFACT, Spec
+from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
 from ffd.core.views import cluster, tenants, why, workflows
@@ -153,7 +153,6 @@ class DaemonEngine:
                 await term.commits.wait_durable()
                 rows = await self._read_ended(command.workflow)
                 digests = await self._current_file_digests(_row_of(command.workflow, rows), command.mended)
-                digests |= await self._current_stale_artifacts(rows, command)
                 command = msgspec.structs.replace(command, rows=rows, file_digests=digests)
             answer = await term.inbox.ask(command)
         assert isinstance(answer, Done)
@@ -185,15 +184,6 @@ class DaemonEngine:
             except Refusal:
                 digests[path] = ""
         return digests
-
-    async def _current_stale_artifacts(self, rows: Rows | State, command: Retry) -> dict[str, str]:
-        spec = command.mended
-        if spec is None and isinstance(rows, State):
-            spec = next((live.dag.spec for live in rows.workflows.values()), None)
-        elif spec is None and isinstance(rows, Rows):
-            blobs = (blob for blob in rows.specs.values() if ARTIFACT.encode() in blob)
-            spec = next((msgspec.msgpack.decode(blob, type=Spec) for blob in blobs), None)
-        return {} if spec is None else await self.lost_artifacts(tasks_with_files(spec))
 
     async def _read_ended(self, workflow: int) -> Rows | State:
         """Load a finished workflow from the store so that it can be retried.

@@ -20,6 +20,7 @@ from ffd.core.model import AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.state.apply import State
 from ffd.daemon import recovery
+from ffd.daemon.artifact_checks import ArtifactChecker
 from ffd.daemon.commits import Commits
 from ffd.daemon.controller import Controller
 from ffd.daemon.demand import Demand
@@ -159,6 +160,7 @@ class LeaderTerm:
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
         self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
+        self._artifact_checker = ArtifactChecker(runtime, self.inbox)
         self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
         self.controller = Controller(
             parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch
@@ -191,6 +193,7 @@ class LeaderTerm:
             ("timers", self.timers.fire_all),
             ("timers", self.timers.fire_idle),
             *[("launcher", work) for work in self.launcher.tasks()],
+            *[("artifacts", work) for work in self._artifact_checker.tasks()],
         ]
         if self.demand is not None:
             tasks.append(("demand", self.demand.run))
@@ -277,6 +280,7 @@ class LeaderTerm:
             effects.Launch: self.launcher.perform,
             effects.Stop: self.launcher.perform,
             effects.Settled: self._end_attempt,
+            effects.CheckArtifacts: self._artifact_checker.perform,
             effects.SetTimer: self.timers.set,
             effects.ClearTimers: self.timers.clear,
             effects.Forget: self._forget,

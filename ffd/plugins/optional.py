@@ -11,10 +11,12 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, TypeGuard, TypeVar, cast
 
-from ffd.core.effects import Stop
+import anyio.to_thread
+
+from ffd.core.effects import Artifact, Stop
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
-from ffd.plugins import ports
+from ffd.plugins import checksums, ports
 from ffd.plugins.ports import Capabilities, CopiedStore, Finding, LogStore, Runtime, Store, TellDemand
 
 Feature = TypeVar("Feature")
@@ -88,6 +90,14 @@ def store_setter_of(runtime: Runtime) -> Callable[[ports.StoreIdentity], None] |
 def obstacles_of(runtime: Runtime, workflow: int) -> dict[AttemptId, str]:
     """Ask the runtime why a workflow's launched attempts have not started. Return one reason per blocked attempt."""
     return runtime.obstacles(workflow) if _supports(runtime, ports.SupportsObstacles) else {}
+
+
+async def stale_artifacts(runtime: Runtime, workflow: int, artifacts: Sequence[Artifact]) -> Sequence[Artifact]:
+    """Return the artifacts that are missing or changed. By default, look for them on the daemon's machine."""
+    if _supports(runtime, ports.SupportsArtifactChecks):
+        return await runtime.stale_artifacts(workflow, artifacts)
+    stale = (each for each in artifacts if not checksums.is_intact(each.path, each.size, each.sha256))
+    return await anyio.to_thread.run_sync(tuple, stale, abandon_on_cancel=True)
 
 
 async def secret_warnings(runtime: Runtime | None, names: Sequence[str]) -> Sequence[str]:

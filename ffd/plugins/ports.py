@@ -23,7 +23,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from ffd.core.effects import Launch, Waiting
+from ffd.core.effects import Artifact, Launch, Waiting
 from ffd.core.events import AnyEvent
 from ffd.core.model import AttemptId, Listing, Node, Rows
 from ffd.core.reports import AnyReport
@@ -802,6 +802,14 @@ class SupportsObstacles(Protocol):
 
     def obstacles(self, workflow: int, /) -> dict[AttemptId, str]:
         """Return a reason for each attempt of the workflow that was launched but cannot start. `ffd why` shows them."""
+        ...
+
+
+class SupportsArtifactChecks(Protocol):
+    """A runtime that can verify artifacts faster than the daemon, which otherwise reads them in full."""
+
+    async def stale_artifacts(self, workflow: int, artifacts: Sequence[Artifact], /) -> Sequence[Artifact]:
+        """Return those of a cached result's artifacts that are missing or changed. `workflow` will use the others."""
         ...
 
 

@@ -26,7 +26,7 @@ from ffd.errors import Refusal
 from ffd.sdk.context import read_env
 from ffd.sdk.lines import format_line
 from ffd.sdk.session import Inputs, current_session
-from ffd.sdk.values import check_name, check_progress, encode_object, encode_output
+from ffd.sdk.values import check_name, check_progress, encode_object, encode_output, hide_secrets, restore_secrets
 
 
 class Context(NamedTuple):
@@ -184,7 +184,7 @@ def save_checkpoint(value: dict[str, Any]) -> bool:
         Refusal: If the value is not a JSON-serializable dict, or is too large.
         Superseded: If a newer attempt has replaced this attempt, or the workflow has ended.
     """
-    text = encode_object(value, "the checkpoint")
+    text = hide_secrets(encode_object(value, "the checkpoint"))
     session = current_session()
     return session.wait(session.save_checkpoint(text))
 
@@ -200,7 +200,7 @@ def load_checkpoint() -> dict[str, Any] | None:
         Unavailable: If the daemon does not respond within FFD_SDK_DEADLINE_S seconds.
     """
     session = current_session()
-    return session.wait(session.load_checkpoint())
+    return restore_secrets(session.wait(session.load_checkpoint()))
 
 
 def barrier(name: str, timeout_s: float | None = None) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import os
+import re
 from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
@@ -12,6 +13,7 @@ from ffd.sdk.lines import notice
 
 MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's limits may be lower
 MAX_METRICS_COUNT = 64
+SECRET_MASK = "***SECRET***"  # the daemon discards an output with this value, and records a warning
 MIN_SECRET_CHARS = 6  # shorter secrets occur in ordinary text too often to be detected
 _INT_BOUND = 1 << 63
 
@@ -36,7 +38,6 @@ def encode(value: object, what: str) -> str:
     `what` names the value in error messages. See `to_json` for the accepted values.
     """
     text = to_json(value, what)
-    _check_no_secret(text, what)
     size_bytes = len(text.encode())
     if size_bytes > MAX_VALUE_BYTES:
         raise Refusal(
@@ -48,13 +49,31 @@ def encode(value: object, what: str) -> str:
     return text
 
 
-def _check_no_secret(text: str, what: str) -> None:
-    """Raise `Refusal` if the JSON `text` contains one of the task's secrets, which the daemon would store."""
-    for name in os.environ.get("FFD_SECRET_NAMES", "").split(","):
-        for line in map(str.strip, os.environ.get(name, "").splitlines()):
-            if len(line) >= MIN_SECRET_CHARS and json.dumps(line, ensure_ascii=False)[1:-1] in text:
-                hint = "declare the secret in each task that needs it"
-                raise Refusal(f"{what} contains the value of the secret {name}", field=what, hint=hint)
+def hide_secrets(text: str) -> str:
+    """Replace the task's secrets in the strings of the JSON `text` with placeholders such as `***SECRET:KEY***`."""
+    for name, value in _secrets().items():
+        text = _replace_in_strings(text, value, f"***SECRET:{name}***")
+    return text
+
+
+def restore_secrets(value: dict[str, Any] | None) -> dict[str, Any] | None:
+    """Undo `hide_secrets` in a decoded checkpoint."""
+    for name, secret in _secrets().items():
+        value = json.loads(_replace_in_strings(json.dumps(value), f"***SECRET:{name}***", secret))
+    return value
+
+
+def _secrets() -> dict[str, str]:
+    values = {name: os.environ.get(name, "").strip() for name in os.environ.get("FFD_SECRET_NAMES", "").split(",")}
+    return {name: value for name, value in values.items() if len(value) >= MIN_SECRET_CHARS}
+
+
+def _replace_in_strings(text: str, old: str, new: str) -> str:
+    def replace(match: re.Match[str]) -> str:
+        string = json.loads(match[0])
+        return json.dumps(string.replace(old, new)) if old in string else match[0]
+
+    return re.sub(r'"[^"\\]*(?:\\.[^"\\]*)*"', replace, text)
 
 
 def to_json(value: object, what: str) -> str:
@@ -88,7 +107,12 @@ def encode_output(value: Any, what: str) -> str:
     if isinstance(number, float) and not math.isfinite(number):
         notice(f"{what} is {number}, which JSON cannot represent; sending it as a string")
         return json.dumps(str(number))
-    return encode(value, what)
+    return mask_output(encode(value, what))
+
+
+def mask_output(text: str) -> str:
+    """Replace an encoded output by `SECRET_MASK` if it contains one of the task's secrets."""
+    return text if hide_secrets(text) == text else json.dumps(SECRET_MASK)
 
 
 def encode_object(value: object, what: str) -> str:

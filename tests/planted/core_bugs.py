@@ -110,8 +110,8 @@ BUGS = [
         "a retried task does not wait for its dependencies",
         "S21",
         "core/workflow/retry_plan.py",
-        "items = () if is_downstream or name in changed else",
-        "items = () if name in changed else",
+        "items = () if is_downstream or name in changed or name in lost else",
+        "items = () if name in changed or name in lost else",
         golden("rule_7_retry_waits"),
     ),
     Bug(

@@ -90,7 +90,7 @@ class ResourceReader:
             limit = f"{self.limits.replicas_count} (limit replicas_count)"
             self.faults.add(path, f"the gang has {replicas} replicas, but the maximum is {limit}", code="limit")
         if isinstance(raw, int):
-            return self._share(Gang(replicas=replicas))
+            return self._share(Gang(replicas=replicas, is_single=replicas == 1))
         launcher = "none" if raw.launcher is UNSET else raw.launcher
         min_replicas = 0 if raw.min is UNSET else raw.min
         if min_replicas > replicas:
@@ -107,6 +107,7 @@ class ResourceReader:
                 launcher=launcher,
                 success=("leader" if launcher == "mpi" else "all") if raw.success is UNSET else raw.success,
                 wait_ms=self._duration(raw.wait, (*path, "wait"), 0),
+                is_single=replicas == 1,
             )
         )
 

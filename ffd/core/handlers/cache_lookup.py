@@ -3,6 +3,8 @@
     ready ──► cache hit ───► the item succeeds immediately with the cached outputs
           └─► cache miss ──► the item is queued, and its result is cached if it succeeds
 
+A hit with file artifacts first waits for the daemon to verify them, and becomes a miss if one has changed.
+
 The lookup happens before an item enters the queue or waits for a `max_parallel` slot. Each step looks up a limited
 batch of items (see `core.queue.deferred_work`). The cache key and the cache itself are in `core.cache`.
 """
@@ -15,12 +17,13 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core.cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
-from ffd.core.cache.result_cache import WILDCARD_PATH, artifact_paths
-from ffd.core.document.cache import has_file_artifacts
+from ffd.core.effects import CheckArtifacts
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Origin, Result
 from ffd.core.queue.deferred_work import DeferredWork
+from ffd.core.reports import ArtifactsChecked
 from ffd.core.spec import Task
+from ffd.core.workflow.input_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.same_work import EDITED_FILES_WARNING
 
@@ -43,7 +46,7 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     """
     name, numbers = left.cache_lookups.popleft()
     task = live.tasks[name]
-    misses = []
+    misses, checks = [], []
     for position, number in enumerate(numbers):
         if work.budget <= 0:
             left.cache_lookups.appendleft((name, numbers[position:]))
@@ -54,9 +57,32 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
         result = None if live.is_aborted(name) else _cached_result(work, live, task, number)
         if result is None:
             misses.append(number)
+        elif artifacts := file_artifacts(task.vertex.spec, result.outputs):
+            live.artifact_checks[name, number] = result
+            checks.append((number, tuple(artifacts)))
         else:
             attempt = AttemptId(live.row.id, name, number, task.items[number].number)
             work.emit(ev.ItemEnded(attempt, "succeeded", None, result))
+    if misses:
+        work.state.enter_queue(live, name, misses)
+    if checks:
+        work.effect(CheckArtifacts(live.row.id, live.row.round, name, tuple(checks)))
+
+
+def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
+    """Reuse the cached results whose artifacts are intact, and queue the other items."""
+    live, name = work.state.workflows.get(report.workflow), report.task
+    if live is None or live.row.round != report.round:
+        return
+    misses = []
+    for number, is_intact in report.items:
+        result = live.artifact_checks.pop((name, number), None)
+        if result is None or (item := live.tasks[name].items[number]).state != "ready":
+            continue  # the report is a duplicate, or the item was cancelled in the meantime
+        if is_intact and not live.is_aborted(name):
+            work.emit(ev.ItemEnded(AttemptId(live.row.id, name, number, item.number), "succeeded", None, result))
+        else:
+            misses.append(number)
     if misses:
         work.state.enter_queue(live, name, misses)
 
@@ -79,8 +105,6 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
     if entry is None or not _fits_outputs(spec, entry[0]):
         return None
     result, size_bytes = entry
-    if _has_stale_artifact(live, spec, result):
-        return None
     if 0 < spec.cache.ttl_ms < work.now_ms - result.origin.ended_at_ms:
         return None
     work.budget -= size_bytes // BYTES_PER_WORK_UNIT
@@ -103,16 +127,6 @@ def _fits_outputs(spec: Task, result: Result) -> bool:
         name in outputs and type(outputs[name]) in ((dict,) if spec.is_artifact(name) else OUTPUT_TYPES[kind])
         for name, kind in spec.outputs.items()
     ) and (bool(warnings) or outputs.keys() <= spec.outputs.keys())  # an undeclared output comes with a warning
-
-
-def _has_stale_artifact(live: LiveWorkflow, spec: Task, result: Result) -> bool:
-    """Return whether an artifact of the cached result has been deleted or modified."""
-    changed = live.row.file_digests  # includes the paths of the artifacts that were found to be stale
-    if not changed or not has_file_artifacts(spec):
-        return False
-    artifacts = {name: value for name, value in result.outputs.items() if spec.is_artifact(name)}
-    lost = [changed[path] for path in (WILDCARD_PATH, *artifact_paths(artifacts)) if path in changed]
-    return any(not at_ms or int(at_ms) > result.origin.ended_at_ms for at_ms in lost)
 
 
 def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:

@@ -31,6 +31,7 @@ from ffd.core.model import (
 from ffd.core.spec import Need, Retry
 from ffd.core.workflow.dag import is_met
 from ffd.core.workflow.expr_context import evaluate_when, fan_out
+from ffd.core.workflow.input_artifacts import duplicate_path_error
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outcomes import BLOCKING_OUTCOMES
 from ffd.core.workflow.subworkflows import unstarted_subworkflow
@@ -249,7 +250,10 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
         store_result(work, live, task, attempt)
     if task.left == 0 and task.row.state == "open":
-        work.emit(ev.TaskEnded(attempt.workflow, attempt.task, *_task_result(task)))
+        outcome, cause = _task_result(task)
+        if outcome == "succeeded" and (error := duplicate_path_error(live, task)):
+            outcome, cause = "failed", Cause("output", error)
+        work.emit(ev.TaskEnded(attempt.workflow, attempt.task, outcome, cause))
 
 
 def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:

@@ -6,6 +6,8 @@ failover, `recovered` repeats the outstanding effects. The runtime's reports are
 
 from __future__ import annotations
 
+import contextlib
+
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cache.cache_key import render_task
@@ -19,7 +21,10 @@ from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
 from ffd.core.workflow.dag import has_queue_timer
+from ffd.core.workflow.expr_context import ExprContext
+from ffd.core.workflow.input_artifacts import input_artifacts
 from ffd.core.workflow.live import LiveWorkflow
+from ffd.core.workflow.path_claims import claims_of, secret_path_error
 from ffd.core.workflow.subworkflows import run_subdir
 
 SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
@@ -29,7 +34,8 @@ SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the
 def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
     """Build the launch request for an attempt that has just been allocated resources.
 
-    If one of the task's expressions cannot be evaluated, the attempt fails without starting.
+    If one of the task's expressions cannot be evaluated, or another attempt is using one of its paths, the attempt
+    fails without starting.
     """
     try:
         request = build_launch_request(work, event.attempt)
@@ -37,6 +43,12 @@ def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
         cause = Cause("input", str(error))
         work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
+    if request.env or request.files or request.inputs:
+        claims = claims_of(request)
+        if message := secret_path_error(request) or work.state.path_claims.conflict(claims):
+            work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
+            return
+        work.state.path_claims.hold(event.attempt, claims)
     work.orders[event.attempt] = request
     work.emit(ev.AttemptLaunching(event.attempt))
 
@@ -87,6 +99,7 @@ def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
     )
     if has_limit or (task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.idle_ms)):
         work.effect(effects.ClearTimers(event.attempt))
+    work.state.path_claims.release(event.attempt)
     work.effect(effects.Settled(event.attempt))
 
 
@@ -124,6 +137,7 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
     task, has_expressions = live_task.vertex.spec, live_task.vertex.has_expressions
     shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
     argv, with_, env, files, workdir, checkpoint_path = render_task(live, live_task, attempt.item, shared)
+    texts = [argv, with_, env, files, workdir, checkpoint_path]
     return effects.Launch(
         attempt,
         live.handle,
@@ -151,6 +165,9 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         secrets=task.secrets,
         grace_ms=work.stop_grace_ms(task),
         run_subdir=run_subdir(live.dag, attempt.task),
+        gang=task.gang if task.gang.replicas > 1 or task.gang.is_single else None,
+        inputs=input_artifacts(live, live_task, texts) if has_expressions else (),
+        env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
     )
 
 
@@ -193,6 +210,9 @@ def recovered(work: StepContext, report: Recovered) -> None:
         work.emit(ev.NodesChanged(work.state.nodes))
     for attempt, running, live in work.state.active_attempts():
         item = live.tasks[attempt.task].items[attempt.item]
+        if (vertex := live.tasks[attempt.task].vertex).has_expressions or vertex.spec.env or vertex.spec.files:
+            with contextlib.suppress(ExprError):
+                work.state.path_claims.hold(attempt, claims_of(build_launch_request(work, attempt)))
         _resend_effects(work, attempt, item, running, live)
     recheck_feasibility(work, report)
     for live in work.state.workflows.values():

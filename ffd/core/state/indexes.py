@@ -48,6 +48,7 @@ from ffd.core.state.allocations import Allocations
 from ffd.core.workflow.dag import Dag, dag_of, has_queue_timer
 from ffd.core.workflow.duration_estimates import DurationEstimates, estimate_key, estimate_ms
 from ffd.core.workflow.live import LiveTask, LiveWorkflow, SchedulableItems
+from ffd.core.workflow.path_claims import PathClaims
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
 
 ItemLookup = tuple[LiveWorkflow, LiveTask, Item]
@@ -86,6 +87,7 @@ class IndexedState(EligibilitySource):
         self.reservations: dict[Shape, Any] = {}  # values are `scheduler.backfill.Reservation`, oldest first
         self.allocations = Allocations()
         self.result_cache = ResultCache()
+        self.path_claims = PathClaims()
         # During a dry run, maps (workflow, task order, item) to the item's hypothetical lane.
         self.lane_overrides: dict[tuple[int, int, int], Lane] = {}
         # (workflow, task, items) for the items that got a `max_parallel` slot in this step.
@@ -397,6 +399,8 @@ class IndexedState(EligibilitySource):
     def _runnable_items(self, live: LiveWorkflow, name: str) -> list[int]:
         """Return the indices of a task's ready instances (items), except those that still need a cache lookup."""
         ready = [number for number, item in enumerate(live.tasks[name].items) if item.state == "ready"]
+        if live.artifact_checks:
+            ready = [number for number in ready if (name, number) not in live.artifact_checks]
         deferred = self.deferred_work.get(live.row.id)
         awaiting_lookup = (
             deferred.awaiting_cache_lookup(name) if deferred is not None and deferred.cache_lookups else ()
@@ -576,7 +580,10 @@ class IndexedState(EligibilitySource):
         self.ready_queue.small.add((live.row.id, live.dag.vertices[name].order, number))
         self.ready_queue.mark_dirty()
         deferred = self.deferred_work.get(live.row.id)
-        if live.holds_slot(name, number) and (deferred is None or deferred.is_queued(name, number)):
+        is_queued = (name, number) not in live.artifact_checks and (
+            deferred is None or deferred.is_queued(name, number)
+        )
+        if live.holds_slot(name, number) and is_queued:
             self._push_to(live, name, [number], self.lane_of(live, name, is_small=True))
 
     def _require_full_gang(self, live: LiveWorkflow, name: str, number: int) -> None:

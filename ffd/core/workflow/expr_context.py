@@ -105,6 +105,20 @@ class ExprContext(Mapping[str, Any]):
                 raise
             raise _too_long_error(text.expressions) from None
 
+    def env_pieces(self, env: dict[str, str]) -> dict[str, tuple[str, ...]]:
+        """Tell apart written and substituted text in the evaluated variables `env`. See `effects.split_variables`."""
+        pieces: dict[str, tuple[str, ...]] = {}
+        for name, value in env.items():
+            if "$" not in value:
+                continue
+            text = self._task.env.get(name)
+            if text is None:  # the variable carries an expression of the script
+                pieces[name] = ("", value, "")
+            elif isinstance(text, Template):
+                parts = enumerate(text.parts)
+                pieces[name] = tuple([self.source_string(part) if index % 2 else part for index, part in parts])
+        return pieces
+
     def files(self, shared: dict[str, str]) -> dict[str, str]:
         """Evaluate the expressions in the task's `files`, and return the file contents keyed by path.
 

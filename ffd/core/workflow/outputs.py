@@ -25,6 +25,7 @@ from ffd.core.limits import Limits
 from ffd.core.spec import OutputType, Task
 
 SHOWN_CHARS = 200  # length of an invalid value quoted in a warning, which is the only record of the value
+SECRET_MASK = "***SECRET***"  # what the local runtime and the SDK put in place of a secret
 NON_FINITE = ("nan", "inf", "infinity")  # as printed by Python and C, e.g. when training diverges
 JSON_ENTRY_OVERHEAD_BYTES = 4  # the quotes, colon and comma around a JSON name and value
 NESTING_HEADROOM = 32  # recursion depth reserved for enclosing containers and calls when a value is re-encoded
@@ -67,6 +68,8 @@ def read_outputs(
     for name, value in dict(pairs).items():
         declared = task.outputs.get(name)
         try:
+            if task.secrets and SECRET_MASK in str(value):
+                raise OutputError(f"output {name} was discarded because it contains a secret", name, is_slip=True)
             typed = value if declared is None else _convert(name, value, declared, is_text)
             size = _bounded_size(name, typed, limits) + len(name.encode()) + JSON_ENTRY_OVERHEAD_BYTES
             if total + size > limits.output_bytes:

@@ -27,6 +27,7 @@ from ffd.core.model import Cause, Workflow
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 from ffd.core.text import did_you_mean, some
 from ffd.core.workflow.dag import Dag, is_met
+from ffd.core.workflow.input_artifacts import producers_of_lost_inputs
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveTask, LiveWorkflow
 from ffd.core.workflow.spec_diff import SpecDiff
 from ffd.core.workflow.subworkflows import finally_tasks_to_rerun
@@ -161,6 +162,8 @@ def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None
     for name in tuple(rerun):
         if states[name] == "failed":
             rerun.update(dict.fromkeys(_failed_producers(live, dag, name)))
+    lost = [task for name in main if name in live.tasks for task in producers_of_lost_inputs(live, name)]
+    rerun.update(dict.fromkeys(name for name in lost if name in dag.tasks))
     dag.add_downstream(rerun)
     if main:
         rerun.update(dict.fromkeys(finally_tasks_to_rerun(live, dag, {*rerun, *changed})))
@@ -170,7 +173,7 @@ def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None
         is_downstream = any(need.task in rerun for need in dag.tasks[name].needs) or (
             main and dag.vertices[name].is_final
         )
-        items = () if is_downstream or name in changed else live.tasks[name].items
+        items = () if is_downstream or name in changed or name in lost else live.tasks[name].items
         if items and live.tasks[name].failed + live.tasks[name].cancelled:
             partly.append((name, live.tasks[name].failed + live.tasks[name].cancelled))
         else:

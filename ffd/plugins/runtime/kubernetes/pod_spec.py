@@ -31,11 +31,19 @@ import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
-from ffd.core.spec import WHOLE_MILLIS, Resources
+from ffd.core.spec import SCHEME, WHOLE_MILLIS, Resources
+from ffd.core.workflow.path_claims import volume_of
 from ffd.errors import Refusal
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
-from ffd.plugins.runtime.artifacts import wrap_with_artifacts
+from ffd.plugins.runtime.artifacts import (
+    RECORDS_DIR,
+    WrapperOptions,
+    declared_places,
+    wrap_with_artifacts,
+    writing_ranks,
+)
+from ffd.plugins.runtime.kubernetes import inline_files
 from ffd.plugins.runtime.kubernetes.gpu_labels import slice_profile
 from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER, OUTPUT_BYTES, TOMBSTONE
 from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
@@ -150,7 +158,7 @@ def pod_of(
     use_entrypoint = settings.use_entrypoint if template.use_entrypoint is None else template.use_entrypoint
     pod = _base_manifest(settings, (order.attempt, rank), order.project, template)
     pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
-    order = msgspec.structs.replace(order, env=_with_default_env(settings.env | template.env, order))
+    order = _with_default_env(settings.env | template.env, order)
     volumes, mounts = _volumes(settings, order)
     container = {
         "name": CONTAINER,
@@ -281,13 +289,14 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
         argv = ("mpirun", "-np", str(launch.resources.gpu_count or 1), *argv)
     if not argv or any("\0" in arg for arg in argv):
         raise Unstartable("the command contains a NUL character" if argv else "the task has no command to run")
-    artifacts = launch.artifacts()
     if _output_bytes(launch) <= 0:
         raise Unstartable(
             "the task has too many artifacts for a pod's 4 KiB output limit; combine files into one directory artifact"
         )
-    argv = wrap_with_artifacts(argv, artifacts, launch.idle_ms, _persistent_dirs(settings, launch))
-    setup = _setup_script(launch)
+    shared_dirs = _persistent_dirs(settings, launch)
+    setup = _setup_script(launch, shared_dirs)
+    options = _wrapper_options(settings, launch, has_shell=bool(setup or launch.artifacts() or argv[0] in SHELLS))
+    argv = wrap_with_artifacts(argv, declared_places(launch), launch.idle_ms, shared_dirs, options)
     if setup or argv[0] in SHELLS:
         argv = ("/bin/sh", "-euc", f'{setup}{SDK_BY_SHELL}exec "$@"', "sh", *argv)
     elif argv[0] == "torchrun":
@@ -297,6 +306,32 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
     if max(map(len, argv)) > MAX_ARG_BYTES:
         raise Unstartable("the script exceeds Linux's 128 KiB limit for an argument; put the script in the image")
     return [_escape(arg) for arg in argv]
+
+
+def _wrapper_options(settings: KubernetesSettings, launch: Launch, has_shell: bool) -> WrapperOptions:
+    """Select the inputs that the pod can verify, and a directory in which a gang's replicas report their end.
+
+    Verification needs a shell, which the image of a plain `command` may lack.
+    """
+    mounts = tuple(f"{directory.rstrip('/')}/" for directory in _persistent_dirs(settings, launch))
+    inputs = [artifact for artifact in launch.inputs if has_shell and artifact.path.startswith(mounts)]
+    writable = [
+        *([RUN_DIR] if settings.run_claim else ()),
+        *(each.mount for each in launch.volumes if not each.read_only),
+    ]
+    gang_dir = f"{writable[0]}/{RECORDS_DIR}/{name_of(settings, (launch.attempt, 0))}" if writable else ""
+    return WrapperOptions(inputs, ranks=writing_ranks(launch), gang_dir=gang_dir)
+
+
+def _checkpoint_path(settings: KubernetesSettings, launch: Launch) -> str:
+    """Return the task's own checkpoint directory, or "" to use the managed one.
+
+    A relative path would be deleted with the pod, unless the working directory is on a volume. Without `workdir`, only
+    the image knows whether it is.
+    """
+    path = launch.checkpoint_path
+    may_persist = volume_of(launch, f"/{launch.workdir.strip('/')}/{path}") or (launch.volumes and not launch.workdir)
+    return path if path.startswith("/") or SCHEME.match(path) or may_persist or not settings.checkpoint_claim else ""
 
 
 def _output_bytes(launch: Launch) -> int:
@@ -316,7 +351,7 @@ def _persistent_dirs(settings: KubernetesSettings, launch: Launch) -> list[str]:
     return [*([RUN_DIR] if settings.run_claim else ()), *(volume.mount for volume in launch.volumes)]
 
 
-def _setup_script(launch: Launch) -> str:
+def _setup_script(launch: Launch, shared_dirs: list[str]) -> str:
     """Return the shell commands to run in the container before the task's program.
 
     The commands do up to three things:
@@ -325,34 +360,19 @@ def _setup_script(launch: Launch) -> str:
     * Write the function arguments of a `call` task to a file.
     * Create the files that the task declares under `files`.
     """
-    lines = [
-        f"export {name}={_shell_value(name, value)}"
-        for name, value in launch.env.items()
-        if _references_itself(name, value)
-    ]
+    lines = [f"export {name}={_shell_value(launch, name)}" for name in launch.env if _references_itself(launch, name)]
     if launch.function:
         lines += ['printf %s "$FFD_WITH" > "$FFD_WITH_FILE"', "unset FFD_WITH"]
-    if launch.files and not launch.workdir:
-        lines.append('[ -w . ] || cd "$HOME"')  # In most images, only root can write to the working directory.
-    for number, name in enumerate(launch.files):
-        if name.startswith("/") or ".." in name.split("/") or name.endswith("/"):
-            raise Unstartable(f"files: {name} must be a file path inside the working directory")
-        path = shlex.quote(f"./{name}")
-        variable = f"FFD_FILE_{number}"
-        lines += [f'mkdir -p "$(dirname {path})"', f'printf %s "${variable}" > {path}', f"unset {variable}"]
+    lines += inline_files.write_commands(launch, shared_dirs)
     return "".join(f"{line}\n" for line in lines)
 
 
-def _references_itself(name: str, value: str) -> bool:
-    return "$" in value and len(_split_at_self_references(name, value)) > 1
+def _references_itself(launch: Launch, name: str) -> bool:
+    return "$" in launch.env[name] and len(launch.split_at_self_references(name)) > 1
 
 
-def _split_at_self_references(name: str, value: str) -> list[str]:
-    return re.split(rf"\$(?:{re.escape(name)}\b|{{{re.escape(name)}}})", value)
-
-
-def _shell_value(name: str, value: str) -> str:
-    parts = _split_at_self_references(name, value)
+def _shell_value(launch: Launch, name: str) -> str:
+    parts = launch.split_at_self_references(name)
     return f'"${{{name}-}}"'.join(shlex.quote(part) if part else "" for part in parts)
 
 
@@ -369,7 +389,7 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     env = BASE_ENV | grace_env(launch)
     if not launch.resources.has_gpus:  # CUDA images set this to `all`, which exposes the GPUs of other tasks.
         env["NVIDIA_VISIBLE_DEVICES"] = "void"
-    env |= {name: value for name, value in launch.env.items() if not _references_itself(name, value)}
+    env |= {name: value for name, value in launch.env.items() if not _references_itself(launch, name)}
     env |= {f"FFD_FILE_{number}": content for number, content in enumerate(launch.files.values())}
     env |= {**launch.identity(), **credentials}
     if settings.pod_tokens and env.pop("FFD_TOKEN", ""):
@@ -387,10 +407,11 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
             )
         env |= {"FFD_WITH": arguments.decode(), "FFD_WITH_FILE": f"{HOME}/.with.json"}
         env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
-    env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or CHECKPOINTS
+    env["FFD_CHECKPOINT_DIR"] = _checkpoint_path(settings, launch) or CHECKPOINTS
+    env["FFD_GPU_COUNT"] = str(launch.resources.gpu_count + launch.resources.mig_count)
     if settings.run_claim:
         env["FFD_RUN_DIR"] = f"{RUN_DIR}/{launch.run_subdir}".rstrip("/")
-    if len(launch.places) > 1 or launch.launcher != "none":
+    if launch.is_gang:
         env |= _rendezvous(settings, launch, rank)
     for name, value in env.items():
         if "\0" in value or len(value) > MAX_ARG_BYTES:
@@ -398,15 +419,18 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     return [{"name": name, "value": _escape(value)} for name, value in env.items()] + _secrets(launch)
 
 
-def _with_default_env(defaults: dict[str, str], launch: Launch) -> dict[str, str]:
-    """Return the task's variables on top of the operator's defaults.
+def _with_default_env(defaults: dict[str, str], launch: Launch) -> Launch:
+    """Return the launch request with the task's variables on top of the operator's defaults.
 
     A task that extends a variable, as in `PATH: /opt/bin:$PATH`, extends the default.
     """
     env = {name: value for name, value in defaults.items() if name not in launch.secrets}
-    for name, value in launch.env.items():
-        env[name] = env[name].join(_split_at_self_references(name, value)) if name in env else value
-    return env
+    pieces = dict(launch.env_pieces)
+    for name in env.keys() & launch.env.keys():  # Only the default can still refer to the image's value.
+        first, *others = launch.split_at_self_references(name)
+        pieces[name] = ("", first, *(piece for text in others for piece in (env[name], text)))
+    env |= {name: "".join(pieces[name]) if name in env else value for name, value in launch.env.items()}
+    return msgspec.structs.replace(launch, env=env, env_pieces=pieces)
 
 
 def _secrets(launch: Launch) -> list[dict[str, Any]]:
@@ -509,7 +533,7 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str,
     if settings.pod_tokens:
         token = {"serviceAccountToken": {"audience": TASK_AUDIENCE, "expirationSeconds": TOKEN_S, "path": TOKEN}}
         yield "identity", IDENTITY, {"projected": {"sources": [token]}}, {"readOnly": True}
-    if launch.keeps_checkpoint and not launch.checkpoint_path:
+    if launch.keeps_checkpoint and not _checkpoint_path(settings, launch):
         suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
         directory = f"{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
         if settings.checkpoint_claim:

@@ -62,7 +62,7 @@ class Replica:
         if outcome.has_failed:
             return LaunchFailed(*self.key, cast(Any, outcome.kind), outcome.message, at_ms)
         outputs = outputs_of(outcome)
-        kind, message = ("error", outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
+        kind, message = (outputs.failure_kind, outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
         return ReplicaExited(
             *self.key,
             outcome.exit_code,
