@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from ffd.sdk.session import current_session
 from ffd.sdk.task import current, log, pick_input, progress, should_stop, stop_reason
-from ffd.sdk.values import check_name, encode, encode_object
+from ffd.sdk.values import check_name, encode, encode_object, hide_secrets, mask_output, restore_secrets
 
 if TYPE_CHECKING:
     from ffd.sdk.aruns import Daemon, Run, Task, connect, run, runs, submit
@@ -74,14 +74,14 @@ async def set_output(name: str, value: Any) -> None:
     This function works like `ffd.set_output`, except that it raises `Refusal` if the value is NaN or infinite.
     """
     check_name(name, "an output's name")
-    text = encode(value, f"output {name}")
+    text = mask_output(encode(value, f"output {name}"))
     session = current_session()
     await session.join(session.set_output(name, text))
 
 
 async def save_checkpoint(value: dict[str, Any]) -> bool:
     """Save a checkpoint, and return whether the daemon has stored it durably. See `ffd.save_checkpoint`."""
-    text = encode_object(value, "the checkpoint")
+    text = hide_secrets(encode_object(value, "the checkpoint"))
     session = current_session()
     return await session.join(session.save_checkpoint(text))
 
@@ -89,7 +89,7 @@ async def save_checkpoint(value: dict[str, Any]) -> bool:
 async def load_checkpoint() -> dict[str, Any] | None:
     """Return the latest checkpoint, or None if there is no checkpoint. See `ffd.load_checkpoint`."""
     session = current_session()
-    return await session.join(session.load_checkpoint())
+    return restore_secrets(await session.join(session.load_checkpoint()))
 
 
 async def barrier(name: str, timeout_s: float | None = None) -> None:

@@ -1,7 +1,7 @@
-"""Detect deleted or modified artifacts, which invalidate cached results (see `core.handlers.cache_lookup`).
+"""List the deleted or modified artifacts of cached results, for programs that call `Engine.lost_artifacts`.
 
-The check runs at submission and again for a retry. It reads only timestamps, so its cost does not depend on file size.
-The I/O is blocking, so call this module from a thread.
+The daemon itself verifies artifacts at each cache hit instead (see `artifact_checks`). This module reads only
+timestamps. The I/O is blocking, so call it from a thread.
 """
 
 from __future__ import annotations

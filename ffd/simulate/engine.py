@@ -33,6 +33,7 @@ from ffd.core.limits import Limits
 from ffd.core.model import AttemptId, Place, Timer
 from ffd.core.reports import (
     AnyReport,
+    ArtifactsChecked,
     LaunchFailed,
     Poke,
     ReplicaExited,
@@ -132,6 +133,7 @@ class World:
             ef.SetTimer: self._set_timer,
             ef.ClearTimers: self._clear_timers,
             ef.Forget: self._forget,
+            ef.CheckArtifacts: self._check_artifacts,
             ef.Again: self._request_step,
             ef.Settled: None,  # finished attempts leave nothing to clean up
         }
@@ -402,6 +404,10 @@ class World:
                 del self._armed[timer.attempt.workflow][timer.kind, timer.attempt]
                 self._armed_count -= 1
                 inputs.append(TimerFired(timer, self.now_ms))
+
+    def _check_artifacts(self, check: ef.CheckArtifacts) -> None:
+        items = tuple((item, True) for item, _ in check.items)
+        self._next_inputs.append(ArtifactsChecked(check.workflow, check.round, check.task, items))
 
     def _request_step(self, effect: ef.Again) -> None:
         self._next_inputs.append(Poke())

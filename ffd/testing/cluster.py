@@ -108,6 +108,7 @@ class Cluster:
         self.effects: list[ef.AnyEffect] = []  # every effect emitted so far, in order
         self.launch_requests: dict[AttemptId, ef.Launch] = {}
         self.final_states: dict[int, dict[str, str]] = {}  # the final task states of each workflow
+        self.stale_paths: set[str] = set()  # artifacts that count as deleted or modified
         self._replicas: dict[tuple[AttemptId, int], _Replica] = {}
         self._timers: dict[Timer, int] = {}
         self._scheduled_actions: list[tuple[int, int, Callable[[], None]]] = []
@@ -288,6 +289,11 @@ class Cluster:
         The cluster keeps the attempt's exit reports, so that it can send them again.
         """
 
+    def _check_artifacts(self, check: ef.CheckArtifacts) -> None:
+        items = tuple((item, all(each.path not in self.stale_paths for each in group)) for item, group in check.items)
+        report = reports.ArtifactsChecked(check.workflow, check.round, check.task, items)
+        self._schedule(self.now_ms, partial(self.send, report))
+
     def _request_step(self, effect: ef.Again) -> None:
         self._schedule(self.now_ms, partial(self.send, reports.Poke()))
 
@@ -327,6 +333,7 @@ _EFFECT_HANDLERS: dict[type, Callable[[Cluster, Any], None]] = {
     ef.Launch: Cluster._launch,
     ef.Stop: Cluster._stop,
     ef.Settled: Cluster._settled,
+    ef.CheckArtifacts: Cluster._check_artifacts,
     ef.SetTimer: Cluster._set_timer,
     ef.ClearTimers: Cluster._clear_timers,
     ef.Forget: Cluster._forget,

@@ -94,6 +94,7 @@ def expected_env(directory: Path, request: Launch, rank: int = 0) -> dict[str, s
         "FFD_ITEM": "0",
         "FFD_ATTEMPT": "1",
         "FFD_RANK": str(rank),
+        "FFD_GPU_COUNT": str(request.resources.gpu_count),
         "FFD_OUTPUT": str(replica_file(directory, request, "output", rank)),
         "FFD_STOP_FILE": str(replica_file(directory, request, "stop", rank)),
         "FFD_SPOOL_DIR": str(runs / "7" / "a.0.1"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import signal
 import sys
 from pathlib import Path
@@ -12,11 +13,12 @@ import msgspec
 import pytest
 from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 
-from ffd.core.spec import Resources
-from ffd.errors import Refusal
+from ffd.core.limits import Limits
+from ffd.core.spec import Resources, Task
+from ffd.core.workflow.outputs import SECRET_MASK, read_outputs
 from ffd.plugins.runtime.local.mask_secrets import Masker
 from ffd.plugins.runtime.local.secret_files import read_secret, secret_warning
-from ffd.sdk.values import encode_object, encode_output
+from ffd.sdk.values import encode_object, encode_output, hide_secrets, restore_secrets
 from ffd.testing.conformance.runtime import Wish, opened
 
 VALUE = 'it\'s/a "töken"\\42'
@@ -70,8 +72,9 @@ async def test_printed_secret_is_nowhere_in_the_state_directory(world: LocalWorl
 async def test_output_with_a_secret_is_discarded(world: LocalWorld) -> None:
     store_secret(world)
     exited = await run(world, launch_of(A, script='printf "n=x%s\nok=1" "$KEY" > "$FFD_OUTPUT"', secrets=SECRETS))
-    assert exited.outputs == (("ok", "1"),)
-    assert exited.output_fault == "output n was discarded because it contains a secret"
+    task = Task("a", "run", outputs={"n": "string", "ok": "int"}, secrets=SECRETS)
+    outputs, errors = read_outputs(task, exited.outputs, {}, Limits(), is_text=True)
+    assert (outputs, str(errors["n"])) == ({"ok": 1}, "output n was discarded because it contains a secret")
 
 
 @pytest.mark.parametrize("gpus", [0, 1])
@@ -126,11 +129,12 @@ def test_secret_file_is_read_as_meant_or_causes_a_warning(
     assert actual.startswith(f"secret key {warning}") if warning else not actual
 
 
-def test_sdk_refuses_to_store_a_secret(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sdk_hides_secrets_in_outputs_and_restores_them_in_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FFD_SECRET_NAMES", "PIN,KEY")
     monkeypatch.setenv("PIN", "12")
     monkeypatch.setenv("KEY", VALUE)
     assert encode_output("12", "output n") == '"12"'
-    for encode in (encode_output, encode_object):
-        with pytest.raises(Refusal, match="output n contains the value of the secret KEY"):
-            encode({"url": f"https://{VALUE}@host"}, "output n")
+    value = {"url": f"https://{VALUE}@host", "step": 12}
+    assert json.loads(encode_output(value, "output n")) == SECRET_MASK
+    stored = hide_secrets(encode_object(value, "the checkpoint"))
+    assert "ken" not in stored and restore_secrets(json.loads(stored)) == value

@@ -269,24 +269,13 @@ def test_result_larger_than_the_cache_is_not_stored() -> None:
     assert not len(cluster.state.result_cache)
 
 
-@pytest.mark.parametrize(
-    ("changed", "runs"),
-    [
-        ({}, False),
-        ({"/other": ""}, False),
-        ({"/m": "0"}, False),  # The change concerns only much older results.
-        ({"/m": ""}, True),
-        ({"/m": "99999999999999"}, True),
-        ({"/": "1"}, False),  # "/" is used when older results have too many artifacts to list.
-        ({"/": "99999999999999"}, True),
-        ({"/": ""}, True),
-    ],
-)
-def test_deleted_or_modified_artifact_invalidates_the_cached_result(changed: dict[str, str], runs: bool) -> None:
+@pytest.mark.parametrize(("stale", "runs"), [(set(), False), ({"/other"}, False), ({"/m"}, True)])
+def test_deleted_or_modified_artifact_invalidates_the_cached_result(stale: set[str], runs: bool) -> None:
     cluster = Cluster(nodes(), script_with_output({"uri": "/m", "size": 1, "sha256": "0"}))
     document = task("run: a, artifacts: {x: {path: /m}}")
     assert run(cluster, document)
-    assert bool(run(cluster, document, file_digests=changed)) == runs
+    cluster.stale_paths = stale
+    assert bool(run(cluster, document)) == runs
 
 
 @pytest.mark.parametrize("value", [{"uri": "s3://b/x", "size": 1}, {"uri": ["s3://b/x"], "size": 1}])
@@ -295,7 +284,8 @@ def test_json_output_that_resembles_an_artifact_does_not_invalidate_the_result(v
     cluster = Cluster(nodes(), lambda attempt, rank: Behaviour(outputs=outputs))
     document = task("run: a, outputs: {x: json}, artifacts: {m: {path: /m}}")
     assert run(cluster, document)
-    assert not run(cluster, document, file_digests={"s3://b/x": ""})
+    cluster.stale_paths = {"s3://b/x"}
+    assert not run(cluster, document)
 
 
 def test_reading_an_artifact_uri_ties_the_cache_key_to_the_upstream_result() -> None:

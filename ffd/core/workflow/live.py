@@ -162,6 +162,7 @@ class LiveWorkflow:
     """
 
     __slots__ = (
+        "artifact_checks",
         "backlogged",
         "critical_paths",
         "dag",
@@ -177,6 +178,7 @@ class LiveWorkflow:
         "slot_holders",
         "tasks",
         "tenant",
+        "upstream_artifacts",
     )
 
     def __init__(self, row: Workflow, dag: Dag, tenant: Tenant, tasks: dict[str, LiveTask] | None = None) -> None:
@@ -196,6 +198,9 @@ class LiveWorkflow:
         self.critical_paths: list[int] = []  # lengths in milliseconds, by task index; computed on first use
         self.estimate_changes = 0  # estimate changes since the critical paths were computed
         self.fingerprints: dict[str, Any] | None = None  # task name -> `TaskFingerprint`, for fan-outs with `cache`
+        # (task name, item) -> the cached result that the ready item reuses if its artifacts turn out to be intact
+        self.artifact_checks: dict[tuple[str, int], Any] = {}
+        self.upstream_artifacts: dict[str, Any] = {}  # task name -> `UpstreamArtifacts`, for fan-outs
 
     def summary(self) -> Summary:
         """Return the workflow's description, its number of tasks, and the number of task instances in each state."""

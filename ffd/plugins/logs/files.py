@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 import stat
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -25,6 +24,7 @@ from typing import TYPE_CHECKING
 import anyio.to_thread
 
 from ffd.core.model import AttemptId
+from ffd.plugins import workflow_directories
 from ffd.plugins.file_io import Disk
 from ffd.plugins.logs.inotify import FileWatcher
 from ffd.plugins.ports import Chunk
@@ -119,8 +119,7 @@ class FileLogs:
         return newest
 
     async def remove(self, workflow: int) -> None:
-        path = f"{self._root}/{workflow}"
-        await anyio.to_thread.run_sync(lambda: shutil.rmtree(path, ignore_errors=True))
+        await anyio.to_thread.run_sync(workflow_directories.remove, self._root, workflow)
 
     async def close(self) -> None:
         if self._watcher is not None:

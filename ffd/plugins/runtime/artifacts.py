@@ -1,12 +1,12 @@
-"""Artifact registration: a shell wrapper records each artifact's size and checksum after the task succeeds.
+"""The shell wrapper that verifies a task's input artifacts before it starts, and registers its own when it succeeds.
 
     FFD_ARTIFACT_model=out/model.bin                      in the launch request's environment
     FFD_ARTIFACT_model=/data/out/model.bin                in the program's environment
     FFD_ARTIFACT_model=52000 4f1c... /data/out/model.bin  appended to $FFD_OUTPUT (size, SHA-256 and path)
 
 The wrapper runs with the task, so even large files put no load on the daemon. It works on any system or image that has
-a shell. In a gang, only rank 0 registers artifacts. A directory's checksum is the output of this command, run inside
-the directory:
+a shell. In a gang, rank 0 registers the artifacts once all ranks have finished. A directory's checksum is the output of
+this command, run inside the directory:
 
     find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum
 """
@@ -15,15 +15,21 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
 
+from ffd.core.effects import Artifact, Launch, split_variables
 from ffd.core.spec import ARTIFACT, SCHEME
+from ffd.plugins.runtime.artifact_shell import FINGERPRINT_BY_STAT, SHELL
 
 MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the artifact lines at the end of an output file.
+MAX_CHECKED_INPUTS = 1_000  # Input artifacts verified per attempt. They are passed as arguments, whose size is limited.
+RECORDS_DIR = ".ffd"  # The directory at the top of a volume in which pods keep ffd's records.
 UNKNOWN = "-"
+PREDATES = "+old"  # Written in place of the size if the attempt did not touch the artifact.
+INPUT_PREFIX = "input artifact"  # Starts the message of an error that is not the task's own fault.
 # Messages for the error codes that the wrapper writes in place of an artifact's size.
 ERROR_MESSAGES = {
     "missing": (
@@ -35,65 +41,32 @@ ERROR_MESSAGES = {
     "broken": "the path contains a line break after {0}; use a different `path`",
     "passing": "{0} would be deleted with the pod; use a `path` in one of the task's volumes or in $FFD_RUN_DIR",
 }
-_VARIABLE = re.compile(r"\$(\w+|{\w+})", re.ASCII)
+INPUT_ERROR_MESSAGES = {
+    "lost": "{0} no longer exists; use `ffd retry` to run the task that produced it again",
+    "changed": (
+        "{0} has changed since it was registered; use `ffd retry` to run the task that produced it again, "
+        "and give each run its own path, e.g. with ${{{{ run.id }}}}"
+    ),
+}
 _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encode(), re.MULTILINE)
 
-# The wrapper script defines these functions:
-# * `tell` appends an artifact line to $FFD_OUTPUT, and exits if the line reports an error.
-# * `place` exports the artifact's absolute path for the program.
-# * `each` runs a command on every file of an artifact.
-# * `go_on` prints a line every `pause` seconds, so that `timeout.idle` does not expire during a slow checksum.
-# * `register` records the artifact's size and checksum.
-SHELL = r"""
-trap 'trap - TERM; kill -TERM $$' TERM  # same trap as `launch.SHELL_WAITS`
-newline='
-'
-tell() {
-  printf '\nFFD_ARTIFACT_%s=%s %s %s\n' "$@" >>"$FFD_OUTPUT" || exit 1
-  case $2 in [a-z]*) exit 1 ;; esac
-}
-place() {
-  case $2 in /* | *://*) set -- "$1" "$2" ;; *) set -- "$1" "$PWD/$2" ;; esac
-  case $2 in *"$newline"*) tell "$1" broken - "${2%%"$newline"*}" ;; esac
-  kept "$2" || tell "$1" passing - "$2"
-  export "FFD_ARTIFACT_$1=$2"
-}
-total() {
-  bytes=0
-  while read -r mode links user group size rest; do
-    case $size in '' | *[!0-9]*) ;; *) bytes=$((bytes + size)) ;; esac
-  done
-  echo "$bytes"
-}
-each() {
-  at=$1
-  shift
-  if [ -d "$at" ]; then cd "$at" && find -L . -type f -exec "$@" {} +; else "$@" "$at"; fi
-}
-go_on() {
-  trap 'kill $! 2>/dev/null; exit 0' TERM
-  while sleep "$pause" & wait $! && kill -0 $$ 2>/dev/null; do
-    echo "ffd: still computing the checksum of artifact $1"
-  done
-}
-register() {
-  case $2 in *://*) tell "$1" - - "$2"; return ;; esac
-  [ -f "$2" ] || [ -d "$2" ] || tell "$1" missing - "$2"
-  [ -z "$pause" ] || { go_on "$1" & }
-  size=$(each "$2" ls -lnL | total)
-  [ "$size" -lt 1000000000 ] || echo "ffd: computing the checksum of artifact $1 ($size bytes)"
-  if [ -f "$2" ]; then
-    sum=$($sha <"$2")
-  else
-    sum=$({ { each "$2" $sha || echo failed >&4; } | LC_ALL=C sort | $sha; } 4>&1)
-  fi
-  [ -z "$pause" ] || kill $!
-  case $sum in '' | *failed*) tell "$1" unread - "$2" ;; esac
-  tell "$1" "$size" "${sum%% *}" "$2"
-}
-sha='echo -'
-if command -v sha256sum; then sha=sha256sum; elif command -v shasum; then sha='shasum -a 256'; fi >/dev/null
-"""
+
+class WrapperOptions(msgspec.Struct, frozen=True):
+    """The parts of the wrapper that depend on the runtime and the gang.
+
+    Attributes:
+        inputs: The artifacts to verify before the program starts.
+        records: The directory for checksum records. If empty, each directory in `kept` has its own.
+        fingerprint: The shell command that prints the fingerprint of the artifact at "$1".
+        ranks: The number of replicas that must finish before rank 0 registers the artifacts.
+        gang_dir: A directory for this attempt alone, which all of its replicas can access.
+    """
+
+    inputs: Sequence[Artifact] = ()
+    records: str = ""
+    fingerprint: str = FINGERPRINT_BY_STAT
+    ranks: int = 1
+    gang_dir: str = ""
 
 
 class ParsedArtifacts(msgspec.Struct, frozen=True):
@@ -101,8 +74,8 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
 
     Attributes:
         values: The URI, size and checksum of each artifact, by name.
-        fault: The reason why an artifact could not be registered. This error fails the task.
-        warning: A message about missing metadata, such as a checksum that could not be computed.
+        fault: The reason why an artifact could not be verified or registered. This error fails the task.
+        warning: A message about a doubtful artifact, such as one whose checksum could not be computed.
         rest: The file's contents without the artifact lines.
     """
 
@@ -112,47 +85,106 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
     rest: bytes
 
 
+def declared_places(launch: Launch) -> dict[str, str | list[str]]:
+    """Return the URI of each artifact that the task produces, or its path as split by `Launch.split_variables`."""
+    return {
+        name: location if SCHEME.match(location) else launch.split_variables(f"{ARTIFACT}{name}")
+        for name, location in launch.artifacts().items()
+    }
+
+
+def writing_ranks(launch: Launch) -> int:
+    """Return the number of replicas to wait for before registering. With `success: leader`, only rank 0 finishes."""
+    is_led = launch.launcher == "mpi" or (launch.gang is not None and launch.gang.success == "leader")
+    return 1 if is_led else len(launch.places)
+
+
 def wrap_with_artifacts(
-    command: Sequence[str], places: dict[str, str], idle_ms: int, kept: Sequence[str] | None = None
+    command: Sequence[str],
+    places: Mapping[str, str | list[str]],
+    idle_ms: int,
+    kept: Sequence[str] | None = None,
+    options: WrapperOptions | None = None,
 ) -> tuple[str, ...]:
-    """Wrap a command in a shell script that registers its artifacts. Return it unchanged if there are none.
+    """Wrap a command in a shell script that handles its artifacts. Return it unchanged if there are none.
 
     Args:
         command: The task's program and arguments.
-        places: The path or URI of each artifact by name, from `Launch.artifacts`.
+        places: The path or URI of each artifact by name, from `declared_places`.
         idle_ms: The task's idle timeout, or 0 if it has none. The script prints progress lines during a slow checksum,
             so that this timeout does not expire.
         kept: The directories that persist after the task ends, or None if all directories do. An artifact path outside
             them fails the task.
+        options: The inputs to verify and the runtime's settings.
     """
-    if not places:
+    options = options or WrapperOptions()
+    inputs = options.inputs[:MAX_CHECKED_INPUTS]
+    if not places and not inputs:
         return tuple(command)
-    patterns = " | ".join(("*://*", *(f"{shlex.quote(directory.rstrip('/'))}/*" for directory in kept or ())))
+    patterns = " | ".join(filter(None, ("*://*", directory_patterns(kept or ()))))
     lines = [
+        SHELL.strip(),
         f"pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
         "kept() { :; }" if kept is None else f"kept() {{ case $1 in {patterns}) ;; *) return 1 ;; esac; }}",
-        *(line for name, value in places.items() for line in _export_lines(name, value)),
-        '[ "$FFD_RANK" = 0 ] || exec "$@"',
-        '"$@" || exit',
-        *(f'register {name} "${ARTIFACT}{name}"' for name in places),
+        f"records_of() {{ {_records_command(options.records, kept or ())}; }}",
+        f"fingerprint() {{ {options.fingerprint}; }}",
     ]
-    return ("/bin/sh", "-c", "\n".join((SHELL.strip(), *lines)), "sh", *command)
+    if inputs:  # The subshell keeps the wrapper's variables from overwriting the task's.
+        lines.append('(while [ "$1" != -- ]; do check "$1" "$2" "$3" "$4"; shift 4; done) || exit')
+        lines.append(f"shift {4 * len(inputs) + 1}")
+    if len(options.inputs) > len(inputs):
+        lines.append(f"echo 'ffd: verified only the first {len(inputs)} of {len(options.inputs)} input artifacts'")
+    lines += _run_and_register(places, options) if places else ['exec "$@"']
+    checks = (word for each in inputs for word in (each.name, str(each.size), each.sha256 or UNKNOWN, each.path))
+    return ("/bin/sh", "-c", "\n".join(lines), "sh", *checks, *(("--",) if inputs else ()), *command)
 
 
-def _export_lines(name: str, value: str) -> list[str]:
-    """Return the shell lines that export the path of the artifact `name` as `FFD_ARTIFACT_<name>`.
+def directory_patterns(directories: Sequence[str]) -> str:
+    """Return a pattern for the shell's `case` that matches any path inside one of the directories."""
+    return " | ".join(f"{shlex.quote(directory.rstrip('/'))}/*" for directory in directories)
 
-    `value` is the declared path or URI. The shell expands variables in a path, such as `$FFD_RUN_DIR`. All other text
-    is quoted.
+
+def _records_command(records: str, volumes: Sequence[str]) -> str:
+    """Return the shell command that sets `records` to the directory for the checksum record of the path "$1"."""
+    if records or not volumes:
+        return f"records={shlex.quote(records)}"
+    cases = (
+        f"{directory_patterns([mount])}) records={shlex.quote(f'{mount}/{RECORDS_DIR}/checksums')} ;;"
+        for mount in sorted(volumes, key=len, reverse=True)
+    )
+    return f"case $1 in {' '.join(cases)} esac"
+
+
+def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOptions) -> list[str]:
+    lines = [line for name, value in places.items() for line in _export_lines(name, value)]
+    waits, gang_dir = options.ranks > 1 and options.gang_dir, shlex.quote(options.gang_dir)
+    if waits:
+        lines += [
+            f'{{ mkdir -p {gang_dir} && true >{gang_dir}/"$FFD_RANK.started"; }} 2>/dev/null && ffd_w=1 || ffd_w=',
+            f'[ "$FFD_RANK" = 0 ] || [ -z "$ffd_w" ] || {{ "$@" || exit; true >{gang_dir}/"$FFD_RANK.done"; exit; }}',
+        ]
+    lines.append('[ "$FFD_RANK" = 0 ] || exec "$@"')
+    # Another rank may write the artifact before rank 0 starts, so only a single replica can tell that it is old.
+    lines += [f'ffd_old_{name}=$(prepare "${ARTIFACT}{name}"{" >/dev/null" if waits else ""})' for name in places]
+    lines.append('"$@" || exit')
+    if waits:
+        lines.append(f'[ -z "$ffd_w" ] || await_ranks {gang_dir} {options.ranks}')
+    return lines + [f'register {name} "${ARTIFACT}{name}" "$ffd_old_{name}"' for name in places]
+
+
+def _export_lines(name: str, value: str | list[str]) -> list[str]:
+    """Return the shell lines that export the location of the artifact `name` as `FFD_ARTIFACT_<name>`.
+
+    The shell expands the variables of a path, such as `$FFD_RUN_DIR`. All other text is quoted.
     """
-    if SCHEME.match(value):
+    if isinstance(value, str) and SCHEME.match(value):
         return [f"place {name} {shlex.quote(value)}"]
-    parts = _VARIABLE.split(value.removeprefix("./").rstrip("/") or value)
-    variables = [part.strip("{}") for part in parts[1::2]]
-    words = [
-        f'"${{{part.strip("{}")}}}"' if index % 2 else shlex.quote(part) for index, part in enumerate(parts) if part
-    ]
-    unset = [f"""[ "${{{variable}-}}" ] || tell {name} unset - '${variable}'""" for variable in variables]
+    parts = split_variables((value,)) if isinstance(value, str) else list(value)
+    if "".join(parts).removeprefix("./").rstrip("/"):
+        parts[0] = parts[0].removeprefix("./")
+        parts[-1] = parts[-1].rstrip("/")
+    words = [f'"${{{part}}}"' if index % 2 else shlex.quote(part) for index, part in enumerate(parts) if part]
+    unset = [f"""[ "${{{variable}-}}" ] || tell {name} unset - '${variable}'""" for variable in parts[1::2]]
     return [*unset, f"place {name} {''.join(words)}"]
 
 
@@ -164,6 +196,12 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
         name, size, sha256, uri = (part.decode(errors="replace") for part in fields)
         if size in ERROR_MESSAGES:
             error = f"artifact {name}: {ERROR_MESSAGES[size].format(uri, name)}"
+            continue
+        if size in INPUT_ERROR_MESSAGES:
+            error = f"{INPUT_PREFIX} {name}: {INPUT_ERROR_MESSAGES[size].format(uri)}"
+            continue
+        if size == PREDATES:
+            warning = f"artifact {name} already existed and the task did not change it; check the artifact's `path`"
             continue
         metadata = {"size": int(size) if size.isdecimal() else UNKNOWN, "sha256": sha256}
         values[name] = {"uri": uri, **{key: value for key, value in metadata.items() if value != UNKNOWN}}

@@ -12,10 +12,9 @@ import msgspec
 
 from ffd.core.model import AttemptId
 from ffd.core.reports import LaunchFailed, ReplicaExited
-from ffd.plugins.runtime.artifacts import MAX_ARTIFACT_LINES_BYTES, parse_artifacts
+from ffd.plugins.runtime.artifacts import INPUT_PREFIX, MAX_ARTIFACT_LINES_BYTES, parse_artifacts
 
 TAIL_LINES_COUNT = 20
-SECRET_MASK = "***SECRET***"  # Replaces a secret in the output file. Must match `mask_secrets.OUTPUT_MASK`.
 TRANSIENT_ERRNOS = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EIO})
 # Launch errors that are caused by the task's definition.
 USERS_ERRNOS = {
@@ -40,13 +39,18 @@ class Outputs(msgspec.Struct, frozen=True):
         pairs: The (name, value) pairs. Artifacts come first, followed by the other outputs in file order.
         fault: A description of any unreadable content or missing artifact metadata.
         are_json: Whether the values were parsed from JSON. Otherwise they are raw strings.
-        lacks: The reason why an artifact could not be registered. This error fails the task.
+        lacks: The reason why an artifact could not be verified or registered. This error fails the task.
     """
 
     pairs: tuple[tuple[str, Any], ...] = ()
     fault: str = ""
     are_json: bool = False
     lacks: str = ""
+
+    @property
+    def failure_kind(self) -> str:
+        """The failure category of `lacks`."""
+        return "input" if self.lacks.startswith(INPUT_PREFIX) else "error"
 
 
 class Exit(msgspec.Struct, frozen=True):
@@ -88,7 +92,7 @@ def exit_report(
     file. Unless the exit code is 0, the result also includes up to `tail_bytes` from the end of the log.
     """
     outputs = read_outputs(outputs_path, output_bytes)
-    kind, message = ("error", outputs.lacks) if outputs.lacks else (found.kind, found.message)
+    kind, message = (outputs.failure_kind, outputs.lacks) if outputs.lacks else (found.kind, found.message)
     return ReplicaExited(
         *key,
         found.code,
@@ -159,20 +163,10 @@ def _parse(data: bytes) -> Outputs:
     data = data.removeprefix(codecs.BOM_UTF8)
     text = data.decode(errors="replace")
     outputs = _read_object(text) if text.lstrip().startswith("{") else _read_lines(text)
-    if SECRET_MASK in text:
-        outputs = _without_secrets(outputs)
     if "\ufffd" not in text or text.encode() == data:
         return outputs
     error = f"$FFD_OUTPUT is not valid UTF-8; {outputs.fault}".removesuffix("; ")
     return Outputs(outputs.pairs, error, outputs.are_json)
-
-
-def _without_secrets(outputs: Outputs) -> Outputs:
-    """Discard the outputs that contained a secret, so that no downstream task takes the mask for the value."""
-    names = [name for name, value in outputs.pairs if SECRET_MASK in f"{name}{value}"]
-    faults = [f"output {name} was discarded because it contains a secret" for name in names]
-    pairs = tuple(pair for pair in outputs.pairs if pair[0] not in names)
-    return Outputs(pairs, "; ".join(filter(None, (*faults, outputs.fault))), outputs.are_json)
 
 
 def _read(path: str, max_bytes: int, *, is_tail: bool = False) -> bytes:

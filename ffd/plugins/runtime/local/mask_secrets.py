@@ -23,7 +23,7 @@ from collections.abc import Iterable
 
 MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be masked.
 LOG_MASK = b"***"
-OUTPUT_MASK = b"***SECRET***"  # `exit_report` discards an output that contains this text.
+OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Must match `outputs.SECRET_MASK`.
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
 MAX_OUTPUT_BYTES = 256 << 20  # Far above `limits.output_bytes`, beyond which the outputs are discarded anyway.

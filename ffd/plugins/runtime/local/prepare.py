@@ -19,7 +19,7 @@ replica must wait. Whether or not the replica starts, the caller must later rele
 from __future__ import annotations
 
 import os
-import re
+import shlex
 import shutil
 import sys
 from functools import cached_property
@@ -29,8 +29,9 @@ import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
-from ffd.core.spec import WHOLE_MILLIS
-from ffd.plugins.runtime.artifacts import wrap_with_artifacts
+from ffd.core.spec import SCHEME, WHOLE_MILLIS
+from ffd.plugins import checksums
+from ffd.plugins.runtime.artifacts import WrapperOptions, declared_places, wrap_with_artifacts, writing_ranks
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 from ffd.plugins.runtime.local import gang_env, mask_secrets
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
@@ -50,6 +51,8 @@ SHELL_COMMAND = (BASH, "-euo", "pipefail") if BASH else ("/bin/sh", "-eu")
 RUN = "run"  # This cannot collide with task files, whose names always contain dots.
 STOP = ".stop"  # Suffix of the file that announces a stop. Its path is also the replica's marker (`processes.MARK`).
 PACKAGE = str(Path(__file__).parents[3])  # The directory of the `ffd` package.
+CHECKSUMS_DIR = "checksums"  # The directory of the records that `checksums` describes.
+FINGERPRINT = f'{shlex.join((sys.executable, "-I", "-S", checksums.__file__))} "$1"'
 SDK_FOLDER = "sdk"  # The directory of the symlink that `link_sdk` maintains.
 
 
@@ -131,7 +134,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     _check_volumes(order)
     pool.make(os.path.dirname(prefix))
     variables = (
-        here.inherited | grace_env(order) | _expand_self_references(order.env, here.inherited) | order.identity() | env
+        here.inherited | grace_env(order) | _expand_self_references(order, here.inherited) | order.identity() | env
     )
     for name, secret in order.secrets.items():
         variables[name] = read_secret(here.secrets_dir, secret)
@@ -139,6 +142,8 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         variables["FFD_SECRET_NAMES"] = ",".join(order.secrets)
     _add_replica_env(variables, here, order, rank, prefix)
     cwd = _working_directory(pool, order, prefix)
+    if order.checkpoint_path and _is_scratch(cwd, prefix):
+        variables["FFD_CHECKPOINT_DIR"] = _persist_checkpoint_path(pool, order, prefix, cwd)
     if order.files:
         _provide_files(here, order, prefix, cwd)
     command = _command(order, rank, here, prefix, variables, leader_record)
@@ -147,9 +152,11 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     program = _find_program(command[0], cwd, variables)
     if order.launcher == "torchrun" and order.script:
         _find_program("torchrun", cwd, variables)
-    artifacts = order.artifacts()
-    if artifacts:
-        command = wrap_with_artifacts((program, *command[1:]), artifacts, order.idle_ms)
+    places = declared_places(order)
+    if places or order.inputs:
+        records, gang_dir = f"{pool.root}/{CHECKSUMS_DIR}", f"{pool.root}/{order.attempt.path()}/ranks"
+        options = WrapperOptions(order.inputs, records, FINGERPRINT, writing_ranks(order), gang_dir)
+        command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
         program = command[0]
     if order.secrets:
         command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
@@ -160,17 +167,15 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
 # ------------------------------------------------------------------------------------------------------------ files
 
 
-def _expand_self_references(env: dict[str, str], inherited: dict[str, str]) -> dict[str, str]:
+def _expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:
     """Replace self-references in the task's variables with the inherited values, as in `PATH=/opt/bin:$PATH`.
 
     Both `$NAME` and `${NAME}` are expanded, but only in the value of NAME itself.
     """
-    expanded = dict(env)
-    for name, value in env.items():
-        if "$" in value:
-            self_reference = re.compile(rf"\$({re.escape(name)}\b|{{{re.escape(name)}}})")
-            expanded[name] = inherited.get(name, "").join(self_reference.sub("\0", value).split("\0"))
-    return expanded
+    return {
+        name: inherited.get(name, "").join(launch.split_at_self_references(name)) if "$" in value else value
+        for name, value in launch.env.items()
+    }
 
 
 def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
@@ -185,6 +190,8 @@ def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
         pool.make(base)
         if not launch.workdir:
             return base
+        if _is_scratch(os.path.join(base, launch.workdir), prefix):
+            os.makedirs(os.path.join(base, launch.workdir), exist_ok=True)
     cwd = os.path.join(base, launch.workdir) if launch.workdir else base
     if not os.path.isdir(cwd):
         raise Unstartable(f"the working directory {cwd} does not exist on this machine")
@@ -202,9 +209,30 @@ def _check_volumes(launch: Launch) -> None:
             )
 
 
+def _is_scratch(path: str, prefix: str) -> bool:
+    """Return whether `path` is in the replica's scratch directory, which no other attempt uses."""
+    return f"{os.path.normpath(path)}/".startswith(f"{prefix}.work/")
+
+
+def _persist_checkpoint_path(pool: DirectoryPool, launch: Launch, prefix: str, cwd: str) -> str:
+    """Return the checkpoint directory of a replica that starts in a scratch directory.
+
+    The next attempt gets a new scratch directory. A relative `checkpoint.path` is therefore made a symlink to the
+    directory that all attempts of the item share.
+    """
+    link = os.path.normpath(os.path.join(cwd, launch.checkpoint_path))
+    if SCHEME.match(launch.checkpoint_path) or os.path.isabs(launch.checkpoint_path):
+        return launch.checkpoint_path
+    directory = _checkpoint_dir(pool, launch)
+    if _is_scratch(link, prefix) and not os.path.lexists(link):
+        os.makedirs(os.path.dirname(link), exist_ok=True)
+        os.symlink(directory, link)
+    return directory
+
+
 def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> None:
     """Write the task's `files`. Only a scratch directory is certain to belong to this replica alone."""
-    if not f"{os.path.normpath(cwd)}/".startswith(f"{prefix}.work/"):
+    if not _is_scratch(cwd, prefix):
         host.shared_files.provide(launch, prefix, cwd)
         return
     for path, content in resolve_paths(launch.files, cwd).items():
@@ -303,6 +331,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     env["FFD_SPOOL_DIR"] = directory
     env[MARK] = f"{prefix}{STOP}"
     resources = launch.resources
+    env["FFD_GPU_COUNT"] = str(resources.gpu_count + resources.mig_count)
     if resources.gpu_count or resources.mig_count:
         # mpirun starts all processes from rank 0, which therefore needs the GPUs of the whole gang.
         placements = launch.places if launch.launcher == "mpi" else launch.places[rank : rank + 1]
@@ -310,7 +339,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
         env["CUDA_VISIBLE_DEVICES"] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
     if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
         env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
-    if len(launch.places) > 1 or launch.launcher != "none":
+    if launch.is_gang:
         pool.make(directory)
         env.update(gang_env.variables(launch, rank, directory))
     for name, value in env.items():

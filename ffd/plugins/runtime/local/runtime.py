@@ -34,20 +34,29 @@ import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
-from ffd.core.effects import Launch
+from ffd.core.effects import Artifact, Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable
+from ffd.plugins import checksums, workflow_directories
 from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
 from ffd.plugins.pretend import parse_pretend
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
-from ffd.plugins.runtime.local.inline_files import FileInUse
+from ffd.plugins.runtime.local.inline_files import WRITTEN_DIR, FileInUse
 from ffd.plugins.runtime.local.machine import this_machine
 from ffd.plugins.runtime.local.orphan_killer import OrphanKiller
-from ffd.plugins.runtime.local.prepare import STOP, HostContext, inherited, link_sdk, prepare, replica_path
+from ffd.plugins.runtime.local.prepare import (
+    CHECKSUMS_DIR,
+    STOP,
+    HostContext,
+    inherited,
+    link_sdk,
+    prepare,
+    replica_path,
+)
 from ffd.plugins.runtime.local.records import Key, RecordContents, Records, exit_of, name_of
 from ffd.plugins.runtime.local.replica import Replica
 from ffd.plugins.runtime.local.secret_files import secret_warning
@@ -55,6 +64,7 @@ from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, Superv
 from ffd.plugins.runtime.log_truncation import LogTruncator
 
 GPU_RETRY_INTERVAL_S = 60.0  # Interval between attempts to detect GPUs while nvidia-smi is failing.
+PRUNE_INTERVAL_S = 3_600.0
 RETRY_S = 0.25  # Delay before retrying after a temporary system error.
 SUPERVISOR_TIMEOUT_S = 60.0  # Time limit for the supervisor to list the running replicas.
 BATCH_SIZE = 64  # Number of entries to process before yielding to the event loop.
@@ -115,6 +125,7 @@ class LocalRuntime:
         self._supervisor = SupervisorClient(self._root, self._on_message, self._on_disconnect)
         self._recovery_task: asyncio.Task[None] | None = None
         self._gpu_retry_task: asyncio.Task[None] | None = None  # Retries GPU detection while nvidia-smi is failing.
+        self._prune_task: asyncio.Task[None] | None = None
         self._is_disk_full = False  # Whether the last launch failed because the disk was full.
         self._orphan_killer = OrphanKiller()
         self._truncator = LogTruncator(log_bytes)
@@ -216,6 +227,17 @@ class LocalRuntime:
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         warnings = (secret_warning(self._host.secrets_dir, name) for name in names)
         return await anyio.to_thread.run_sync(tuple, filter(None, warnings))
+
+    async def stale_artifacts(self, workflow: int, artifacts: Sequence[Artifact]) -> Sequence[Artifact]:
+        def is_stale(artifact: Artifact) -> bool:
+            try:  # Add the reference first, so that retention cannot delete an artifact that was found intact.
+                workflow_directories.add_reference(self._root, workflow, artifact.path)
+            except (OSError, ValueError):
+                return True
+            return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, records)
+
+        records = f"{self._root}/{CHECKSUMS_DIR}"
+        return await anyio.to_thread.run_sync(tuple, filter(is_stale, artifacts), abandon_on_cancel=True)
 
     def _check_disk_space(self) -> None:
         """Test whether a previously full disk accepts writes again, and raise OSError if it does not."""
@@ -428,6 +450,7 @@ class LocalRuntime:
     async def list(self) -> list[Found]:
         await self._supervisor.open()
         self._directories.fill()  # Fill the directory pool before the first launch.
+        self._prune_task = self._prune_task or asyncio.get_running_loop().create_task(self._prune_path_records())
         try:
             entries = await anyio.to_thread.run_sync(self._records.all_live)
         except OSError as error:
@@ -446,6 +469,13 @@ class LocalRuntime:
         except TimeoutError:
             raise Unavailable("the process supervisor is not responding") from None
         return running
+
+    async def _prune_path_records(self) -> None:
+        """Periodically delete the records of artifacts and `files` that no longer exist."""
+        while True:
+            await asyncio.sleep(PRUNE_INTERVAL_S)
+            for name in (CHECKSUMS_DIR, WRITTEN_DIR):
+                await anyio.to_thread.run_sync(checksums.prune_records, f"{self._root}/{name}", abandon_on_cancel=True)
 
     def _report(self, report: AnyReport) -> None:
         self._reports.append(report)
@@ -502,7 +532,7 @@ class LocalRuntime:
         Replicas that have received SIGTERM but not yet SIGKILL also keep running. The next leader stops them again.
         """
         self._waiting.clear()
-        for task in filter(None, (self._recovery_task, self._gpu_retry_task)):
+        for task in filter(None, (self._recovery_task, self._gpu_retry_task, self._prune_task)):
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
         for replica in self._replicas.values():
@@ -528,6 +558,7 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
 
     _runtime: type[ports.Runtime] = LocalRuntime
+    _supports_artifact_checks: type[ports.SupportsArtifactChecks] = LocalRuntime
     _supports_obstacles: type[ports.SupportsObstacles] = LocalRuntime
     _supports_secret_warnings: type[ports.SupportsSecretWarnings] = LocalRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = LocalRuntime

@@ -1,0 +1,136 @@
+"""Keep active attempts from overwriting each other's artifacts, and each other's `files` on a volume.
+
+Before an attempt is launched, it claims the shared paths that it depends on. Two attempts can hold a claim on the same
+path only if they agree on its content:
+
+    The attempt                     Agrees with
+    writes an artifact there        no other attempt
+    reads an artifact there         other readers
+    has one of its `files` there    attempts that were given the same content
+
+An attempt whose claim conflicts fails before it starts, so the attempt that came first loses no work. The claims are
+not stored. After a restart, they are derived again from the launch requests of the active attempts.
+
+Paths are compared as text, because the core cannot access files. If two paths turn out to be the same file, for example
+through a symlink, the runtime's check of the reader's inputs still detects an overwritten artifact.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from typing import Final, NamedTuple
+
+from ffd.core.effects import Launch
+from ffd.core.model import AttemptId
+from ffd.core.spec import ARTIFACT, SCHEME, Volume
+
+# Variables that only the runtime can expand, but that have the same value in all attempts.
+SAME_EVERYWHERE: Final = ("HOME", "LOGNAME", "TMPDIR", "USER")
+UNIQUE_PATH_HINT: Final = "give each run and item its own path, such as model-${{ run.id }}-${{ item }}.bin"
+FILES_HINT: Final = "put ${{ run.id }} and ${{ item }} in the file's name, or use a `workdir` that is not on a volume"
+
+
+class Claim(NamedTuple):
+    """An attempt's use of a path.
+
+    Attributes:
+        label: The task's name in messages, e.g. `sweep.3/train[0]`.
+        use: "writes", "reads" or "files".
+        content: For "files", the content that the attempt was given.
+    """
+
+    label: str
+    project: str
+    path: str
+    use: str
+    content: str = ""
+
+
+class PathClaims:
+    """The claims of the active attempts."""
+
+    def __init__(self) -> None:
+        self._holders: dict[str, dict[AttemptId, Claim]] = {}  # by location
+        self._locations: dict[AttemptId, list[str]] = {}
+
+    def conflict(self, claims: dict[str, Claim]) -> str:
+        """Return an error message if an active attempt conflicts with one of the claims, or else ""."""
+        for location, claim in claims.items():
+            other = next(iter(self._holders.get(location, {}).values()), None)  # all holders agree with each other
+            if other is not None and (
+                claim.use == "writes" or (claim.use, claim.content) != (other.use, other.content)
+            ):
+                holder = other.label if other.project == claim.project else "a task of another project"
+                if "files" in (claim.use, other.use):
+                    return f"files: {holder} is running with different content in {claim.path}; {FILES_HINT}"
+                return f"{holder} is running and {other.use} the artifact at {claim.path}; {UNIQUE_PATH_HINT}"
+        return ""
+
+    def hold(self, attempt: AttemptId, claims: dict[str, Claim]) -> None:
+        if claims:
+            self._locations[attempt] = list(claims)
+        for location, claim in claims.items():
+            self._holders.setdefault(location, {})[attempt] = claim
+
+    def release(self, attempt: AttemptId) -> None:
+        for location in self._locations.pop(attempt, ()) if self._locations else ():
+            del self._holders[location][attempt]
+            if not self._holders[location]:
+                del self._holders[location]
+
+
+def claims_of(launch: Launch) -> dict[str, Claim]:
+    """Return an attempt's claims, keyed by a location that is equal for all attempts that use the same file."""
+    label, project = f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", launch.project
+    claims = [Claim(label, project, artifact.path, "reads") for artifact in launch.inputs]
+    for name, content in launch.files.items():
+        path = _absolute(launch, name)
+        if volume_of(launch, path) is not None:  # elsewhere, a pod's files are private and local attempts take turns
+            claims.append(Claim(label, project, path, "files", content))
+    for name, location in launch.artifacts().items():
+        if not SCHEME.match(location) and (path := _artifact_path(launch, name)):
+            claims.append(Claim(label, project, path, "writes"))
+    return {_location(launch, claim.path): claim for claim in claims}
+
+
+def secret_path_error(launch: Launch) -> str:
+    """Return an error message if the path of an artifact names a secret, whose value would be stored with the path."""
+    for name, location in launch.artifacts().items() if launch.secrets else ():
+        for variable in () if SCHEME.match(location) else launch.split_variables(f"{ARTIFACT}{name}")[1::2]:
+            if variable in launch.secrets:
+                return f"artifact {name}: the path must not contain the secret ${variable}, because paths are stored"
+    return ""
+
+
+def volume_of(launch: Launch, path: str) -> Volume | None:
+    """Return the task's volume that contains the absolute `path`, if any."""
+    volumes = [volume for volume in launch.volumes if f"{path}/".startswith(f"{volume.mount.rstrip('/')}/")]
+    return max(volumes, key=lambda volume: len(volume.mount)) if volumes and path else None
+
+
+def _location(launch: Launch, path: str) -> str:
+    volume = volume_of(launch, path)
+    if volume is not None:  # projects can be in different namespaces, where equal claim names are different volumes
+        return posixpath.normpath(f"{launch.project}:{volume.claim}/{volume.sub_path}/{path[len(volume.mount) :]}")
+    if path.startswith("$FFD_RUN_DIR"):
+        return f"{launch.attempt.workflow}/{launch.run_subdir}:{path}"
+    return path
+
+
+def _artifact_path(launch: Launch, name: str) -> str:
+    """Expand the variables in an artifact's path. Return "" if the path is private to the item or cannot be known."""
+    known = {variable: f"${variable}" for variable in (*SAME_EVERYWHERE, "FFD_RUN_DIR")}
+    known |= {"PWD": _absolute(launch, "."), "FFD_CHECKPOINT_DIR": launch.checkpoint_path}
+    known |= launch.env | launch.identity()
+    parts = launch.split_variables(f"{ARTIFACT}{name}")
+    if not all(known.get(variable) for variable in parts[1::2]):
+        return ""
+    path = "".join(known[part] if index % 2 else part for index, part in enumerate(parts))
+    is_rooted = not parts[0] and len(parts) > 1 and parts[1] in ("HOME", "TMPDIR", "FFD_RUN_DIR")
+    return posixpath.normpath(path) if is_rooted else _absolute(launch, path)
+
+
+def _absolute(launch: Launch, path: str) -> str:
+    """Resolve a path against the working directory. Return "" if that is the attempt's own scratch directory."""
+    joined = posixpath.join(launch.base_dir, launch.workdir, path)
+    return posixpath.normpath(joined) if joined.startswith("/") else ""

@@ -1,0 +1,127 @@
+"""The shell functions of the artifact wrapper (see `artifacts`). They must work in dash, bash and BusyBox.
+
+The wrapper defines `pause`, `kept`, `records_of` and `fingerprint` itself, because they depend on the task and runtime.
+"""
+
+# * `tell` appends an artifact line to $FFD_OUTPUT, and exits if the line reports an error.
+# * `place` exports the artifact's absolute path for the program.
+# * `each` runs a command on every file of an artifact.
+# * `go_on` prints a line every `pause` seconds, so that `timeout.idle` does not expire during a slow checksum.
+# * `save` writes a record atomically. Records only save time, so a read-only volume is not an error.
+# * `measure` sets `size`, `sum` and a directory's file `list`, using the records described in `checksums`.
+# * `check` fails the task if an input artifact differs from the registered one. Readers often add files to a directory,
+#   such as caches. The first reader therefore saves the file list, and later ones accept additions to that list.
+# * `prepare` prints the fingerprint of whatever is already at an artifact's path, and withdraws that permission.
+# * `await_ranks` waits until the gang's other replicas have finished. It gives up on one that it cannot see starting,
+#   because the directory may not be shared between nodes after all.
+# * `register` records the artifact's size and checksum.
+SHELL = r"""
+trap 'trap - TERM; kill -TERM $$' TERM  # same trap as `launch.SHELL_WAITS`
+newline='
+'
+tell() {
+  printf '\nFFD_ARTIFACT_%s=%s %s %s\n' "$@" >>"$FFD_OUTPUT" || exit 1
+  case $2 in [a-z]*) exit 1 ;; esac
+}
+place() {
+  case $2 in /* | *://*) set -- "$1" "$2" ;; *) set -- "$1" "$PWD/$2" ;; esac
+  case $2 in *"$newline"*) tell "$1" broken - "${2%%"$newline"*}" ;; esac
+  kept "$2" || tell "$1" passing - "$2"
+  export "FFD_ARTIFACT_$1=$2"
+}
+total() {
+  bytes=0
+  while read -r mode links user group size rest; do
+    case $size in '' | *[!0-9]*) ;; *) bytes=$((bytes + size)) ;; esac
+  done
+  echo "$bytes"
+}
+each() {
+  at=$1
+  shift
+  if [ -d "$at" ]; then cd "$at" && find -L . -type f -exec "$@" {} +; else "$@" "$at"; fi
+}
+go_on() {
+  exec >&2
+  while sleep "$pause" >/dev/null 2>&1 9>&- && kill -0 $$ 2>/dev/null; do
+    echo "ffd: still computing the checksum of artifact $1"
+  done
+}
+digest() { printf %s "${1:+$1$newline}" | $sha; }
+find_record() {
+  records=; record=
+  records_of "$1"
+  [ -z "$records" ] || [ "$sha" = 'echo -' ] || { record=$(printf %s "$1" | $sha); record=$records/${record%% *}; }
+}
+save() {
+  temp=$1.${FFD_WORKFLOW-}.${FFD_TASK-}.${FFD_ITEM-}.$FFD_RANK
+  { mkdir -p "$records" && printf '%s\n%s\n%s' "$2" "$3" "${list:+$list$newline}" >"$temp" && mv -f "$temp" "$1"; }
+} 2>/dev/null
+measure() {
+  size=$(each "$2" ls -lnL | total); stamp=; record=; list=
+  [ -f "$2" ] && [ "$size" -lt 1048576 ] || find_record "$2"
+  [ -z "$record" ] || [ "$size" -lt 1048576 ] || stamp=$(fingerprint "$2" 2>/dev/null)
+  if [ -n "$stamp" ] && [ -r "$record" ]; then
+    { read -r known sum; read -r rest; list=$(cat); } <"$record"
+    [ "$known" != "$stamp" ] || return 0
+  fi
+  [ -z "$pause" ] || printer=$(go_on "$1" & echo $!)
+  [ "$size" -lt 1000000000 ] || echo "ffd: computing the checksum of artifact $1 ($size bytes)"
+  if [ -f "$2" ]; then
+    list=; sum=$($sha <"$2")
+  else
+    list=$({ each "$2" $sha || echo '~failed'; } | LC_ALL=C sort); sum=$(digest "$list")
+  fi
+  [ -z "$pause" ] || kill -KILL "$printer"
+  case $list in *"$newline~failed" | '~failed') sum= ;; esac
+  [ -n "$sum" ] || tell "$1" unread - "$2"
+  sum=${sum%% *}
+  [ -z "$stamp" ] || save "$record" "$stamp $sum" "$2"
+}
+check() {
+  [ -f "$4" ] || [ -d "$4" ] || tell "$1" lost - "$4"
+  measure "$1" "$4"
+  if [ "$sum" = "$3" ] || { [ "$size" = "$2" ] && { [ "$sum" = - ] || [ "$3" = - ]; }; }; then
+    [ -f "$4" ] || [ -z "$record" ] || save "$record.read" "$3" "$4"
+    return 0
+  fi
+  if [ -d "$4" ] && [ -r "$record.read" ] && { read -r known; read -r rest; old=$(cat); } <"$record.read"; then
+    both=$(printf %s "${old:+$old$newline}$list" | LC_ALL=C sort -u)
+    if [ "$known" = "$3" ] && [ "$both" = "$list" ]; then
+      echo "ffd: files were added to the input artifact $4 after another task started to read it"
+      return 0
+    fi
+  fi
+  tell "$1" changed - "$4"
+}
+prepare() {
+  [ -e "$1" ] || return 0
+  fingerprint "$1" 2>/dev/null
+  [ -f "$1" ] || { find_record "$1"; [ -z "$record" ] || rm -f "$record.read" 2>/dev/null; }
+}
+await_ranks() {
+  rank=1; ticks=0
+  while [ "$rank" -lt "$2" ]; do
+    if [ -e "$1/$rank.done" ] || { [ "$ticks" -ge 3000 ] && [ ! -e "$1/$rank.started" ]; }; then
+      rank=$((rank + 1))
+    else
+      sleep 0.1 2>/dev/null || sleep 1; ticks=$((ticks + 1))
+    fi
+  done
+  rm -rf "$1"
+}
+register() {
+  case $2 in *://*) tell "$1" - - "$2"; return ;; esac
+  [ -f "$2" ] || [ -d "$2" ] || tell "$1" missing - "$2"
+  measure "$1" "$2"
+  [ -z "$3" ] || [ "$3" != "$(fingerprint "$2" 2>/dev/null)" ] || tell "$1" +old - -
+  tell "$1" "$size" "$sum" "$2"
+}
+sha='echo -'
+if command -v sha256sum; then sha=sha256sum; elif command -v shasum; then sha='shasum -a 256'; fi >/dev/null
+"""
+# The fingerprint of an artifact in an image, which may have no Python. It is empty if the image has no `stat`.
+FINGERPRINT_BY_STAT = """
+stats=$(export TZ=UTC0; each "$1" stat -L -c '%n %i %s %z') && stats=$(echo "$stats" | LC_ALL=C sort | $sha) &&
+[ "$stats" != - ] && echo "${stats%% *}"
+""".strip()

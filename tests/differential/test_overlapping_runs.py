@@ -1,0 +1,60 @@
+"""Test that two overlapping runs in one directory each give the outputs that they give alone, or fail clearly."""
+
+from __future__ import annotations
+
+import copy
+from pathlib import Path
+from random import Random
+
+import pytest
+from random_workflows import Options, Project, Step, random_project
+from workflow_runner import Results, Runner
+
+SEEDS = [3, 14, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(15, 45))]
+
+
+def two_runs(rng: Random, places: tuple[str, ...]) -> tuple[Project, Project]:
+    """Generate a project, and the same project with other params. All `files` entries have the same name."""
+    first = random_project(rng, Options(places=places, cache=0.4, shared_files=True))
+    for step in first.steps():
+        step.behind = ""  # ffd cannot know about a file that a script reads by a literal path
+        step.params = step.params or ("a",)
+    second = copy.deepcopy(first)
+    first.given |= {"a": "a1", "b": "b1"}
+    second.given |= {"a": "a2", "b": rng.choice(["b1", "b2"])}
+    return first, second
+
+
+def run_overlapping(runner: Runner, first: Project, second: Project, directory: Path, gate: str) -> list[Results]:
+    """Run both projects at once. If `gate` names a task, pause the first run there until the second one has ended."""
+    if gate:
+        first = copy.deepcopy(first)
+        first.main.steps[gate].approve = True
+    handle = runner.submit(first, directory)
+    if gate:
+        runner.wait_for_task(handle, gate, "unapproved")
+    results = runner.run(second, directory)
+    if gate:
+        runner.approve(handle, gate)
+    return [runner.results(handle), results]
+
+
+@pytest.mark.parametrize("places", [("directory",), ("per_run", "run_dir")], ids=["shared paths", "own paths"])
+@pytest.mark.parametrize("seed", SEEDS)
+def test_overlapping_runs_equal_separate_runs(
+    runner: Runner, tmp_path: Path, seed: int, places: tuple[str, ...]
+) -> None:
+    rng = Random(seed)
+    projects = two_runs(rng, places)
+    alone = [runner.run(project, tmp_path / f"alone-{index}") for index, project in enumerate(projects)]
+    assert [results.state for results in alone] == ["succeeded"] * 2, [results.causes for results in alone]
+    later = [step for step in projects[0].main.steps.values() if isinstance(step, Step) and step.reads]
+    for index, gate in enumerate(["", *([rng.choice(later).name] if later else [])]):
+        directory = tmp_path / f"shared-{index}"
+        for expected, actual in zip(alone, run_overlapping(runner, *projects, directory, gate), strict=True):
+            if actual.state == "succeeded" or "directory" not in places:
+                assert actual == expected, actual.causes
+                continue
+            assert any(f"{directory}/out/" in message for message in actual.causes.values()), actual.causes
+            finished = {name: task for name, task in actual.tasks.items() if task[0] == "succeeded"}
+            assert finished == {name: expected.tasks[name] for name in finished}

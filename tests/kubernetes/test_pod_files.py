@@ -1,0 +1,94 @@
+"""Test `files` and artifacts on a volume, by running pod commands in a local shell with a directory as the volume."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from test_kubernetes_pure import SETTINGS, make_launch
+
+from ffd.core.effects import Artifact
+from ffd.core.spec import Gang, Volume
+from ffd.plugins.runtime.exit_report import parse_outputs
+from ffd.plugins.runtime.kubernetes.pod_spec import CHECKPOINTS, pod_of
+
+WITH_CLAIMS = msgspec.structs.replace(SETTINGS, claims=("data",), checkpoint_claim="ckpt", env={"TEXT": "$TEXT/d"})
+
+
+def container_of(volume: Path, **fields: Any) -> tuple[list[str], dict[str, str]]:
+    """Return a pod's command and environment, without the escapes that Kubernetes removes."""
+    launch = make_launch(**{"volumes": (Volume("data", str(volume)),), "argv": (), **fields})
+    (container,) = pod_of(WITH_CLAIMS, launch, 0, {})["spec"]["containers"]
+    env = {entry["name"]: entry["value"].replace("$$", "$") for entry in container["env"]}
+    return [re.sub(r"\$\$", "$", word) for word in container["command"]], env
+
+
+def run(volume: Path, cwd: Path, **fields: Any) -> subprocess.CompletedProcess[str]:
+    command, env = container_of(volume, **fields)
+    env = {"TEXT": "image"} | env | {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(volume / "output")}
+    return subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, check=False)
+
+
+def test_file_on_a_volume_is_replaced_only_if_ffd_wrote_it(tmp_path: Path) -> None:
+    def read(content: str) -> subprocess.CompletedProcess[str]:
+        return run(tmp_path, tmp_path, script="cat a/conf", files={"a/conf": content}, workdir=str(tmp_path))
+
+    assert [read(content).stdout for content in ("one\n", "one", "", "two")] == ["one\n", "one", "", "two"]
+    (tmp_path / "a" / "conf").write_text("mine")
+    assert read("mine").stdout == "mine"
+    assert f"{tmp_path}/a/conf already exists with different content; ffd did not write it" in read("three").stderr
+    assert (tmp_path / "a" / "conf").read_text() == "mine"
+
+
+@pytest.mark.parametrize(("directory", "second"), [("container", "two"), ("volume", "")])
+def test_file_in_the_images_directory_is_replaced_unless_that_is_a_volume(
+    tmp_path: Path, directory: str, second: str
+) -> None:
+    (cwd := tmp_path / directory).mkdir()
+    results = [run(tmp_path / "volume", cwd, script="cat conf", files={"conf": text}) for text in ("one", "two")]
+    assert [result.stdout for result in results] == ["one", second]
+    assert ("set `workdir`" in results[1].stderr) == (not second)
+
+
+def test_pod_verifies_the_inputs_on_its_volumes(tmp_path: Path) -> None:
+    (tmp_path / "m").write_text("good")
+    model = Artifact("train", "m", f"{tmp_path}/m", 4, sha256(b"good").hexdigest())
+    inputs = (msgspec.structs.replace(model, path="/not/mounted"), model)
+    assert run(tmp_path, tmp_path, script="cat m", inputs=inputs).stdout == "good"
+    (tmp_path / "m").write_text("junk")
+    assert run(tmp_path, tmp_path, script="cat m", inputs=inputs).stdout == ""
+    outputs = parse_outputs((tmp_path / "output").read_bytes())
+    assert outputs.failure_kind == "input" and f"{tmp_path}/m has changed" in outputs.lacks
+    assert container_of(tmp_path, argv=("/no-shell",), inputs=inputs, env={"TEXT": ""})[0] == ["/no-shell"]
+
+
+def test_substituted_values_are_not_expanded_again(tmp_path: Path) -> None:
+    pieces = {"TEXT": ("$TEXT:", "$TEXT", ""), "OTHER": ("", "$OTHER", "")}
+    env = {name: "".join(parts) for name, parts in pieces.items()}
+    result = run(tmp_path, tmp_path, script='echo "$TEXT $OTHER"', env=env, env_pieces=pieces)
+    assert result.stdout == "image/d:$TEXT $OTHER\n"
+
+
+@pytest.mark.parametrize(
+    ("path", "workdir", "expected"),
+    [
+        ("ckpt", "/app", CHECKPOINTS),
+        ("ckpt", "/data", "ckpt"),
+        ("/ckpt", "/app", "/ckpt"),
+        ("s3://b", "/app", "s3://b"),
+    ],
+)
+def test_relative_checkpoint_path_is_replaced_unless_it_is_on_a_volume(path: str, workdir: str, expected: str) -> None:
+    _, env = container_of(Path("/data"), script="x", keeps_checkpoint=True, checkpoint_path=path, workdir=workdir)
+    assert env["FFD_CHECKPOINT_DIR"] == expected
+
+
+def test_gang_of_one_gets_the_gang_variables() -> None:
+    _, env = container_of(Path("/data"), script="x", gang=Gang(is_single=True))
+    assert (env["NNODES"], env["MASTER_ADDR"], env["FFD_GPU_COUNT"]) == ("1", "localhost", "0")
