@@ -28,7 +28,7 @@ from ffd.errors import Fenced, PluginError, Refusal, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Lease, LeaseInfo
 
-STANDBY_MS = 500.0  # longest polling interval of a standby; failover takes at most the lease TTL plus this
+STANDBY_MS = 500.0  # longest polling interval of a standby while the store is available
 MAX_FAILED_TERMS = 3  # the daemon exits after this many consecutive terms fail without making progress
 RELEASE_S = 5.0
 MIN_EFFECT_WINDOW_MS = 1_000  # the effect window is a tenth of the lease TTL, but at least this long
@@ -133,7 +133,9 @@ class LeaderElection:
                 log = self._deps.log.info if response is not None else self._deps.log.warning
                 log("standing by", reason=reason)
                 logged_reason = reason
-            await self._deps.clock.sleep_ms(self._poll_ms if response is not None else backoff.next_ms())
+            # Only the pauses count toward a takeover (see `LeaseRequests`), so keep them much longer than the calls.
+            pause_ms = max(self._poll_ms, min(10 * (self._deps.clock.monotonic_ms() - requested_at_ms), STANDBY_MS))
+            await self._deps.clock.sleep_ms(pause_ms if response is not None else backoff.next_ms())
 
     async def _request_lease(self, epoch: int) -> tuple[Lease | LeaseInfo | None, str]:
         """Ask the store to grant or renew the leader lease.

@@ -10,6 +10,7 @@ It ends when the lease is lost, a component fails or the daemon stops. `leader_e
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 import anyio
@@ -40,7 +41,7 @@ from ffd.daemon.timers import Timers
 from ffd.daemon.watcher import Watcher
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
-from ffd.plugins.ports import Batch, Runtime
+from ffd.plugins.ports import Batch, Runtime, TellDemand
 
 CLOSE_S = 10.0
 MIN_PROGRESS_COMMITS = 2  # a term has made progress once it has completed this many commits
@@ -102,7 +103,9 @@ class LeaderTerm:
     @property
     def outage(self) -> str:
         """The reason why the store does not confirm commits, so that reads must wait, or ""."""
-        return self.controller.outage if hasattr(self, "controller") else ""
+        if self.commits.stepped == self.commits.durable:
+            return ""
+        return self.controller.outage or self._lease_guard.degraded
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         """Return why the runtime cannot start the workflow's launched attempts yet, keyed by attempt.
@@ -166,7 +169,7 @@ class LeaderTerm:
             parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch
         )
         notify_demand = optional.demand_of(runtime)
-        self.demand = Demand(parts, self.state, notify_demand) if notify_demand is not None else None
+        self.demand = Demand(parts, self.state, partial(self._notify_demand, notify_demand)) if notify_demand else None
         self._effect_handlers = self._effect_table()
         self._metrics.leader_terms.inc()
         self._on_start(self)
@@ -286,6 +289,11 @@ class LeaderTerm:
             effects.Forget: self._forget,
             effects.Again: lambda effect: self.inbox.poke(),
         }
+
+    async def _notify_demand(self, notify: TellDemand, waiting: tuple[effects.Waiting, ...]) -> None:
+        """Tell the runtime about pending tasks. Like a launch, this needs a valid lease, because it can add nodes."""
+        await self._lease_guard.wait_until_valid()
+        await notify(waiting)
 
     def _end_attempt(self, effect: effects.Settled) -> None:
         self.ephemeral.end_attempt(effect.attempt)

@@ -16,6 +16,7 @@ from ffd.plugins.ports import Lease, LeaseInfo, Store
 RELEASE_S = 5.0
 POLLS_PER_TTL = 10  # acquisition attempts per lease TTL
 MAX_WAIT_TTLS = 1.2  # how long to wait, in lease TTLs; a dead holder's lease has expired by then
+DEFAULT_TTL_MS = 10_000  # the holder's own TTL decides when its lease expires, and may be the default
 
 
 class OfflineLease:
@@ -50,13 +51,13 @@ async def hold_offline_lease(store: Store, owner: str, ttl_ms: int, clock: Clock
     """Hold the store's leader lease for the duration of the block, so that no daemon can write to the store.
 
     Raises Refusal (conflict) if a daemon holds the lease. On a store shared between machines, a killed daemon still
-    holds the lease until it expires. For such a store, wait slightly longer than the lease duration, `ttl_ms`, before
-    raising.
+    holds the lease until it expires. For such a store, wait slightly longer than the lease duration before raising.
     """
     requests = LeaseRequests(store, clock, owner, "", ttl_ms)
+    longest_wait_ms = max(ttl_ms, DEFAULT_TTL_MS) * MAX_WAIT_TTLS
     started_ms, now_ms = requests.now_ms(), clock.monotonic_ms()
     while isinstance(response := await requests.hold(), LeaseInfo):
-        if not optional.is_shared(store) or requests.now_ms() - started_ms > ttl_ms * MAX_WAIT_TTLS:
+        if not optional.is_shared(store) or requests.now_ms() - started_ms > longest_wait_ms:
             raise _in_use_error(response)
         await clock.sleep_ms(ttl_ms / POLLS_PER_TTL)
         now_ms = clock.monotonic_ms()

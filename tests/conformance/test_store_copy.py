@@ -186,8 +186,11 @@ def test_mismatch_after_copying_is_reported(tmp_path: Path) -> None:
     run(job(sqlite(tmp_path, "source"), sqlite(tmp_path, "target")))
 
 
-def test_offline_lease_waits_for_a_dead_holder_and_rejects_a_live_one(tmp_path: Path) -> None:
+def test_offline_lease_waits_for_a_dead_holder_and_rejects_a_live_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Check both outcomes of waiting. Only lease renewals show whether a daemon on another machine is alive."""
+    monkeypatch.setattr("ffd.daemon.offline_lease.DEFAULT_TTL_MS", 1_000)  # the dead holder's TTL, which is the longer
 
     async def renew(held: OfflineLease) -> None:
         while True:

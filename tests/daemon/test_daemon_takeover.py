@@ -97,6 +97,10 @@ class Runtime(VirtualRuntime):
             self._machine.site.violations.append(f"{self._machine.name} launched {order.attempt.label()}")
         await super().launch(order, credentials)
 
+    async def demand(self, waiting: object) -> None:
+        if self._machine.epoch != self._machine.database.lease.epoch:
+            self._machine.site.violations.append(f"{self._machine.name} requested nodes")
+
 
 class Site(World):
     def __init__(self, group: TaskGroup) -> None:
@@ -215,6 +219,15 @@ def test_a_standby_with_a_shorter_ttl_leaves_the_leader_alone(is_legacy: bool) -
             assert site.database.lease.epoch == 1
 
     simulate(scenario())
+
+
+@run
+async def test_a_distant_database_barely_delays_a_takeover() -> None:
+    async with pair() as (site, leader, standby):
+        standby.delay_s = lambda: 0.025
+        await anyio.sleep(1)
+        leader.kill(leaves_sign=False)
+        assert await site.seconds_until_leader_is(standby) < 12
 
 
 @run
