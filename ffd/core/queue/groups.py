@@ -148,6 +148,8 @@ class Shape:
         resources: The resource names in `asked`.
         blocked_at: The `ClusterCapacity.version` at which the shape did not fit.
         infeasible_at: The `ClusterCapacity.inventory_version` at which the shape did not fit even the empty cluster.
+        has_bottleneck: Whether a resource other than GPUs limits the request on some node.
+        bottleneck_at: The versions of the allocations and the capacity for which `has_bottleneck` is valid.
         failed_searches: The `Allocations.version` at the time of each failed victim search. The value is `ANY_STAMP` if
             allocations without GPUs cannot affect the result.
         failed_search_versions: The versions of the GPU allocations, the node inventory and the tenant settings for
@@ -160,11 +162,13 @@ class Shape:
         "ask",
         "asked",
         "blocked_at",
+        "bottleneck_at",
         "deferred_searches",
         "failed_search_versions",
         "failed_searches",
         "follows",
         "gang",
+        "has_bottleneck",
         "infeasible_at",
         "is_small",
         "kinds_count",
@@ -180,6 +184,8 @@ class Shape:
         self.resources = frozenset(self.asked)  # membership tests only
         self.blocked_at = NEVER
         self.infeasible_at = NEVER
+        self.has_bottleneck = False
+        self.bottleneck_at = (NEVER, NEVER)
         self.kinds_count = 0
         self.failed_searches: dict[tuple[str, int], int] = {}
         self.deferred_searches: dict[tuple[str, int], tuple[int, int, int]] = {}

@@ -60,7 +60,7 @@ from ffd.core.scheduler.late_reservations import expire_reservations, has_pendin
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
 from ffd.core.scheduler.parallel_preemption import next_preemptor, with_storage_key
 from ffd.core.scheduler.placement import find_places
-from ffd.core.scheduler.precedence import Obligations, choose_victims_around_holds
+from ffd.core.scheduler.precedence import Obligations, choose_victims_around_holds, is_any_reserved_to_borrow
 from ffd.core.scheduler.preemption import defer_preemption_until_ms, patience_deadline_ms, safe_size
 from ffd.core.scheduler.preemption_budget import VictimSearchBudget
 from ffd.core.scheduler.proposal import Proposal
@@ -135,7 +135,6 @@ class Cycle:
         state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
         self._preemption_checks = list(state.ready_queue.preemption_checks)[::-1]
         self._starving = list(state.ready_queue.holds)[::-1]
-        self._has_finished_queue = False
         self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
 
     def _should_visit(self, kind: Kind) -> bool:
@@ -212,10 +211,7 @@ class Cycle:
         blocked. However, the new gang may have a higher priority or more quota, which entitles it to preempt.
         """
         state = self._state
-        if not self._has_finished_queue:
-            self._has_finished_queue = True
-            self._search_budget.grant_one()
-        while self._preemption_checks and self._search_budget.left_count:
+        while self._preemption_checks and self._search_budget.allow_check():
             candidate = head_of(state, self._preemption_checks.pop())
             if candidate is None:
                 continue
@@ -226,7 +222,7 @@ class Cycle:
             with self._without_expiring_nodes(candidate):
                 if block is not None or state.capacity.version in (shape.blocked_at, lane.blocked_at):
                     proposal = self._try_preempt(candidate, workflow, name, block)
-                elif state.policy.backfill and best_claims(state, shape, workflow.tenant):
+                elif best_claims(state, shape, workflow.tenant) and is_any_reserved_to_borrow(state):
                     proposal = self._insist(candidate, workflow, name)
             if proposal is not None:
                 return proposal

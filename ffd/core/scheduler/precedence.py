@@ -1,8 +1,8 @@
 """Decide which reservations and holds of other pending gangs a gang must respect when it starts or preempts.
 
-A gang that has waited for `patience_ms` within its nominal quota ignores the ordinary reservations of other projects.
-It also overrides the hold of a starving gang that would be borrowing, because it could preempt that gang as soon as it
-started. It leaves even such a hold alone if it can preempt borrowers on other nodes.
+A gang that has waited for `patience_ms` within its nominal quota overrides the reservations and holds of gangs that
+would be borrowing, because it could preempt them as soon as they started. It still leaves a hold alone if it can
+preempt borrowers on other nodes.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from __future__ import annotations
 from ffd.core.model import Place
 from ffd.core.queue.groups import ENTRY_WORKFLOW, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock
-from ffd.core.quota.guarantee import NONE, claims_of, common_ancestor
-from ffd.core.resources import amounts_on
+from ffd.core.quota.guarantee import FULL, NONE, claims_of, common_ancestor
+from ffd.core.quota.tenant_tree import Tenant
+from ffd.core.resources import Amounts, amounts_on
 from ffd.core.scheduler.backfill import Reservation, is_usable_by, reserved_quota_block
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.preemption import choose_victims
@@ -69,17 +70,38 @@ class Obligations:
 
 
 def overrides_reservation(state: State, lane: Lane, live: LiveWorkflow, reservation: Reservation) -> bool:
-    """Return whether a gang of the workflow `live` has a quota guarantee against the project that has `reservation`."""
-    owner = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
-    if reservation.victims or owner is None:
-        return not reservation.victims
-    return common_ancestor(live.tenant, owner.tenant) in best_claims(state, lane.kind.shape, live.tenant)
+    """Return whether a gang of the workflow `live` could reclaim from the reserved gang once that had started."""
+    owner = _owner_of(state, reservation)
+    return owner is not None and _could_reclaim(state, lane, live, *owner)
 
 
 def overrides_hold(state: State, lane: Lane, live: LiveWorkflow, hold: Hold) -> bool:
-    """Return whether a gang of the workflow `live` could reclaim from the starving gang once that had started."""
-    ancestor = common_ancestor(live.tenant, hold.tenant)
-    guarantee = claims_of(hold.tenant, hold.usage).get(ancestor, NONE)
+    return _could_reclaim(state, lane, live, hold.tenant, hold.usage)
+
+
+def is_any_reserved_to_borrow(state: State) -> bool:
+    """Return whether any ordinary reservation or hold could be overridden, because its gang is not fully guaranteed."""
+    owners = [_owner_of(state, reservation) for reservation in state.reservations.values()]
+    owners += [(hold.tenant, hold.usage) for hold in state.ready_queue.holds.values()]
+    for owner in owners:
+        if owner is not None:
+            claims = claims_of(*owner)
+            if any(claims.get(ancestor, NONE) < FULL for ancestor in owner[0].chain()[1:]) or owner[0].children:
+                return True
+    return False
+
+
+def _owner_of(state: State, reservation: Reservation) -> tuple[Tenant, Amounts] | None:
+    """Return the tenant and the future usage of the gang that has an ordinary reservation, or None."""
+    live, places = state.workflows.get(reservation.entry[ENTRY_WORKFLOW]), reservation.places
+    if reservation.victims or live is None or any(place.node not in state.capacity.nodes for place in places):
+        return None
+    return live.tenant, amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+
+
+def _could_reclaim(state: State, lane: Lane, live: LiveWorkflow, owner: Tenant, usage: Amounts) -> bool:
+    ancestor = common_ancestor(live.tenant, owner)
+    guarantee = claims_of(owner, usage).get(ancestor, NONE)
     return best_claims(state, lane.kind.shape, live.tenant).get(ancestor, NONE) > guarantee
 
 

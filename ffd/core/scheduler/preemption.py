@@ -177,12 +177,37 @@ def may_preempt_other_projects(state: State, shape: Shape, tenant: Tenant) -> bo
         return True
     if not tenant.has_quota:
         return False
-    # Gangs with GPUs that use a sibling's quota show up in `lent`. Others have to be looked for.
-    is_plain = shape.ask.has_gpus and len(allocations) == len(allocations.with_gpus)
-    for ancestor in tenant.chain()[1:]:
-        if not is_plain or ancestor.lent or allocations.of(ancestor.path):
-            return bool(best_claims(state, shape, tenant))
-    return False
+    is_lent = any(_has_borrower(state, ancestor) for ancestor in tenant.chain()[1:])
+    return (is_lent or not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)) and bool(
+        best_claims(state, shape, tenant)
+    )
+
+
+def _has_borrower(state: State, parent: Tenant) -> bool:
+    """Check cheaply whether work below `parent` may be using a resource for which other tenants have nominal quota."""
+    allocations, queue = state.allocations, state.ready_queue
+    if allocations.of(parent.path) or not parent.lent:
+        return bool(allocations.of(parent.path))
+    versions = allocations.version, state.tenancy.rules_count
+    if queue.borrowers_at != versions or queue.journal.is_open:
+        queue.borrowers, queue.borrowers_at = {}, (NEVER, NEVER) if queue.journal.is_open else versions
+    if parent not in queue.borrowers:
+        # `lent` includes all usage of a child without quotas, even if the quotas of its own children cover it.
+        found = any(
+            any(child.above_nominal(name) for name in parent.lent) if child.row.quotas else _has_borrower(state, child)
+            for child in parent.children.values()
+        )
+        queue.borrowers[parent] = found
+    return queue.borrowers[parent]
+
+
+def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
+    if len(state.allocations) == len(state.allocations.with_gpus):
+        return False
+    versions = state.allocations.version, state.capacity.version
+    if shape.bottleneck_at != versions:
+        shape.bottleneck_at, shape.has_bottleneck = versions, has_non_gpu_bottleneck(state.capacity, shape.ask)
+    return shape.has_bottleneck
 
 
 def lends(level: Tenant, asked: Amounts) -> bool:

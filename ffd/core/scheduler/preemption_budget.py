@@ -25,6 +25,7 @@ from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
 MAX_SEARCHES_PER_CYCLE = 4  # The gangs at the front of the queue get these searches.
+MAX_CHECKS_PER_CYCLE = 500  # lanes examined outside the queue order, most of which need no search
 
 
 class VictimSearchBudget:
@@ -38,6 +39,7 @@ class VictimSearchBudget:
         self.failed = FailedVictimSearches(state)
         self._state = state
         self._uses_cache = not state.ready_queue.journal.is_open
+        self._checks_count = 0
         self._searched: dict[tuple[Tenant, Shape, int], None] = {}  # membership tests only
         self._postponed: dict[Lane, None] = {}  # lanes skipped because the budget ran out
 
@@ -73,10 +75,17 @@ class VictimSearchBudget:
         if self._uses_cache and lane.entitled_at_ms == NEVER:
             lane.entitled_at_ms = now_ms
 
-    def grant_one(self) -> None:
-        """Allow one more search if none is left, so that the front of the queue cannot use up every cycle's budget."""
-        if self._state.policy.preempt != "off":
+    def allow_check(self) -> bool:
+        """Return whether the cycle may examine one more lane after it has gone through the queue.
+
+        These lanes always get at least one search, so that the front of the queue cannot use up every cycle's budget.
+        """
+        if not self._checks_count and self._state.policy.preempt != "off":
             self.left_count = max(self.left_count, 1)
+        self._checks_count += 1
+        if self._checks_count > MAX_CHECKS_PER_CYCLE:
+            self.left_count = 0
+        return bool(self.left_count)
 
     def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
         """Defer the gang's next victim search until `until_ms`, because it should start soon without preemption."""
@@ -174,8 +183,8 @@ def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *
     """
     if state.policy.fair_share_preemption:
         return True  # They count toward shares.
-    if not is_without_room and tenant.has_quota and len(state.allocations) == len(state.allocations.with_gpus):
-        return True  # The first one to start could be a victim.
+    if not is_without_room and tenant.has_quota:
+        return True  # The next one to start could block guaranteed GPUs.
     if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quota_resources):
         return True
     return is_without_room and (bool(shape.follows) or has_non_gpu_bottleneck(state.capacity, shape.ask))

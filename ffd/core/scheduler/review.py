@@ -11,6 +11,7 @@ from typing import Final
 
 from ffd.core.model import AttemptId, Timer
 from ffd.core.queue.groups import NEVER
+from ffd.core.scheduler.precedence import is_any_reserved_to_borrow
 from ffd.core.scheduler.preemption import may_preempt_other_projects
 from ffd.core.scheduler.starvation import update_holds
 from ffd.core.scheduler.victim_rules import best_claims
@@ -33,7 +34,7 @@ def review_if_due(state: State) -> None:
     if not _has_unreviewed_changes(state):
         return
     queue.reviewed_version = state.allocations.version
-    may_be_held_back = bool(state.reservations or queue.holds)
+    may_be_held_back = is_any_reserved_to_borrow(state)
     for lane in queue.lanes.values():
         shape = lane.kind.shape
         tenant = lane.branch.tenant
