@@ -1,0 +1,29 @@
+"""Test that usage totals outlive their workflows and the daemon that recorded them."""
+
+from __future__ import annotations
+
+import anyio
+import pytest
+from msgspec.structs import replace
+from world import World, ended, lasting, run, submit
+
+from ffd.core.spec import Resources
+from ffd.daemon.fsck import check
+from ffd.errors import Refusal
+from ffd.plugins.store.memory import MemoryStore
+from ffd.settings import Retention, Settings
+
+
+@run
+async def test_usage_survives_retention_and_a_restart() -> None:
+    world = World(gpu_count=8)
+    async with world.daemon(replace(world.deps(), settings=Settings(retention=Retention(success_ms=1_000)))) as daemon:
+        accepted = await submit(daemon, lasting("a", "15m", resources=Resources(gpu_count=8)), by="ann")
+        await ended(daemon, accepted.workflow)
+        await anyio.sleep(2 * 3_600)
+        with pytest.raises(Refusal, match="there is no workflow"):
+            await daemon.engine.workflow(accepted.workflow)
+    async with world.daemon(owner="two") as daemon:
+        (row,) = (await daemon.engine.usage(0)).rows
+    assert (row.project, row.user, row.gpu_hours) == ("default", "ann", pytest.approx(2, abs=0.01))
+    assert await check(MemoryStore(world.database)) == []
