@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from weakref import WeakKeyDictionary
 
 import anyio
+from msgspec.structs import replace
 
 from ffd.api.access import Access
 from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
@@ -17,8 +18,8 @@ from ffd.api.limits import ApiLimits
 from ffd.api.peers import REMOTE, identify
 from ffd.api.submission import Submitter
 from ffd.core.pages import RUNTIME_DEGRADED
-from ffd.errors import Unavailable, only_error
-from ffd.plugins.ports import Capabilities
+from ffd.errors import Refusal, Unavailable, only_error
+from ffd.plugins.ports import Capabilities, Principal
 
 REAUTH_INTERVAL_S = 30.0  # how often the caller of an open stream is authenticated again
 
@@ -45,17 +46,31 @@ class ServerContext:
         self._gate = gate
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 
-    async def access(self, verb: str, authorization: str, transport: asyncio.BaseTransport | None) -> Access:
+    async def access(
+        self, verb: str, authorization: str, transport: asyncio.BaseTransport | None, task_token: str = ""
+    ) -> Access:
         """Authenticate the caller, and check that it may perform the operation `verb`, such as "submit".
 
         `authorization` is the value of the Authorization header. Returns an `Access`, through which the handler can
         reach only the caller's projects. Raises `Refusal` (`unauthenticated` or `forbidden`) if a check fails.
+
+        A local task connects without a token as the daemon's user. If it also sends its `task_token`, its requests are
+        recorded under the name of the user who submitted its workflow. Its permissions do not change.
         """
         principal = ANONYMOUS
         if REQUIRED_PERMISSIONS[verb] != "public":
             principal = await self._gate.principal(authorization, "" if authorization else await self._peer(transport))
             permit(principal, verb)
+            if task_token and not authorization:
+                principal = await self._named_after_submitter(principal, task_token)
         return Access(self.engine, principal, self.limits)
+
+    async def _named_after_submitter(self, principal: Principal, task_token: str) -> Principal:
+        with suppress(Refusal):  # the task may belong to another daemon
+            attempt = (await self._gate.principal(f"Bearer {task_token}", "")).attempt
+            if attempt is not None:
+                return replace(principal, name=(await self.engine.workflow(attempt.workflow)).by or principal.name)
+        return principal
 
     @asynccontextmanager
     async def stream(

@@ -24,7 +24,7 @@ import anyio.to_thread
 import msgspec
 
 from ffd.api.access import Access, Change
-from ffd.api.capability_warnings import capability_warnings
+from ffd.api.capability_warnings import capability_warnings, shared_files_warnings
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.core.commands import Accepted, Submit
 from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params
@@ -56,6 +56,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     by_params: bool  # whether the spec depends on the parameter values
     asked: tenant_policy.RequestedResources  # resources that the project needs permission to use
     cache_files: tuple[str, ...]
+    shared_dir_warnings: tuple[str, ...]  # apply only if tasks run in the submit directory
     row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
 
 
@@ -102,6 +103,8 @@ class Submitter:
             warnings += tuple(await access.engine.secret_warnings(sorted(compiled.asked.secrets)))
         warnings += number_warnings(compiled.spec, submission.params_text)
         has_files = self._capabilities.has_files
+        if has_files and submission.base_dir:
+            warnings += compiled.shared_dir_warnings
         digests = {}
         if compiled.cache_files and has_files and submission.base_dir:
             digests = await access.engine.file_digests(submission.base_dir, compiled.cache_files)
@@ -396,6 +399,7 @@ def _compile(
         by_params,
         tenant_policy.requested_resources(spec),
         cache_file_paths(spec),
+        shared_files_warnings(spec),
         row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
     )
 

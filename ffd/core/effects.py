@@ -91,6 +91,7 @@ class Launch(Effect, frozen=True, gc=False):
     gang: Gang | None = None  # None unless the workflow file has `gang`
     inputs: tuple[Artifact, ...] = ()  # upstream artifacts to verify before the program starts
     env_pieces: dict[str, tuple[str, ...]] = {}  # for `split_variables`: the values with both `$` and an expression
+    upstream_artifacts: tuple[str, ...] = ()  # TASK.NAME of each file artifact that `ffd.get_input` can return
 
     @property
     def is_gang(self) -> bool:

@@ -60,6 +60,9 @@ class Calls:
         Query parameters whose value is "" or None are omitted.
         """
         headers = {} if method == "GET" else {"Idempotency-Key": secrets.token_hex(16)}
+        is_own_daemon = os.environ.get("FFD_TASK") and self.address == os.environ.get("FFD_ADDRESS")
+        if headers and is_own_daemon and not self._token:  # so that the daemon records who is behind this task
+            headers["FFD-Task-Token"] = check_token(os.environ.get("FFD_TOKEN", ""))
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
         delays, deadline_s = delays_s(), time.monotonic() + AWAY_S
         while True:

@@ -23,6 +23,7 @@ import sys
 from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
+from ffd.sdk.artifacts import verify_artifacts
 from ffd.sdk.context import read_env
 from ffd.sdk.lines import format_line
 from ffd.sdk.session import Inputs, current_session
@@ -114,7 +115,9 @@ def get_input(reference: str) -> Any:
         Unavailable: If the daemon does not respond within FFD_SDK_DEADLINE_S seconds.
     """
     session = current_session()
-    return pick_input(session.wait(session.inputs()), reference)
+    value = pick_input(session.wait(session.inputs()), reference)
+    verify_artifacts(reference, value)
+    return value
 
 
 def params() -> dict[str, Any]:

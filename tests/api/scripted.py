@@ -245,6 +245,9 @@ class ScriptedEngine:
     async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
         return {path: f"digest of {folder}/{path}" for path in paths}
 
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return ()
+
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         return {}
 

@@ -22,7 +22,7 @@ from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.expr_context import ExprContext
-from ffd.core.workflow.input_artifacts import input_artifacts
+from ffd.core.workflow.input_artifacts import input_artifacts, upstream_artifact_names
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.path_claims import claims_of, secret_path_error
 from ffd.core.workflow.subworkflows import run_subdir
@@ -167,6 +167,7 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         run_subdir=run_subdir(live.dag, attempt.task),
         gang=task.gang if task.gang.replicas > 1 or task.gang.is_single else None,
         inputs=input_artifacts(live, live_task, texts) if has_expressions else (),
+        upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
     )
 

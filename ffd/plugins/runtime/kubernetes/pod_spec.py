@@ -40,6 +40,7 @@ from ffd.plugins.runtime.artifacts import (
     RECORDS_DIR,
     WrapperOptions,
     declared_places,
+    sdk_check_env,
     wrap_with_artifacts,
     writing_ranks,
 )
@@ -411,6 +412,8 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     env["FFD_GPU_COUNT"] = str(launch.resources.gpu_count + launch.resources.mig_count)
     if settings.run_claim:
         env["FFD_RUN_DIR"] = f"{RUN_DIR}/{launch.run_subdir}".rstrip("/")
+    if shared_dirs := _persistent_dirs(settings, launch):
+        env |= sdk_check_env(launch, shared_dirs, WrapperOptions())
     if launch.is_gang:
         env |= _rendezvous(settings, launch, rank)
     for name, value in env.items():
