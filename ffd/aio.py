@@ -10,9 +10,11 @@ The workflow client (`submit`, `run`, `runs` and `connect`) is loaded from `ffd.
 
 from __future__ import annotations
 
+import asyncio
 import copy
 from typing import TYPE_CHECKING, Any
 
+from ffd.sdk.artifacts import verify_artifacts
 from ffd.sdk.session import current_session
 from ffd.sdk.task import current, log, pick_input, progress, should_stop, stop_reason
 from ffd.sdk.values import check_name, encode, encode_object, hide_secrets, mask_output, restore_secrets
@@ -59,7 +61,9 @@ def __dir__() -> list[str]:
 async def get_input(reference: str) -> Any:
     """Return the upstream output named by `reference`, e.g. `"tokenize.rows"`. See `ffd.get_input`."""
     session = current_session()
-    return pick_input(await session.join(session.inputs()), reference)
+    value = pick_input(await session.join(session.inputs()), reference)
+    await asyncio.to_thread(verify_artifacts, reference, value)
+    return value
 
 
 async def params() -> dict[str, Any]:

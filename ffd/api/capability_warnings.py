@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ffd.core.document import has_file_artifacts
-from ffd.core.spec import WHOLE_MILLIS, Spec, Task
+from ffd.core.expr import references
+from ffd.core.spec import WHOLE_MILLIS, Spec, Task, Template, Text
 from ffd.plugins.ports import Capabilities
 
 
@@ -98,3 +99,24 @@ def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ..
     tasks = spec.tasks + spec.finally_tasks
     missing = [check for check in CAPABILITY_CHECKS if not check.is_there(capabilities)]
     return tuple(check.warning for check in missing if any(map(check.is_asked, tasks)))
+
+
+def shared_files_warnings(spec: Spec) -> tuple[str, ...]:
+    """Return the warnings that apply if the workflow's tasks share the submit directory.
+
+    The items of a fan-out take turns if each needs its own content in a file with a fixed name.
+    """
+    return tuple(
+        f"the items of `{task.name}` will run one at a time, because each needs its own {name} in the submit "
+        "directory; to run them in parallel, put the item's value in the file name"
+        for task in spec.tasks
+        if task.files and task.is_fanout and task.max_parallel != 1 and not _varies(task.workdir)
+        for name, content in task.files.items()
+        if _varies(content) and not _varies(task.file_names.get(name, name))
+    )[:1]
+
+
+def _varies(text: Text) -> bool:
+    """Return whether the text differs between the items of a fan-out."""
+    names = (name for source in text.expressions for name in references(source)) if isinstance(text, Template) else ()
+    return any(name.startswith(("item", "matrix")) for name in names)

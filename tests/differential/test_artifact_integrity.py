@@ -73,6 +73,17 @@ def test_path_is_verified_after_passing_through_another_task(here: Directory) ->
     assert f"{here.model} has changed" in here.resume(workflow, "read").causes["read"]
 
 
+def test_artifact_is_verified_when_it_is_read_through_the_sdk(here: Directory, runner: Runner) -> None:
+    program = "import ffd; ffd.set_output('v', open(ffd.get_input('train.model')['uri']).read())"
+    read = {"command": ["python3", "-c", program], "needs": ["train"], "outputs": {"v": "string"}}
+    workflow = here.pause_at("read", train=TRAIN, read=read)
+    here.model.write_text("evil\n")
+    assert here.resume(workflow, "read").causes["read"].startswith(f"input artifact model: {here.model} has changed")
+    runner.portal.call(runner.client.retry, workflow)
+    runner.approve(workflow, "read")
+    assert runner.results(workflow).tasks["read"] == ("succeeded", {"v": "good\n"})
+
+
 def test_each_item_verifies_only_its_own_input(here: Directory) -> None:
     train = TRAIN | {"foreach": [1, 10], "artifacts": {"model": {"path": "m${{ item }}"}}}
     read = {"foreach": MODEL, "run": 'cat "${{ item }}"; touch "${{ item }}.read"'}

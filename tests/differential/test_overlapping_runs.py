@@ -10,7 +10,7 @@ import pytest
 from random_workflows import Options, Project, Step, random_project
 from workflow_runner import Results, Runner
 
-SEEDS = [3, 14, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(15, 45))]
+SEEDS = [8, 14, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(15, 45))]
 
 
 def two_runs(rng: Random, places: tuple[str, ...]) -> tuple[Project, Project]:

@@ -168,7 +168,8 @@ class HttpServer:
         return handle
 
     async def _call(self, request: web.Request, route: Route) -> Call:
-        access = await self._serving.access(route.verb, _header(request, "Authorization"), request.transport)
+        authorization, task_token = _header(request, "Authorization"), _header(request, "FFD-Task-Token")
+        access = await self._serving.access(route.verb, authorization, request.transport, task_token)
         return Call(
             access=access,
             serving=self._serving,

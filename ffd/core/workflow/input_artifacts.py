@@ -25,17 +25,18 @@ from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.path_claims import UNIQUE_PATH_HINT
 
 _COPY_INDEX: Final = re.compile(r"_\d+(?=__)")
+MAX_SDK_NAMES: Final = 500  # the names are passed in one environment variable, whose size is limited
 MAX_HOPS: Final = 4  # a path is still recognized after passing through the outputs of three other tasks
 
 
 class UpstreamArtifacts:
-    """The file artifacts whose paths can reach a task through its expressions."""
+    """The file artifacts of `producers`, indexed to find those that `task` is given."""
 
-    def __init__(self, live: LiveWorkflow, task: LiveTask) -> None:
+    def __init__(self, live: LiveWorkflow, task: LiveTask, producers: Iterable[str]) -> None:
         self.task = task
         self._by_path: dict[str, Artifact] = {}
         self._by_alias: dict[str, Artifact] = {}  # relative paths that a producer also passes on as string outputs
-        for name in _referenced_tasks(live, task.vertex.spec):
+        for name in producers:
             producer = live.tasks[name]
             for item in producer.items if has_file_artifacts(producer.vertex.spec) else ():
                 outputs = item.outputs or {}
@@ -71,17 +72,32 @@ def input_artifacts(live: LiveWorkflow, task: LiveTask, fields: list[Any]) -> tu
         return ()
     upstream: UpstreamArtifacts | None = live.upstream_artifacts.get(spec.name)
     if upstream is None or upstream.task is not task:
-        upstream = UpstreamArtifacts(live, task)
+        upstream = UpstreamArtifacts(live, task, _referenced_tasks(live, spec))
         if len(task.items) > 1:
             live.upstream_artifacts[spec.name] = upstream
     return upstream.named_in(_strings(fields))
+
+
+def upstream_artifact_names(live: LiveWorkflow, task: Task) -> tuple[str, ...]:
+    """Return TASK.NAME for the file artifacts of the task's dependencies, which it may read through the SDK."""
+    parents = (live.dag.tasks[need.task] for need in task.needs[:MAX_SDK_NAMES])
+    names = [
+        f"{parent.name}.{name}"
+        for parent in parents
+        for name in parent.outputs
+        if parent.is_artifact(name) and not parent.is_external_artifact(name)
+    ]
+    return tuple(names[:MAX_SDK_NAMES])
 
 
 def producers_of_lost_inputs(live: LiveWorkflow, name: str) -> list[str]:
     """Return the tasks whose artifacts were missing or changed when an item of the task `name` tried to start."""
     task = live.tasks[name]
     messages = [item.cause.message for item in task.items if item.cause is not None and item.cause.kind == "input"]
-    return [artifact.task for artifact in UpstreamArtifacts(live, task).named_in(messages)] if messages else []
+    if not messages:
+        return []
+    producers = (*_referenced_tasks(live, task.vertex.spec), *(need.task for need in task.vertex.spec.needs))
+    return [artifact.task for artifact in UpstreamArtifacts(live, task, producers).named_in(messages)]
 
 
 def duplicate_path_error(live: LiveWorkflow, task: LiveTask) -> str:

@@ -121,14 +121,7 @@ def wrap_with_artifacts(
     inputs = options.inputs[:MAX_CHECKED_INPUTS]
     if not places and not inputs:
         return tuple(command)
-    patterns = " | ".join(filter(None, ("*://*", directory_patterns(kept or ()))))
-    lines = [
-        SHELL.strip(),
-        f"pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
-        "kept() { :; }" if kept is None else f"kept() {{ case $1 in {patterns}) ;; *) return 1 ;; esac; }}",
-        f"records_of() {{ {_records_command(options.records, kept or ())}; }}",
-        f"fingerprint() {{ {options.fingerprint}; }}",
-    ]
+    lines = _definitions(idle_ms, kept, options)
     if inputs:  # The subshell keeps the wrapper's variables from overwriting the task's.
         lines.append('(while [ "$1" != -- ]; do check "$1" "$2" "$3" "$4"; shift 4; done) || exit')
         lines.append(f"shift {4 * len(inputs) + 1}")
@@ -137,6 +130,25 @@ def wrap_with_artifacts(
     lines += _run_and_register(places, options) if places else ['exec "$@"']
     checks = (word for each in inputs for word in (each.name, str(each.size), each.sha256 or UNKNOWN, each.path))
     return ("/bin/sh", "-c", "\n".join(lines), "sh", *checks, *(("--",) if inputs else ()), *command)
+
+
+def sdk_check_env(launch: Launch, kept: Sequence[str] | None, options: WrapperOptions) -> dict[str, str]:
+    """Return the variables with which `ffd.get_input` verifies an artifact. The arguments are as for the wrapper."""
+    if not launch.upstream_artifacts:
+        return {}
+    script = "\n".join((*_definitions(launch.idle_ms, kept, options), 'if kept "$4"; then check "$@"; fi'))
+    return {"FFD_CHECK_ARTIFACTS": script, "FFD_UPSTREAM_ARTIFACTS": ",".join(launch.upstream_artifacts)}
+
+
+def _definitions(idle_ms: int, kept: Sequence[str] | None, options: WrapperOptions) -> list[str]:
+    patterns = " | ".join(filter(None, ("*://*", directory_patterns(kept or ()))))
+    return [
+        SHELL.strip(),
+        f"pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
+        "kept() { :; }" if kept is None else f"kept() {{ case $1 in {patterns}) ;; *) return 1 ;; esac; }}",
+        f"records_of() {{ {_records_command(options.records, kept or ())}; }}",
+        f"fingerprint() {{ {options.fingerprint}; }}",
+    ]
 
 
 def directory_patterns(directories: Sequence[str]) -> str:

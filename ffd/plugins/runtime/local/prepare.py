@@ -31,7 +31,13 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import SCHEME, WHOLE_MILLIS
 from ffd.plugins import checksums
-from ffd.plugins.runtime.artifacts import WrapperOptions, declared_places, wrap_with_artifacts, writing_ranks
+from ffd.plugins.runtime.artifacts import (
+    WrapperOptions,
+    declared_places,
+    sdk_check_env,
+    wrap_with_artifacts,
+    writing_ranks,
+)
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 from ffd.plugins.runtime.local import gang_env, mask_secrets
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
@@ -153,9 +159,10 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if order.launcher == "torchrun" and order.script:
         _find_program("torchrun", cwd, variables)
     places = declared_places(order)
-    if places or order.inputs:
+    if places or order.inputs or order.upstream_artifacts:
         records, gang_dir = f"{pool.root}/{CHECKSUMS_DIR}", f"{pool.root}/{order.attempt.path()}/ranks"
         options = WrapperOptions(order.inputs, records, FINGERPRINT, writing_ranks(order), gang_dir)
+        variables |= sdk_check_env(order, None, options)
         command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
         program = command[0]
     if order.secrets:
