@@ -114,8 +114,10 @@ class Replay:
         return normalized == rows or normalized == _to_legacy_rows(rows, normalized)
 
     async def _compare_meta(self) -> None:
-        stored = (await self._store.load(None)).rows.meta
-        is_log_complete = not self._has_gaps and self._accepted_count == self._state.next_workflow - 1
+        latest = await self._store.load(None)
+        stored = latest.rows.meta
+        has_gaps = self._has_gaps or self._position[0] < latest.head.number  # retention can delete the last commits too
+        is_log_complete = not has_gaps and self._accepted_count == self._state.next_workflow - 1
         replayed = meta_of(self._state, is_log_complete)
         try:
             loaded = meta_of(State.load(Rows(meta=stored), self._limits), is_log_complete)

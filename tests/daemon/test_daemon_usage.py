@@ -8,7 +8,9 @@ from msgspec.structs import replace
 from world import World, ended, lasting, run, submit
 
 from ffd.core.spec import Resources
+from ffd.daemon.fsck import check
 from ffd.errors import Refusal
+from ffd.plugins.store.memory import MemoryStore
 from ffd.settings import Retention, Settings
 
 
@@ -24,3 +26,4 @@ async def test_usage_survives_retention_and_a_restart() -> None:
     async with world.daemon(owner="two") as daemon:
         (row,) = (await daemon.engine.usage(0)).rows
     assert (row.project, row.user, row.gpu_hours) == ("default", "ann", pytest.approx(2, abs=0.01))
+    assert await check(MemoryStore(world.database)) == []
