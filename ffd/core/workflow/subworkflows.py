@@ -49,7 +49,8 @@ def run_state(live: LiveWorkflow, name: str) -> str:
     copies = live.dag.enclosing.get(name)
     if not copies:
         return live.row.verdict or "succeeded"
-    outcomes = {task.outcome for task in _main_tasks(live, copies[-1])}
+    tasks = _main_tasks(live, copies[-1])
+    outcomes = {task.row.state for task in tasks if not (task.row.state == "failed" and task.vertex.spec.allow_failure)}
     return next((state for state in ("failed", "cancelled") if state in outcomes), "succeeded")
 
 
