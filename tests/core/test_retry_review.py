@@ -175,6 +175,8 @@ def test_a_rejection_starts_only_failure_handlers_even_with_allow_failure() -> N
         SHIP.replace("approve: [user:lead], ", ""),
         SHIP.replace("user:lead", "user:lead, user:me"),
         SHIP.replace("review", "renamed"),
+        SHIP.replace("when: params.ask", "when: 'false'"),
+        SHIP.replace("foreach: params.parts", "foreach: 'range(0)'"),
         SHIP.replace("review: not-failed", "review: done"),
         SHIP.replace("stage: not-failed, ", ""),
     ],
@@ -187,6 +189,13 @@ def test_only_an_approver_can_weaken_a_gate(updated: str, sender: dict[str, Any]
     assert retry(cluster, updated, by="me", may_lose=True).code == "forbidden"
     assert isinstance(retry(cluster, updated, **sender), list)
     assert cluster.of(ev.WorkflowReopened)[0].weakened_gates == ("review",)
+
+
+def test_anyone_can_insert_a_task_behind_a_gate() -> None:
+    cluster = ended(SHIP, {})
+    decide(cluster, reject=True)
+    updated = SHIP.replace("review: not-failed", "check: success") + "  check: {needs: [review], run: a}"
+    assert retry(cluster, updated, by="me") == [] and cluster.states()["review"] == "unapproved"
 
 
 @pytest.mark.parametrize("given", [{"ask": False}, {"parts": []}])

@@ -12,6 +12,7 @@ correct runs of the same project therefore have the same outputs, in any directo
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
@@ -40,6 +41,7 @@ PLACES = {
     "run_dir": "$FFD_RUN_DIR",
     "per_run": "out/${{ run.id }}/${{ params.tag }}",
 }
+EDIT_KINDS = ("given", "given", "default", "script", "source")
 READ_PARAMS = "python3 -c 'import ffd; print(ffd.params()[\"b\"])'"
 
 
@@ -51,6 +53,7 @@ class Options:
         places: Where steps write artifacts (see `PLACES`).
         cache: The probability that a step has `cache`.
         use: The probability that a step of the main workflow is a sub-workflow.
+        sdk: The probability that a plain step reads a param through the SDK.
         shared_files: Whether all steps and items give their `files` entry the same name.
         finals: Whether workflows may have `finally` tasks that depend on `run.state`.
         steps: The smallest and largest number of steps in the main workflow.
@@ -59,6 +62,7 @@ class Options:
     places: tuple[str, ...] = ("directory",)
     cache: float = 0.75
     use: float = 0.2
+    sdk: float = 0.15
     shared_files: bool = False
     finals: bool = False
     steps: tuple[int, int] = (3, 5)
@@ -171,9 +175,9 @@ class Project:
         if not (directory / "src/lib").is_symlink():
             (directory / "src/lib").symlink_to("../shared")
 
-    def edit(self, rng: Random) -> dict[str, Any]:
-        """Make one random change. Return the param that it added to `given`, if any."""
-        kind = rng.choice(["given", "given", "default", "script", "source"])
+    def edit(self, rng: Random, kinds: Sequence[str] = EDIT_KINDS) -> dict[str, Any]:
+        """Make one random change of one of the `kinds`. Return the param that it added to `given`, if any."""
+        kind = rng.choice(kinds)
         name = rng.choice(["a", "b", *PARAM_VALUES])
         if kind == "given":
             self.given[name] = rng.choice(PARAM_VALUES[name])
@@ -227,7 +231,7 @@ def _random_step(rng: Random, name: str, workflow: Workflow, options: Options, i
         step.optional = bool(earlier) and rng.random() < 0.35
         step.fanout = "" if step.optional else rng.choice(["", "", "", *FANOUTS])
     step.gang = not step.fanout and rng.random() < 0.15
-    step.sdk = not step.fanout and not step.gang and rng.random() < 0.15
+    step.sdk = not step.fanout and not step.gang and rng.random() < options.sdk
     if rng.random() < 0.25:
         item = FANOUTS[step.fanout][1]
         step.config = "conf.txt" if options.shared_files else f"conf-${{{{ params.tag }}}}-{name}-{item}.txt"

@@ -3,16 +3,16 @@
 from random import Random
 
 import pytest
-from random_workflows import FIXED_FILE, Options, Step, random_project
+from random_workflows import EDIT_KINDS, FIXED_FILE, Options, Step, random_project
 
-QUICK_SEEDS = range(8)
+QUICK_SEEDS = (0, 2, 7, 12, 15, 24)  # each of these fails with release d9722ce
 SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(300)]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_retry_with_an_updated_file_equals_a_fresh_run(runner, tmp_path, seed):
     rng = Random(seed)
-    project = random_project(rng, Options(places=("directory", "run_dir"), cache=0.6))
+    project = random_project(rng, Options(places=("directory", "run_dir"), sdk=0.4))
     last = list(project.main.steps.values())[-1]
     assert isinstance(last, Step)
     broken = [last, *(step for step in project.steps() if rng.random() < 0.1)]  # the last step always runs
@@ -25,8 +25,8 @@ def test_a_retry_with_an_updated_file_equals_a_fresh_run(runner, tmp_path, seed)
         step.broken = rng.random() < 0.5  # some steps are fixed in the workflow file, and the others outside it
     project.sources[FIXED_FILE] = ""
     params = {}
-    for _ in range(rng.randint(2, 4)):
-        params |= project.edit(rng)
+    for kinds in (EDIT_KINDS, EDIT_KINDS, ["given", "source"], ["source"]):  # most of these leave the file unchanged
+        params |= project.edit(rng, kinds)
     runner.retry_with(workflow, project, tmp_path / "retried", params)
     expected = runner.run(project, tmp_path / "fresh", no_cache=True)
     assert expected.state == "succeeded", expected.causes

@@ -6,7 +6,8 @@ A task with `approve` is a gate. It protects itself and every task that cannot s
     review (approve) ──┴─► deploy ──► announce
 
 `review` protects `deploy` and `announce`. If a retry changes one of them, or an upstream task such as `build`, then
-`review` must be approved again. Only an approver may remove the gate, add approvers or move a task out from behind it.
+`review` must be approved again. Only an approver may remove the gate, add approvers, change when it applies or move a
+task out from behind it.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from ffd.core.spec import Task
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveWorkflow
 
@@ -27,27 +29,51 @@ def outdated_approvals(live: LiveWorkflow, dag: Dag, changed: Iterable[str]) -> 
     """
     affected = dict.fromkeys(changed)
     dag.add_downstream(affected)
-    stack = list(affected)
-    while stack:
-        needs = dag.tasks[stack.pop()].needs
-        parents = [n.task for n in needs if n.outcome in PROTECTING_CONDITIONS and n.task not in affected]
-        affected.update(dict.fromkeys(parents))
-        stack += parents
+    _add_protecting(dag, affected)
     gates = (name for name, task in dag.tasks.items() if task.approve and name in affected and name in live.tasks)
     return [name for name in gates if live.tasks[name].row.approval is not None]
 
 
 def weakened_gates(old: Dag, new: Dag) -> list[str]:
     """Return the gates of `old` that `new` removes, opens to other approvers, or lets a protected task bypass."""
-    return [name for name, task in old.tasks.items() if task.approve and _is_weakened(name, old, new)]
+    suspects: dict[str, None] = {}  # only a gate upstream of a removed dependency can have been bypassed
+    for name, task in old.tasks.items():
+        if name in new.tasks:
+            kept = _protecting_needs(new.tasks[name])
+            suspects.update((parent, None) for parent in _protecting_needs(task) if parent not in kept)
+    _add_protecting(old, suspects)
+    return [
+        name
+        for name, task in old.tasks.items()
+        if task.approve
+        and (_is_weakened(task, new.tasks.get(name)) or (name in suspects and _is_bypassed(name, old, new)))
+    ]
 
 
-def _is_weakened(gate: str, old: Dag, new: Dag) -> bool:
-    approvers = new.tasks[gate].approve if gate in new.tasks else ()
-    if not approvers or not set(approvers) <= set(old.tasks[gate].approve):
+def _is_weakened(old: Task, new: Task | None) -> bool:
+    """Return whether a gate has other approvers, or may no longer ask: it is skipped or has no items in other cases."""
+    if new is None or not new.approve or not set(new.approve) <= set(old.approve):
         return True
+    has_items = new.foreach is None or (isinstance(new.foreach, tuple) and bool(new.foreach))
+    return new.when not in ("", old.when) or not (has_items or new.foreach == old.foreach)
+
+
+def _is_bypassed(gate: str, old: Dag, new: Dag) -> bool:
     still_protected = _protected(new, gate)
     return any(name in new.tasks and name not in still_protected for name in _protected(old, gate))
+
+
+def _protecting_needs(task: Task) -> dict[str, None]:
+    return {need.task: None for need in task.needs if need.outcome in PROTECTING_CONDITIONS}
+
+
+def _add_protecting(dag: Dag, names: dict[str, None]) -> None:
+    """Add every upstream task whose rejection would block one of `names` to `names`."""
+    stack = list(names)
+    while stack:
+        parents = [parent for parent in _protecting_needs(dag.tasks[stack.pop()]) if parent not in names]
+        names.update(dict.fromkeys(parents))
+        stack += parents
 
 
 def _protected(dag: Dag, gate: str) -> dict[str, None]:

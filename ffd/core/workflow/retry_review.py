@@ -63,7 +63,8 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
     plan = resuming_plan = plan_with(resumable if command.keep_checkpoints else [])
     if resumable and not command.keep_checkpoints:
         resuming_plan = plan_with(resumable)
-    resumable = [name for name in resumable if name in dict(resuming_plan.partly)]  # unless an upstream task reruns
+    not_reset = dict(resuming_plan.partly)  # a task cannot resume if an upstream task reruns
+    resumable = [name for name in resumable if name in not_reset]
     reset, partly = set(plan.waiting), dict(plan.partly)
     edited = [name for name in existing if name not in reset and not has_same_files(live.tasks[name], old, new)]
     resumed = dict.fromkeys((*edited, *resumable) if command.keep_checkpoints else edited)
