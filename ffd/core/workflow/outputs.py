@@ -68,10 +68,10 @@ def read_outputs(
     for name, value in dict(pairs).items():
         declared = task.outputs.get(name)
         try:
-            if task.secrets and SECRET_MASK in str(value):
-                raise OutputError(f"output {name} was discarded because it contains a secret", name, is_slip=True)
             typed = value if declared is None else _convert(name, value, declared, is_text)
             size = _bounded_size(name, typed, limits) + len(name.encode()) + JSON_ENTRY_OVERHEAD_BYTES
+            if task.secrets and SECRET_MASK.encode() in _json_bytes(typed):
+                raise OutputError(f"output {name} was discarded because it contains a secret", name, is_slip=True)
             if total + size > limits.output_bytes:
                 raise _too_large(
                     f"output {name} brings the attempt's outputs to", total + size, "output_bytes", limits.output_bytes
