@@ -54,6 +54,21 @@ async def test_file_stays_reserved_across_a_daemon_restart(world: LocalWorld) ->
 
 
 @in_loop
+async def test_file_that_the_user_wrote_while_no_daemon_ran_is_kept(world: LocalWorld) -> None:
+    """The first daemon stops before it archives the replica's record, as it does in `ffd run`."""
+    async with opened(world) as watched:
+        await watched.launch(reader(world, A, "first"))
+        await watched.exits(A)
+    (world.directory / "conf").write_text("mine")
+    async with opened(world) as watched:
+        await watched.runtime.list()
+        await watched.exits(A)
+        await watched.launch(reader(world, B, "second"))
+        await watched.until(lambda reports: isinstance(reports[-1], LaunchFailed))
+    assert (world.directory / "conf").read_text() == "mine"
+
+
+@in_loop
 async def test_waiting_attempt_can_be_stopped(world: LocalWorld) -> None:
     async with opened(world) as watched:
         await watched.launch(reader(world, A, "first", waits=True))
@@ -120,6 +135,6 @@ def test_attempts_with_equal_content_share_a_file_until_one_changes_it(directory
         directory.start(conf="same")
     assert [directory.files.release(first), directory.files.release(second)] == [False, True]
     third = directory.start(conf="same")
-    backup = Path(f"{third}.replaced{directory.conf}")
+    backup = Path(f"{directory.path}/runs/replaced/7/a.0.4{directory.conf}")
     assert (directory.conf.read_text(), backup.read_text()) == ("same", "changed by the task")
     assert os.fspath(backup) in Path(f"{third}.log").read_text()

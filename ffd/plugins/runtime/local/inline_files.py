@@ -34,6 +34,7 @@ from ffd.core.model import AttemptId
 from ffd.plugins.runtime.launch import Unstartable
 
 WRITTEN_DIR = "written"
+REPLACED_DIR = "replaced"  # The backups of changed files. Retention does not delete them.
 UNCHANGED, CHANGED = "unchanged", "changed"  # Whether a file changed while the attempt that it was written for ran.
 RENAME_HINT = "give each file its own name, such as config-${{ run.id }}-${{ item }}.yaml"
 
@@ -71,6 +72,7 @@ class SharedFiles:
 
     def __init__(self, root: str) -> None:
         self._written_dir = f"{root}/{WRITTEN_DIR}"
+        self._replaced_dir = f"{root}/{REPLACED_DIR}"
         self._leases: dict[str, Lease] = {}
         self._users: dict[str, dict[str, Lease]] = {}  # Path -> replica -> lease.
 
@@ -97,7 +99,7 @@ class SharedFiles:
                     os.unlink(self._record_path(path))
         for path in outdated:
             if self._origin(path) == CHANGED:
-                _back_up(path, prefix)
+                _back_up(path, f"{self._replaced_dir}/{launch.attempt.path()}{path}", prefix)
             write_file(path, contents[path], cwd)
             self._record(path, UNCHANGED)
         lease = Lease(launch.attempt, f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", digests)
@@ -186,9 +188,8 @@ def _has_content(path: str, content: bytes) -> bool:
         return file.read() == content
 
 
-def _back_up(path: str, prefix: str) -> None:
+def _back_up(path: str, backup: str, prefix: str) -> None:
     """Keep a copy of a changed file, because the user may have made the change. Say so in the replica's log."""
-    backup = f"{prefix}.replaced{path}"
     os.makedirs(os.path.dirname(backup), mode=0o700, exist_ok=True)
     shutil.move(path, backup)
     with open(os.open(f"{prefix}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as log:

@@ -456,8 +456,9 @@ class LocalRuntime:
         except OSError as error:
             raise _unavailable(error) from None
         started = [key for key, snapshot in entries if snapshot.facts.is_spent]
-        for key in started:
-            if name_of(key) not in self._replicas and key[1] not in self._ended.get(key[0], ()):
+        for key, snapshot in entries:  # Once a replica has ended, any change to its files may be the user's.
+            is_known = name_of(key) in self._replicas or key[1] in self._ended.get(key[0], ())
+            if snapshot.facts.has_started and not snapshot.facts.has_ended and not is_known:
                 self._host.shared_files.restore(replica_path(self._root, *key))
         running: list[Found] = []
         reconciled = self._reconcile(
