@@ -88,5 +88,5 @@ def test_every_module_listed_for_compilation_exists():
     """The build ignores a path that matches nothing, which would silently leave a hot module uncompiled."""
     build = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
     paths = build["targets"]["wheel"]["hooks"]["mypyc"]["include"]
-    assert len(paths) == 40
+    assert len(paths) == len(set(paths)) >= 40
     assert not [path for path in paths if not (ROOT / path.lstrip("/")).is_file()]
