@@ -37,7 +37,7 @@ def main(args: list[str]) -> int:
     """Run the benchmarks named in `args`. A number is passed as an argument to the preceding benchmark."""
     runs: list[tuple[str, list[str]]] = []
     for arg in args or BENCHES:
-        if arg.isdecimal() and runs:
+        if arg[:1].isdecimal() and runs:
             runs[-1][1].append(arg)
         else:
             runs.append((arg, []))

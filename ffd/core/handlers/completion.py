@@ -170,7 +170,7 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     elif _will_retry(spec.retry, item, cause, work.state.limits.infrastructure_retries_count):
         infra = cause.kind in INFRASTRUCTURE_CAUSES
         failures = (item.infra_failures if infra else item.user_failures) + 1
-        delay_ms = 0 if cause.kind == "preempted" else backoff_ms(_retry_policy(spec.retry, cause), failures, attempt)
+        delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures, attempt)
         work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, infra))
     else:
         work.emit(ev.ItemEnded(attempt, "failed", cause))
@@ -190,11 +190,9 @@ def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> boo
     """Return whether a failed attempt should be retried automatically.
 
     Infrastructure failures get up to `infra_bound` retries, and the task's own failures get up to `retry.max_count`. If
-    `retry.causes` is set, only the listed causes are retried, in both categories. A preempted attempt is always
-    retried. An attempt whose expressions failed to evaluate is never retried.
+    `retry.causes` is set, only the listed causes are retried, in both categories. An attempt whose expressions
+    failed to evaluate is never retried.
     """
-    if cause.kind == "preempted":
-        return True
     if cause.kind == "item-cancelled":
         return False
     if cause.kind == "input" or cause.kind == "expression":
