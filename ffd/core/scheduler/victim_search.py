@@ -68,7 +68,7 @@ class VictimSearch:
                 node = state.capacity.nodes.get(place.node)
                 if node is not None and not node.is_closed:
                     on_node = self._by_node.setdefault(node.index, [])
-                    if not on_node or on_node[-1] is not victim:
+                    if not on_node or on_node[-1][4] != victim[4]:
                         on_node.append(victim)
         self._work_count = 0
         # The state of the current pass.
