@@ -21,7 +21,7 @@ from wire_proxy import Action, Message, WireProxy
 
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.ports import Batch, Lease, LeaseInfo, ListQuery
-from ffd.plugins.store.postgres import connections, errors, retention, schema, tables
+from ffd.plugins.store.postgres import connections, errors, schema, tables
 from ffd.plugins.store.postgres import store as postgres
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.postgres.store import PostgresStore
@@ -278,17 +278,18 @@ def test_a_leader_that_freezes_while_it_adds_a_partition_is_replaced(
     run(job(new_database(NAME)))
 
 
-def test_an_interrupted_sweep_hides_the_events_of_deleted_workflows(tmp_path: Path) -> None:
-    async def job(dsn: str) -> None:
-        async with opened(dsn, tmp_path) as store, admin(dsn) as db:
+def test_an_interrupted_sweep_reports_the_deleted_workflows_and_hides_their_events(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with WireProxy(server()) as proxy, opened(proxy.dsn(NAME), tmp_path) as store:
             await commit(store, await lead(store), added("a"), accepted(1), ended(1), accepted(2))
-            assert await retention.unlist(db, retention.Policy(AT_MS + 1, 1, 1, 10)) == [1]
-            assert {getattr(event, "workflow", 0) for entry in await all_entries(store) for event in entry.events} == {
-                0,
-                2,
-            }
+            proxy.decide = lambda message: "cut" if message.sql.startswith("DELETE FROM ffd.items") else ""
+            assert await store.sweep(AT_MS + 1, 1, 1, 10) == [1]
+            events = [event for entry in await all_entries(store) for event in entry.events]
+            assert {getattr(event, "workflow", 0) for event in events} == {0, 2}
+            await raises(Unavailable, store.sweep(AT_MS + 1, 1, 1, 10))
 
-    run(job(new_database(NAME)))
+    new_database(NAME)
+    run(job())
 
 
 # ------------------------------------------------------------------------------------------------------- administration

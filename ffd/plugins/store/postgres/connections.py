@@ -134,6 +134,8 @@ class Server:
             raise Unavailable(error.message, hint=error.hint) from None
         if host != self._last_host:  # After a failover, statements sent to the old primary may never be answered.
             self.drop_connections()
+        if host == self._read_only_host:
+            self._read_only_host = None
         self._has_connected, self._last_host = True, host
         self._connections.add(db)
         return db

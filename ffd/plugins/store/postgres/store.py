@@ -359,13 +359,17 @@ class PostgresStore:
         async with self._readers.acquire() as link:
             async with link.transaction(WRITE_S) as db:
                 workflows = await retention.unlist(db, policy)
-            async with link.use(WRITE_S) as db:
-                await retention.drop_weeks(db)
-            for remove in (retention.remove_slice, retention.trim_slice):
-                more = True
-                while more:
-                    async with link.transaction(WRITE_S) as db:
-                        more = await remove(db)
+            try:
+                async with link.use(WRITE_S) as db:
+                    await retention.drop_weeks(db)
+                for remove in (retention.remove_slice, retention.trim_slice):
+                    more = True
+                    while more:
+                        async with link.transaction(WRITE_S) as db:
+                            more = await remove(db)
+            except Unavailable:
+                if not workflows:  # Otherwise the caller needs the IDs to delete their logs. The next sweep continues.
+                    raise
         return workflows
 
     # ---------------------------------------------------------------------------------------------------------- reading
