@@ -416,13 +416,13 @@ def test_victim_search_is_retried_when_unrelated_tenant_frees_capacity() -> None
 
 
 def test_victim_search_over_cycle_limit_runs_in_next_cycle() -> None:
-    """Four futile searches use up the cycle's limit. The fifth search must run without any further state change."""
+    """Six futile searches exceed the limit of a cycle. The seventh must run without any further state change."""
     cluster = Cluster(nodes(2, gpu_count=4), long_running(lent=200, one=200), policy=Policy(patience_ms=0))
-    names = ("pool/a1", "pool/a2", "pool/a3", "pool/a4", "pool/b")
+    names = ("pool/a1", "pool/a2", "pool/a3", "pool/a4", "pool/a5", "pool/a6", "pool/b")
     cluster.send(quota("pool", 4, 0), quota("pool/lent", 0), *[quota(name, 12) for name in names])
     cluster.send(submit(spec(task("lent", resources=gpus(4))), project="pool/lent"))
     cluster.run(1_000)
-    wide = [spec(task("wide", resources=gpus(2), replicas=count)) for count in (3, 4, 5, 6)]
+    wide = [spec(task("wide", resources=gpus(2), replicas=count)) for count in (3, 4, 5, 6, 3, 4)]
     single = spec(task("one", resources=gpus(4)))
     cluster.send(*[submit(workflow, project=name) for name, workflow in zip(names, (*wide, single), strict=True)])
     cluster.send(Poke())
