@@ -25,6 +25,7 @@ BENCHES = (
     "postgres",  # Throughput and step latency. `postgres 10000000` tests a large history.
     "failover",  # Takeover time of a standby with Postgres, and the CPU use of an idle pair of daemons.
     "kubernetes",  # Pod throughput and latency on a real control plane with 1,000 fake nodes.
+    "kubernetes_logs",  # 5,000 pods that each log a line per second. `kubernetes_logs 1000` runs fewer.
     "inventory",  # Time and bytes written to update one of 10,000 nodes.
     "spawn",  # Process launch overhead of the local runtime.
     "scheduling",  # Eight scheduler benchmarks. `scheduling 3 4` runs only numbers 3 and 4.
