@@ -320,9 +320,10 @@ def throughput_rows(timings: list[tuple[BatchTiming, BatchTiming]]) -> list[tupl
     return [
         (f"baseline: {PODS_COUNT:,} pods from submission to success", f"{PODS_COUNT / baseline_s:.0f} pods/s", ""),
         (f"daemon: {PODS_COUNT:,} pods from submission to success", f"{PODS_COUNT / daemon_s:.0f} pods/s", ""),
-        ("ratio", f"{ratio:.2f}", verdict(ratio, 0.8, 0.95)),
+        ("ratio", f"{ratio:.2f}", verdict(ratio, 0.9, 0.95)),
         ("baseline: CPU time per pod", f"{baseline_ms:.2f} ms", ""),
-        ("daemon: CPU time per pod", f"{daemon_ms:.2f} ms", verdict(daemon_ms, 2.5, 1.5, less=True)),
+        ("daemon: CPU time per pod", f"{daemon_ms:.2f} ms", ""),
+        ("ratio", f"{daemon_ms / baseline_ms:.2f}", verdict(daemon_ms / baseline_ms, 1.3, 1.1, less=True)),
     ]
 
 

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import aiohttp
 import anyio
 import pytest
 from aiohttp import web
@@ -22,7 +23,7 @@ from ffd.client.client import Client
 from ffd.core.reports import LaunchFailed
 from ffd.daemon import bootstrap, launcher
 from ffd.errors import Fenced, PluginError, Unavailable, only_error
-from ffd.plugins.runtime.kubernetes import api, health, reflector
+from ffd.plugins.runtime.kubernetes import api, health, optional_watch, reflector
 from ffd.plugins.runtime.kubernetes.error_policy import action_for, request_kind
 from ffd.settings import build
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
@@ -102,6 +103,7 @@ def short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(health, "MAX_RETRY_S", 0.1)
     monkeypatch.setattr(reflector, "INITIAL_BACKOFF_S", 0.002)
     monkeypatch.setattr(reflector, "MAX_BACKOFF_S", 0.1)
+    monkeypatch.setattr(optional_watch, "RETRY_S", 0.05)
     monkeypatch.setattr(launcher, "RETRY_FIRST_MS", 2.0)
     monkeypatch.setattr(launcher, "RETRY_MAX_MS", 100.0)
 
@@ -174,7 +176,7 @@ def test_every_task_runs_exactly_once(fault: str, seed: int, tmp_path: Path, mon
 
 @in_cluster
 async def test_outage_is_reported_until_it_ends(world: KubernetesWorld) -> None:
-    async with running_daemon(world) as (running, client):
+    async with running_daemon(world, http=[f"unix:{world.directory}/http"]) as (running, client):
         outage = Outage(world)
         outage.start(".*", "403")
         world.api.end_watches("end")
@@ -182,12 +184,25 @@ async def test_outage_is_reported_until_it_ends(world: KubernetesWorld) -> None:
         workflow = str((await client.submit(GANG)).workflow)
         assert (await client.status()).degraded.startswith("runtime: cannot watch ")
         assert "; the runtime is degraded: cannot watch " in (await client.why(workflow)).headline
+        connector = aiohttp.UnixConnector(f"{world.directory}/http")
+        async with aiohttp.ClientSession(connector=connector) as http, http.get("http://localhost/readyz") as response:
+            assert response.status == 200, "users must be able to reach the daemon to see the problem"
         assert "\nffd_degraded 1" in running.daemon.engine.metrics()
         outage.remaining = 0
         await until_succeeded(client, workflow)
         await until(lambda: not degraded(running))
         assert "\nffd_degraded 0" in running.daemon.engine.metrics()
         assert "/api/v1/namespaces/ffd/services/ffd" in world.api.objects
+
+
+@in_cluster
+async def test_revoking_an_optional_permission_does_not_leave_the_daemon_degraded(world: KubernetesWorld) -> None:
+    outage = Outage(world)
+    async with opened(world) as watched:
+        await watched.runtime.list()
+        outage.start(REQUESTS["watch foreign pods"], "403")
+        world.api.end_watches("end")
+        await until(lambda: outage.hit_count >= reflector.REVOKED_COUNT and not watched.runtime.degraded())
 
 
 @in_cluster

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import anyio
+import pytest
 from aiohttp import web
 from fake_nodes import Life, now
 from kubernetes_world import A, KubernetesWorld, final_report, in_cluster, with_settings
@@ -11,6 +13,7 @@ from kubernetes_world import A, KubernetesWorld, final_report, in_cluster, with_
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.runtime.kubernetes import logs as log_module
 from ffd.plugins.runtime.kubernetes.api import Api
 from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
 from ffd.plugins.runtime.kubernetes.log_resume import GAP, MIN_ROTATION_BYTES, ONE_FILE_BYTES
@@ -234,3 +237,38 @@ async def test_logs_over_stream_limit_are_read_on_exit(world: KubernetesWorld) -
         await launched_waiting(watched, world, other)
         await final_report(watched, world, Life(log=("late",)))
         assert await log_of(world) == b"late\n"
+
+
+@in_cluster
+async def test_waiting_log_takes_over_a_free_connection(world: KubernetesWorld) -> None:
+    with_settings(world, log_streams_count=1)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(log_module, "SLOT_CHECK_S", 0.01)
+        async with opened(world) as watched, asyncio.timeout(30):
+            (first,) = await launched_waiting(watched, world, attempt_of("first"))
+            await launched_waiting(watched, world, A)
+            await world.nodes.write(world.name(A), "live")
+            await world.finish(first)
+            assert await log_of(world, b"live\n") == b"live\n"
+
+
+@in_cluster
+async def test_no_log_is_lost_when_many_replicas_exit_together(world: KubernetesWorld) -> None:
+    """Reading all the logs in turn takes longer than the time for which one log may stay silent."""
+
+    async def read_slowly(path: str, request: web.Request) -> web.StreamResponse:
+        with anyio.move_on_after(0.05):
+            await anyio.sleep_forever()
+        return web.Response(text=f"{now()} done\n")
+
+    world.api.read_log = read_slowly
+    store, api = FileLogs(world.directory / "state"), Api(await find_access(str(world.api.kubeconfig), ""))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(log_module, "MAX_CONCURRENT_READS", 1)
+        collector = LogCollector(api, store, str(world.directory / "state/runs"), 1 << 20, 0)
+    for rank in range(60):
+        collector.follow((A, rank), f"/api/v1/namespaces/ffd/pods/{world.name(A, rank)}")
+    await asyncio.gather(*[collector.finish((A, rank), wait_s=2) for rank in range(60)])
+    await collector.close()
+    await api.close()
+    assert {(await store.read(A, rank, 0, 100)).data for rank in range(60)} == {b"done\n"}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -15,6 +16,9 @@ from kubernetes_world import KubernetesWorld, real_world
 from real_kueue import apply, start_kueue
 from test_control_plane import CONFIG, kill_while_gangs_start
 from test_gangs import GPUS, SAME_SIZE
+
+from ffd.errors import Unavailable
+from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 NUMBERS = itertools.count()
@@ -79,3 +83,33 @@ def test_conformance(check: Callable[[KubernetesWorld], Awaitable[None]], plane:
             await check(world)
 
     asyncio.run(scenario())
+
+
+def test_gang_gives_its_pods_back_to_a_resource_quota(plane: ControlPlane, tmp_path: Path) -> None:
+    """Kueue adds its own finalizer to the pods, which must not keep them from being created again."""
+    kubeconfig, first = plane.write_daemon_kubeconfig(tmp_path / "kubeconfig"), attempt_of("first")
+
+    async def scenario() -> None:
+        settings = {"gang_backend": "kueue", "name": f"ffd-{next(NUMBERS)}"}
+        async with real_world(tmp_path, plane, kubeconfig, **settings) as world, opened(world) as watched:
+            await launched_waiting(watched, world, first)
+            gang = world.order(kueue_checks.A, Wish(), 3)
+            with pytest.raises(Unavailable, match="resource quota is exhausted"):
+                await watched.launch(gang)
+            await world.nodes.finish(world.name(first))
+
+            async def is_launched() -> bool:
+                with contextlib.suppress(Unavailable):
+                    await watched.launch(gang)
+                    return True
+                return False
+
+            await kueue_checks.until(world, is_launched)
+            assert [report.exit_code for report in await watched.exits(gang.attempt, 3)] == [0, 0, 0]
+
+    plane.kubectl("-n", "ffd", "create", "quota", "few", "--hard=pods=3")
+    try:
+        plane.kubectl("-n", "ffd", "wait", "--for=jsonpath={.status.hard.pods}", "resourcequota/few")
+        asyncio.run(scenario())
+    finally:
+        plane.kubectl("-n", "ffd", "delete", "quota", "few")

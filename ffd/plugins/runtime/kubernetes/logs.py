@@ -5,10 +5,10 @@ requests the lines since the saved timestamp and skips the data that is already 
 written at an explicit offset. If a paused leader wakes up after a failover, both daemons therefore write the same bytes
 at the same offsets.
 
-Each streamed log uses one connection. Once the connection limit is reached, further logs are read only after their
-replicas exit. By then the kubelet serves only the newest log file (10 MiB by default), and it serves nothing soon after
-the pod is deleted. The stored log then gets a gap marker, followed by the last lines that Kubernetes keeps for a failed
-container.
+Each streamed log uses one connection. Once the connection limit is reached, further logs wait for a free connection
+or for their replicas to exit. By then the kubelet serves only the newest log file (10 MiB by default), and it serves
+nothing soon after the pod is deleted. The stored log then gets a gap marker, followed by the last lines that Kubernetes
+keeps for a failed container.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ PAUSE_S = 1.0  # A stream counts as stalled after this long. Must be shorter tha
 TAIL_COUNT = 1_000  # A number of lines that the kubelet can read almost instantly.
 FINISH_TIMEOUT_S = 15.0  # After a replica exits, stop waiting for its log if the log does not grow for this long.
 LAST_BYTES = 4096  # More than the size of the log excerpt in a termination message.
+SLOT_CHECK_S = 10.0  # Interval at which a log that is not being streamed checks for a free connection.
 MAX_CONCURRENT_READS = 16  # Maximum number of exited replicas whose logs are read concurrently.
 # Delay between opening streams. Opening hundreds at once after a restart would delay all other API requests.
 STAGGER_S = 0.01
@@ -69,6 +70,7 @@ class LogState(msgspec.Struct, eq=False):
         read_up_ns: The timestamp of the last line if the kubelet's log file was read to its end, otherwise 0.
         is_whole: Whether the stored log is known to include the end of the newest log file.
         is_cut: Whether the file's tail did not reach back to the stored lines, so the whole file must be requested.
+        is_in_line: Whether the log is waiting for one of the limited connections.
     """
 
     key: Key
@@ -80,6 +82,7 @@ class LogState(msgspec.Struct, eq=False):
     read_up_ns: int = 0
     is_whole: bool = False
     is_cut: bool = False
+    is_in_line: bool = True
 
 
 class LogCollector:
@@ -99,6 +102,7 @@ class LogCollector:
         self._reads = asyncio.Semaphore(MAX_CONCURRENT_READS)
         self._disk = Disk(is_shared)
         self._active: dict[Key, tuple[LogState, asyncio.Task[Outcome]]] = {}
+        self._finished_count = 0  # The number of logs that were read to their end.
         self._last_start_s = 0.0  # The monotonic start time assigned to the most recent stream.
 
     def follow(self, key: Key, pod: str) -> None:
@@ -117,9 +121,8 @@ class LogCollector:
             return
         log, task = self._active.pop(key)
         log.has_ended.set()
-        size = -1
-        while not task.done() and (size < log.size_bytes or log.is_being_written):
-            size = log.size_bytes  # Keep waiting while the log is growing or a write is blocked on the disk.
+        progress = None
+        while not task.done() and (progress != (progress := self._progress(log)) or log.is_being_written):
             await asyncio.wait([task], timeout=FINISH_TIMEOUT_S if log.is_being_written else wait_s)
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
@@ -133,6 +136,10 @@ class LogCollector:
         except OSError as error:
             _log.warning("cannot write the end of a replica's log: %s", error)
         await self._disk.run(self._truncator.unwatch, self._path(key, "log"))
+
+    def _progress(self, log: LogState) -> tuple[int, int]:
+        """Return a value that changes when a log grows, or when it moves up in the line for a connection."""
+        return log.size_bytes, self._finished_count if log.is_in_line else -1
 
     async def close(self) -> None:
         tasks = [task for _, task in self._active.values()]
@@ -149,6 +156,7 @@ class LogCollector:
 
     async def _collect(self, log: LogState) -> Outcome:
         slot = await self._acquire_slot(log.has_ended)
+        log.is_in_line = False
         try:
             await self._stagger_start(log.has_ended)
             self._truncator.watch(self._path(log.key, "log"))
@@ -156,6 +164,7 @@ class LogCollector:
                 await self._save_position(log)
                 if outcome == "in a while":
                     await asyncio.sleep(RETRY_S)
+            self._finished_count += 1
             return outcome
         finally:
             self._api.health.clear(log)
@@ -172,13 +181,14 @@ class LogCollector:
     async def _acquire_slot(self, has_ended: asyncio.Event) -> asyncio.Semaphore:
         """Wait until another log connection may be opened, and return the semaphore that the caller must release.
 
-        If `kubernetes.log_streams_count` logs are already being streamed, wait until the replica exits. Its log is then
-        read under a separate concurrency limit for exited replicas.
+        If `kubernetes.log_streams_count` logs are already being streamed, wait until one of those streams ends or the
+        replica exits. The logs of exited replicas are read under a separate concurrency limit.
         """
+        while self._streams.locked() and not has_ended.is_set():
+            await _wait(has_ended, SLOT_CHECK_S)
         if not self._streams.locked():
             await self._streams.acquire()
             return self._streams
-        await has_ended.wait()
         await self._reads.acquire()
         return self._reads
 

@@ -10,7 +10,7 @@ from typing import Any
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import as_retryable, classify_error, permission_error
-from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes.objects import KubeStruct, Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, Key, key_of, name_of, service_of
 from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
@@ -117,7 +117,7 @@ class Pods:
             return
         body = {"gracePeriodSeconds": grace_s, "preconditions": {"uid": pod.metadata.uid}}
         try:
-            await self._api.call("DELETE", path_of(pod), Any, body)
+            await self._api.call("DELETE", path_of(pod), KubeStruct, body)
         except Refused as error:
             if error.action != "done":
                 raise self.isolate_error(permission_error(error)) from None
@@ -131,7 +131,7 @@ class Pods:
             return
         change = {**change, "metadata": {**change.get("metadata", {}), "uid": pod.metadata.uid}}
         try:
-            await self._api.call("PATCH", path_of(pod), Any, change, STRATEGIC_PATCH)
+            await self._api.call("PATCH", path_of(pod), KubeStruct, change, STRATEGIC_PATCH)
         except Refused as error:
             if error.action == "fail task":
                 raise

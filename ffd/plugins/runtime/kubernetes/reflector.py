@@ -27,6 +27,7 @@ WATCH_S = 60  # Server-side watch timeout. Up to 25% jitter is added so that wat
 SILENCE_S = 10.0  # A connection is considered dead if it stays silent for this long beyond the watch timeout.
 INITIAL_BACKOFF_S, MAX_BACKOFF_S = 0.1, 10.0
 EXPIRED = 410
+REVOKED_COUNT = 8  # An optional watch has lost its permission after this many denials, which take about 10 seconds.
 
 
 class HasMeta(Protocol):
@@ -77,6 +78,7 @@ class Reflector(Generic[T]):
         self, api: Api, path: str, kind: type[T], tell: Callable[[T, bool], None], query: dict[str, str] | None = None
     ) -> None:
         self.is_synced = asyncio.Event()  # Set after the first complete list.
+        self.is_optional = False  # Whether ffd can work without permission for this watch.
         self._api = api
         self._path = path
         self._query = query or {}
@@ -86,11 +88,13 @@ class Reflector(Generic[T]):
         self._cache: dict[tuple[str, str], T] = {}
         self._version = ""
         self._has_listed = False
+        self._denied_count = 0
 
     async def run(self) -> None:
         """List and watch the objects until cancelled.
 
-        Raises PluginError if the first list is denied. Once that has succeeded, every error is retried.
+        Raises PluginError if the first list is denied. Once that has succeeded, every error is retried, unless the
+        watch is optional and keeps being denied while the other watches work.
         """
         wait_s = INITIAL_BACKOFF_S
         while True:
@@ -116,10 +120,14 @@ class Reflector(Generic[T]):
 
     def _on_error(self, error: PluginError | Unavailable) -> None:
         health = self._api.health
-        if isinstance(error, PluginError) and not self._has_listed:
-            health.clear(self)
-            raise error from None
-        health.failing_watches.add(self)
+        if isinstance(error, PluginError):
+            self._denied_count += 1
+            is_revoked = self.is_optional and self._denied_count >= REVOKED_COUNT and not health.failing_watches
+            if is_revoked or not self._has_listed:
+                health.clear(self)
+                raise error from None
+        if not self.is_optional:
+            health.failing_watches.add(self)
         health.failed(self, f"watch {self._path.rpartition('/')[2]}", error.message)
 
     # ------------------------------------------------------------------------------------------------------- list
@@ -176,6 +184,7 @@ class Reflector(Generic[T]):
         try:
             async with self._api.stream(self._path, params, watch_s + SILENCE_S) as chunks:
                 self._api.health.clear(self)
+                self._denied_count = 0
                 partial_line, has_events = b"", False
                 async for chunk in chunks:
                     *lines, partial_line = (partial_line + chunk).split(b"\n")
