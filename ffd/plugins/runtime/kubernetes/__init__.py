@@ -1,6 +1,6 @@
 """The Kubernetes runtime, which runs each replica as a pod.
 
-* `runtime` manages the lifecycle of each `replica`.
+* `runtime` manages the lifecycle of each `replica`, and `start_timeouts` limits how long its pod may be pending.
 * `pod_spec` builds pod manifests, `pod_client` submits them, and `pod_status` interprets their status.
 * `gang` and the `gang_*` backends start the pods of an attempt together.
 * `resource_quota` makes gangs take turns under a ResourceQuota.

@@ -30,7 +30,7 @@ class Replica:
         verdict: The launch failure for which ffd deleted the pod. It is reported instead of the pod's own status.
         final_report: The final report, which is set once the log has been collected.
         patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
-        pending: The `kubernetes.pending_ms` timer, started when the pod has no scheduling gates left.
+        pending: The `kubernetes.pending_ms` timer, started when the gang backend stops holding the pod.
     """
 
     key: Key

@@ -61,6 +61,7 @@ from ffd.plugins.runtime.kubernetes.replica import Replica
 from ffd.plugins.runtime.kubernetes.resource_quota import QuotaLine
 from ffd.plugins.runtime.kubernetes.retries import Retries, gather_all
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.start_timeouts import StartTimeouts
 from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
 from ffd.plugins.runtime.launch import Unstartable
 
@@ -99,6 +100,7 @@ class KubernetesRuntime:
         self._api: Api | None = None
         self._retries = Retries(Health(), self._spawn)
         self._ownership = Ownership()
+        self._start_timeouts = StartTimeouts(self._settings, self._pending_reason, self._fail_launch)
         self._withdrawn: set[str] = set()  # The UIDs of pods that were deleted only to free their quota.
         self._attempts: dict[AttemptId, dict[int, Replica]] = {}
         self._attempts_by_pod_uid: dict[str, AttemptId] = {}
@@ -268,12 +270,8 @@ class KubernetesRuntime:
             self._spawn(self._finalize(replica))
         elif outcome.stage == "waiting":
             self._events.follow(replica.pod)
-            is_held = self._gangs.is_held(replica.pod)
-            if outcome.kind and not is_held:
-                self._on_start_error(replica)
-            if replica.pending is None and not is_held:
-                wait_s = self._settings.pending_ms / 1000
-                replica.pending = asyncio.get_running_loop().call_later(wait_s, self._on_pending_timeout, replica)
+            if not self._gangs.is_held(replica.pod):
+                self._start_timeouts.update(replica)
             if replica.node and not replica.is_ungated and self._gangs.release(replica.pod, replica.node):
                 self._spawn(self._retries.until_done(lambda: self._release(replica), "start pods"))
 
@@ -281,38 +279,6 @@ class KubernetesRuntime:
         for replica in self._attempts.get(attempt, {}).values():
             if not replica.is_over:
                 self._advance(replica)
-
-    def _on_start_error(self, replica: Replica) -> None:
-        """Handle an error that keeps a pod from starting, because Kubernetes would leave the pod pending forever.
-
-        A permanent error fails the launch now. Any other error gets `kubernetes.patience_ms` to clear first.
-        """
-        if replica.outcome.is_final:
-            self._fail_if_stuck(replica)
-        elif replica.patience is None:
-            wait_s = self._settings.patience_ms / 1000
-            replica.patience = asyncio.get_running_loop().call_later(wait_s, self._fail_if_stuck, replica)
-
-    def _fail_if_stuck(self, replica: Replica) -> None:
-        outcome = replica.outcome
-        replica.patience = None
-        if outcome.stage == "waiting" and outcome.kind:
-            self._fail_launch(replica, outcome.kind, self._pending_reason(replica))
-
-    def _on_pending_timeout(self, replica: Replica) -> None:
-        """Fail the launch of a pod that is still pending after `kubernetes.pending_ms`.
-
-        This covers problems that the pod's status does not show, such as a stuck volume mount or a scheduler outage.
-        """
-        if replica.outcome.stage == "waiting":
-            fallback = (
-                "the node did not start the pod"
-                if replica.pod.spec.node_name
-                else "Kubernetes did not schedule the pod"
-            )
-            detail = self._pending_reason(replica) or fallback
-            reason = f"the pod was pending for longer than kubernetes.pending_ms: {detail}"
-            self._fail_launch(replica, replica.outcome.kind or "launch", reason)
 
     def _reject_gang(self, gang: str, reason: str) -> None:
         """Fail the pending replicas of a gang that the gang backend will never admit."""
