@@ -65,10 +65,12 @@ class Change(msgspec.Struct, frozen=True):
     Attributes:
         spec: The compiled form of the updated workflow file, or None to keep the original definition.
         params: The parameter values supplied with the updated file.
+        warnings: Warnings about those values, which the preview shows.
     """
 
     spec: Spec | None = None
     params: dict[str, Any] = {}
+    warnings: tuple[str, ...] = ()
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -351,7 +353,8 @@ class Access(msgspec.Struct, frozen=True):
     ) -> RetryPage:
         change = change or Change()
         workflow, name = await self.locate(ref, project, to_change=True), check_name(task, "task", self.limits)
-        return await self.engine.preview_retry(workflow, change.spec, change.params, name, keep_checkpoints)
+        page = await self.engine.preview_retry(workflow, change.spec, change.params, name, keep_checkpoints)
+        return msgspec.structs.replace(page, warnings=change.warnings + page.warnings)
 
     # ------------------------------------------------------------------------------------------------ events, queue
 

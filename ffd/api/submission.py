@@ -149,7 +149,8 @@ class Submitter:
         merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
         compiled = await self._compile(merged, access.principal.projects)
         tenant_policy.check(compiled.asked, owner, self._capabilities)
-        return Change(compiled.spec, _submitted_params(compiled.spec, submission))
+        params = _submitted_params(compiled.spec, submission)
+        return Change(compiled.spec, params, number_warnings(compiled.spec, submission.params_text))
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
         answer = await access.engine.ask(command)

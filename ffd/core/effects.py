@@ -42,6 +42,7 @@ class Artifact(msgspec.Struct, frozen=True, gc=False):
     path: str
     size: int
     sha256: str  # empty if no checksum was recorded
+    may_be_missing: bool = False  # as an input, it is verified only if it still exists
 
 
 class Effect(msgspec.Struct, frozen=True, tag=True, gc=False):

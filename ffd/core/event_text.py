@@ -110,7 +110,9 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.ApprovalAsked: lambda e: f"{e.task} is waiting for approval from {any_of(e.approvers)}",
     ev.TaskApproved: lambda e: f"{e.task} approved{_by(e.by)}{f': {e.reason}' if e.reason else ''}",
     ev.TaskOpened: lambda e: f"{e.task} is ready with {e.item_count} item{'' if e.item_count == 1 else 's'}",
-    ev.TaskEnded: lambda e: _with_cause(f"{e.task} {e.state}", e.cause),
+    ev.TaskEnded: lambda e: (
+        f"{e.task} failed: {e.failed_task} failed" if e.failed_task else _with_cause(f"{e.task} {e.state}", e.cause)
+    ),
     ev.ItemAdmitted: lambda e: f"{_attempt_label(e)} admitted to {_nodes_text(e)}",
     ev.AttemptLaunching: lambda e: f"{_attempt_label(e)} launching",
     ev.ReplicaStarted: lambda e: f"{_attempt_label(e)} rank {e.rank} started",

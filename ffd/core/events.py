@@ -220,6 +220,7 @@ class TaskEnded(Event, frozen=True, gc=False):
     state: Literal["succeeded", "failed", "skipped", "cancelled"]
     cause: Cause | None
     blocked: bool = False  # the task was skipped because of an upstream failure or cancellation
+    failed_task: str = ""  # for a sub-workflow, its task that failed; users then see the state `failed`
 
 
 # ---------------------------------------------------------------------------------------------- item and attempt

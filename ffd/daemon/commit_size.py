@@ -1,7 +1,7 @@
 """Keep each commit well below the size that a store can write.
 
-SQLite rejects a row above 1 GB, and Postgres rejects a statement above 1 GB, which holds a whole commit. A failed
-commit ends the leader term, because the state in memory is already ahead of the store. The size is therefore limited
+SQLite rejects a row above 1 GB, and Postgres rejects a statement above 1 GB, which holds a whole commit. After a
+rejected commit, the daemon must reload its state, which is already ahead of the store. The size is therefore limited
 before the core sees an input:
 
 * The API rejects a workflow definition above `DocumentLimits.stored_bytes`.

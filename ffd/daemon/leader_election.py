@@ -84,6 +84,11 @@ class LeaderElection:
     async def _lead_once(self, guard: LeaseGuard) -> None:
         try:
             failure, has_progressed = await self._run_term(guard)
+            # A client's request may be at fault, and no client may cause a failover or stop the daemon by repeating it.
+            # The rejected commit wrote nothing, so it is enough to reload the state under the same lease.
+            while isinstance(failure, CommitRejected) and any(entry.waiter for entry in failure.entries):
+                await self._renew_once(guard)
+                failure, has_progressed = await self._run_term(guard)
         except anyio.get_cancelled_exc_class():
             await self._release(guard)  # graceful shutdown only; a simulated crash must not release the lease
             raise
@@ -95,8 +100,6 @@ class LeaderElection:
             return
         if isinstance(failure, PluginError | Refusal):
             raise failure
-        if isinstance(failure, CommitRejected) and any(entry.waiter for entry in failure.entries):
-            return  # a client's request may be at fault, and no client may stop the daemon by repeating it
         if isinstance(failure, Unavailable | CommitRejected):
             self._deps.log.warning(
                 "stepped down after a temporary error; trying to become the leader again", reason=str(failure)
@@ -178,6 +181,13 @@ class LeaderElection:
                 return
             pause_ms = min(self._renewal_ms, self._ttl_ms / 20)
             self._report_renewal(guard, reason)
+
+    async def _renew_once(self, guard: LeaseGuard) -> None:
+        """Try to renew the lease now, because a term that ends quickly never reaches its first regular renewal."""
+        requested_at_ms = self._deps.clock.monotonic_ms()
+        response, _ = await self._request_lease(guard.epoch)
+        if isinstance(response, Lease) and response.epoch == guard.epoch:
+            guard.renew(requested_at_ms)
 
     def _report_renewal(self, guard: LeaseGuard, problem: str) -> None:
         """Record why the latest renewal failed, or "" if it succeeded, and log any change."""

@@ -236,7 +236,8 @@ class LeaderTerm:
         """
         if self.failure is None:
             self.failure = error
-            self._deps.log.error("stepping down as leader because a component failed", part=name, reason=str(error))
+            action = "reloading the state" if isinstance(error, CommitRejected) else "stepping down as leader"
+            self._deps.log.error(f"{action} because a component failed", part=name, reason=str(error))
             if isinstance(error, CommitRejected):
                 if self._poison.step_failed(error.entries, error.refusal):
                     self._metrics.poisoned.inc()

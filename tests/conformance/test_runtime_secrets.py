@@ -138,3 +138,11 @@ def test_sdk_hides_secrets_in_outputs_and_restores_them_in_checkpoints(monkeypat
     assert json.loads(encode_output(value, "output n")) == SECRET_MASK
     stored = hide_secrets(encode_object(value, "the checkpoint"))
     assert "ken" not in stored and restore_secrets(json.loads(stored)) == value
+
+
+@in_loop
+async def test_fields_of_a_json_secret_are_masked_in_the_log(world: LocalWorld) -> None:
+    store_secret(world, '{"auth": {"keys": ["first line\\nhunter22"], "odd": "abcdef\\ud800"}}')
+    script = 'echo "password: hunter22"; exit 1'
+    exited = await run(world, launch_of(A, script=script, secrets=SECRETS))
+    assert exited.tail == "password: ***"

@@ -86,3 +86,8 @@ def test_invalid_target_is_refused_and_changes_nothing(task: str, item: int, mes
     cluster = started(for_ms=1_500)
     before = len(cluster.event_log)
     assert message in cancel(cluster, item, task).message and len(cluster.event_log) == before
+
+
+def test_task_that_waits_for_approval_is_refused_with_a_hint_to_reject_it() -> None:
+    refusal = cancel(started(", approve: [user:ann]"), 0)
+    assert refusal.message == "demo.1/t is waiting for approval" and "--reject" in refusal.hint

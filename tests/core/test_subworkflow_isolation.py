@@ -8,9 +8,11 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core.commands import Cancel, Retry
+from ffd.core.events import TaskEnded
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.views import why, workflows
+from ffd.core.views.public_events import FORMS
 from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.source import compile_source
@@ -167,6 +169,9 @@ tasks:
     assert pages["m"].cause is not None
     assert pages["m"].cause.message == "m__fold_0__fit failed"
     assert why.explain(state, 1, "m", -1, cluster.now_ms).headline == "failed: its task m__fold_0__fit failed"
+    read_state = FORMS[TaskEnded].data["state"]  # type: ignore[union-attr]
+    ended = {event.task: read_state(event) for event in cluster.of(TaskEnded)}
+    assert ended == {name: page.state for name, page in pages.items()}
 
 
 def test_retry_reruns_finally_only_in_the_copies_that_it_touches() -> None:
@@ -224,3 +229,26 @@ tasks:
     cluster.run(1_500)
     params = {name: workflows.task_inputs(cluster.state, attempt(name))["params"] for name in ("a__t", "a__b__t")}
     assert params == {"a__t": {"rate": 7.0}, "a__b__t": {"twice": 14.0, "plain": "x"}}
+
+
+WRITES_AND_READS = "a: {{run: fit --out $FFD_RUN_DIR/{0}}}, b: {{needs: [a], run: score $FFD_RUN_DIR/{0}}}"
+
+
+@pytest.mark.parametrize(
+    ("inner", "parent", "is_warned"),
+    [
+        (WRITES_AND_READS.format("model.pt"), "two: {use: two.yaml}", True),
+        ("a: {run: x, artifacts: {m: {path: $FFD_RUN_DIR/model.pt}}}", "two: {use: two.yaml}", True),
+        (WRITES_AND_READS.format("model.pt"), "two: {use: two.yaml, needs: [one]}", False),
+        (WRITES_AND_READS.format("model.pt"), "two: {use: two.yaml, foreach: [1]}", False),
+        (WRITES_AND_READS.format("model-$FFD_TASK"), "two: {use: two.yaml}", False),
+        (WRITES_AND_READS.format("data"), "two: {use: two.yaml}, get: {run: get $FFD_RUN_DIR/data}", False),
+        ("a: {run: cat $FFD_RUN_DIR/data}", "two: {use: two.yaml}", False),
+    ],
+)
+def test_file_that_two_subworkflows_would_overwrite_gets_a_warning(inner: str, parent: str, is_warned: bool) -> None:
+    wrappers = {f"{name}.yaml": f"tasks: {{{name}: {{use: inner.yaml}}}}".encode() for name in ("one", "two")}
+    documents = {"inner.yaml": f"tasks: {{{inner}}}".encode(), **wrappers}
+    compiled = compile_source(f"tasks: {{one: {{use: one.yaml}}, {parent}}}".encode(), "main.yaml", documents=documents)
+    assert compiled.spec is not None
+    assert any("`one` and `two` share" in warning.message for warning in compiled.warnings) == is_warned

@@ -82,12 +82,14 @@ async def test_a_value_that_the_store_rejects_fails_only_its_own_request() -> No
                 await anyio.sleep(0.1)
 
     store.before_commit = reject
-    async with world.daemon(world.deps(store)) as daemon:
+    async with world.daemon(world.deps(store)) as daemon, world.daemon(world.deps(owner="two")):
+        epoch = (await daemon.engine.status()).epoch
         async with anyio.create_task_group() as group:
             for name in ("first", "bad", "last"):
                 group.start_soon(client, name, name)
-        for repeat in range(5):
+        for repeat in range(150):  # for longer than the lease's TTL
             await client("bad", f"bad-{repeat}")
         await client("later", "later")
+        assert (await daemon.engine.status()).epoch == epoch
     assert {key for key, outcome in outcomes.items() if outcome == "accepted"} == {"first", "last", "later"}
     assert set(outcomes.values()) == {"accepted", "the database cannot store a value"}

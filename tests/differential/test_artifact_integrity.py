@@ -155,3 +155,14 @@ def test_relative_checkpoint_path_survives_a_retry_without_a_submit_directory(he
     script = '[ -e out/ckpt/state ] || { mkdir -p "$FFD_CHECKPOINT_DIR"; touch "$FFD_CHECKPOINT_DIR/state"; exit 1; }'
     task = {"run": script, "checkpoint": {"path": "out/ckpt"}, "workdir": "sub", "retry": {"max": 1, "backoff": "1ms"}}
     assert here.run(is_remote=True, train=task).state == "succeeded"
+
+
+@pytest.mark.parametrize(("action", "state"), [("rm", "succeeded"), ("echo junk >", "failed")])
+def test_cleanup_runs_if_the_artifact_is_gone_but_not_if_it_changed(here: Directory, action: str, state: str) -> None:
+    tasks = {"train": TRAIN, "publish": {"run": f'{action} "{MODEL}"'}}
+    cleanup = {"clean": {"run": f'rm -f "{MODEL}"'}}
+    document = json.dumps({"name": "w", "params": {"data": "good"}, "tasks": tasks, "finally": cleanup})
+    submission = Submission(source=document.encode(), base_dir=str(here.path))
+    workflow = here.runner.portal.call(here.runner.client.submit_one, submission).workflow
+    assert here.runner.results(str(workflow)).state == state
+    assert here.model.exists() == (state == "failed")

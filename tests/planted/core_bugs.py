@@ -62,8 +62,8 @@ BUGS = [
         "cancelling a workflow does not cancel its waiting tasks",
         "S16",
         "core/handlers/completion.py",
-        '            work.emit(ev.TaskEnded(row.id, name, "cancelled", cause))\n',
-        "            continue\n",
+        'work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, False, failing_inner_task(live, name)))\n',
+        "continue\n",
         golden("rule_6_cancel"),
     ),
     Bug(

@@ -1,17 +1,20 @@
-"""Warn when a workflow seems to pass a file to or from the copies of a sub-workflow through `$FFD_RUN_DIR`.
+"""Warn when a file in `$FFD_RUN_DIR` is not shared with sub-workflows in the way that the workflow seems to expect.
 
 Each copy has its own run directory, so `$FFD_RUN_DIR/data.csv` is one file in the parent and another in each copy.
+Sub-workflows that are used only once share the parent's directory, so they can overwrite each other's files.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable
 
 from ffd.core.document.diagnostics import Diagnostics
 from ffd.core.spec import ARTIFACT, Spec, Task, Text
 
 _FILE_NAME = re.compile(r"""\$\{?FFD_RUN_DIR\}?"?/"?(\w[\w.-]*)""")  # the literal start of a name in the directory
+_WHOLE_PATH = re.compile(r"""\$\{?FFD_RUN_DIR\}?"?/"?(\w[\w./-]*+)(?!"?\$)""")  # a path with no variable part
 
 
 def warn_of_unshared_files(inlined: Spec, faults: Diagnostics) -> None:
@@ -32,6 +35,43 @@ def warn_of_unshared_files(inlined: Spec, faults: Diagnostics) -> None:
             message = f"`$FFD_RUN_DIR/{name}` is not shared with `{use_task}`, whose copies have their own directories"
             hint = f"in a copy, write $FFD_RUN_DIR/../{name}; in this file, write $FFD_RUN_DIR/{directory}/{name}"
             faults.add(("tasks", use_task), message, hint=hint, key=True, warning=True)
+
+
+def warn_of_overwritten_files(inlined: Spec, faults: Diagnostics) -> None:
+    """Warn if two sub-workflows that share a run directory and can run at the same time seem to write the same file.
+
+    A sub-workflow seems to write a file if the file is its artifact, or if several of its tasks name the file. If the
+    parent or another sub-workflow merely names that file, it is taken to be a shared input.
+    """
+    if len(inlined.subworkflows) < 2:
+        return
+    tasks = {task.name: task for task in (*inlined.tasks, *inlined.finally_tasks)}
+    separate = {name for copy in inlined.subworkflows if copy.has_run_dir for name in copy.tasks}
+    owners = {name: copy.task for copy in reversed(inlined.subworkflows) for name in copy.tasks}  # the outermost
+    uses: dict[str, Counter[str]] = {}  # path -> task with `use`, or "" for the parent -> weight
+    for name, task in tasks.items():
+        if name not in separate:
+            for path, is_artifact in _whole_paths(task).items():
+                uses.setdefault(path, Counter())[owners.get(name, "")] += 2 if is_artifact else 1
+    for path, weights in uses.items():
+        if len(weights) > 1 and "" not in weights and min(weights.values()) > 1:
+            first, second, *_ = weights
+            if not any(need.task in (first, second) for name in (first, second) for need in tasks[name].needs):
+                message = f"`{first}` and `{second}` share `$FFD_RUN_DIR/{path}` and may overwrite each other's file"
+                hint = "use different file names, for example by putting a parameter in the name"
+                faults.add(("tasks", second), message, hint=hint, key=True, warning=True)
+                return
+
+
+def _whole_paths(task: Task) -> dict[str, bool]:
+    """Return the literal paths in `$FFD_RUN_DIR` that the task mentions, and whether each is its artifact."""
+    texts = [(text, False) for text in (task.script, *task.argv, *task.files.values())]
+    texts += [(text, variable.startswith(ARTIFACT)) for variable, text in task.env.items()]
+    return {
+        path: is_artifact
+        for text, is_artifact in texts
+        for path in _WHOLE_PATH.findall(text if isinstance(text, str) else "$".join(text.parts[::2]))
+    }
 
 
 def _file_names(tasks: Iterable[Task]) -> tuple[set[str], set[str]]:

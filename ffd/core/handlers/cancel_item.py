@@ -49,7 +49,10 @@ def _refuse(live: LiveWorkflow, command: CancelItem) -> Refusal | None:
         return Refusal(f"{ref} is a sub-workflow", field="task", hint=hint)
     if command.item < 0 and task.vertex.spec.is_fanout:
         return Refusal(f"{ref} is a fan-out", field="item", hint=f"specify one item, e.g. '{ref}[0]'")
-    if task.row.state in ("waiting", "unapproved"):
+    if task.row.state == "unapproved":
+        hint = f"reject it with `ffd approve {ref} --reject`, or cancel the workflow with `ffd cancel {live.handle}`"
+        return Refusal(f"{ref} is waiting for approval", code="conflict", hint=hint)
+    if task.row.state == "waiting":
         hint = f"wait until it is ready to run, or cancel the whole workflow with `ffd cancel {live.handle}`"
         return Refusal(f"{ref} is not ready to run yet", code="conflict", hint=hint)
     if not task.items:

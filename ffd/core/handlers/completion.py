@@ -34,7 +34,7 @@ from ffd.core.workflow.expr_context import evaluate_when, fan_out
 from ffd.core.workflow.input_artifacts import duplicate_path_error
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outcomes import BLOCKING_OUTCOMES
-from ffd.core.workflow.subworkflows import unstarted_subworkflow
+from ffd.core.workflow.subworkflows import failing_inner_task, unstarted_subworkflow
 
 ABORTABLE_STATES = frozenset(
     {"ready", "backoff", "launching", "running"}
@@ -334,7 +334,8 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
         if parent.row.state in TERMINAL and not is_met(need, parent.outcome):
             how = "skipped after a failure" if parent.outcome == "blocked" else parent.row.state
             cause = Cause("need", f"{need.task} {how}, but the required outcome is {need.outcome}", task=need.task)
-            work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, _is_blocked(live, name)))
+            is_blocked = _is_blocked(live, name)
+            work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, is_blocked, failing_inner_task(live, name)))
             return
     if task.unmet == 0:
         open_task(work, live, name)
@@ -399,7 +400,7 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
             return
         if task.row.state in ("waiting", "unapproved"):
             work.budget -= 1
-            work.emit(ev.TaskEnded(row.id, name, "cancelled", cause))
+            work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, False, failing_inner_task(live, name)))
 
 
 def _abort_cause(cause: Cause) -> Cause:

@@ -180,7 +180,11 @@ FORMS: Mapping[type, Form | None] = {
     ),
     ev.TaskOpened: _form("task.opened", "The task's dependencies are met, and its items are ready.", "item_count"),
     ev.TaskEnded: _form(
-        "task.ended", "All items of the task have ended, or the task ended without running.", "state", cause=_CAUSE
+        "task.ended", "All items of the task have ended, or the task ended without running.",
+        state=lambda event: "failed" if event.failed_task else event.state,
+        cause=lambda event: _cause(
+            Cause("need", f"{event.failed_task} failed", task=event.failed_task) if event.failed_task else event.cause
+        ),
     ),
     ev.ItemReady: _form("item.ready", "The item is ready to run again after a backoff, preemption or manual retry."),
     ev.ItemQueued: _form("item.queued", "`max_parallel` now lets the item run, and it is waiting for resources."),

@@ -75,7 +75,9 @@ def input_artifacts(live: LiveWorkflow, task: LiveTask, fields: list[Any]) -> tu
         upstream = UpstreamArtifacts(live, task, _referenced_tasks(live, spec))
         if len(task.items) > 1:
             live.upstream_artifacts[spec.name] = upstream
-    return upstream.named_in(_strings(fields))
+    inputs = upstream.named_in(_strings(fields))
+    # A cleanup must run even if an earlier task has already moved or deleted the file.
+    return tuple(replace(each, may_be_missing=True) for each in inputs) if live.is_finally(spec.name) else inputs
 
 
 def upstream_artifact_names(live: LiveWorkflow, task: Task) -> tuple[str, ...]:

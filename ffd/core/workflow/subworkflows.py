@@ -101,19 +101,28 @@ def _has_started(task: LiveTask) -> bool:
 
 
 def failed_inner_task(live: LiveWorkflow, name: str) -> str:
-    """Return a task whose failure makes the sub-workflow `name` count as failed, or "" if there is none.
+    """Return a task whose failure makes the ended sub-workflow `name` count as failed, or "" if there is none.
 
     The task `name` itself only waits for the sub-workflow's tasks, so it is skipped or cancelled when one of them
-    fails. Those tasks directly precede it in the definition.
+    fails.
+    """
+    return failing_inner_task(live, name) if live.tasks[name].row.state in ("skipped", "cancelled") else ""
+
+
+def failing_inner_task(live: LiveWorkflow, name: str) -> str:
+    """Return a task of the sub-workflow `name` that has failed, or that aborted the workflow and is still stopping.
+
+    Those tasks directly precede `name` in the definition.
     """
     dag, failed = live.dag, ""
-    if not dag.tasks[name].is_workflow or live.tasks[name].row.state not in ("skipped", "cancelled"):
+    if not dag.tasks[name].is_workflow:
         return ""
+    first_failure = live.row.cause.task if live.row.cause else ""
     for order in range(dag.vertices[name].order - 1, -1, -1):
         inner = dag.names[order]
         index, separator, _ = inner.removeprefix(name).partition(SUBWORKFLOW_SEPARATOR)
         if not (inner.startswith(name) and separator and (not index or (index[0] == "_" and index[1:].isdigit()))):
             break
-        if live.tasks[inner].outcome == "failed":
+        if live.tasks[inner].outcome == "failed" or inner == first_failure:
             failed = inner
     return failed

@@ -123,7 +123,8 @@ def wrap_with_artifacts(
         return tuple(command)
     lines = _definitions(idle_ms, kept, options)
     if inputs:  # The subshell keeps the wrapper's variables from overwriting the task's.
-        lines.append('(while [ "$1" != -- ]; do check "$1" "$2" "$3" "$4"; shift 4; done) || exit')
+        unless = '[ ! -e "$4" ] || ' if all(each.may_be_missing for each in inputs) else ""
+        lines.append(f'(while [ "$1" != -- ]; do {unless}check "$1" "$2" "$3" "$4"; shift 4; done) || exit')
         lines.append(f"shift {4 * len(inputs) + 1}")
     if len(options.inputs) > len(inputs):
         lines.append(f"echo 'ffd: verified only the first {len(inputs)} of {len(options.inputs)} input artifacts'")

@@ -43,6 +43,19 @@ def spellings(value: str) -> set[bytes]:
     return forms
 
 
+def json_strings(value: str) -> list[str]:
+    """Return the string values in a secret that is a JSON object, which a program may print without their keys."""
+    strings: list[str] = []
+
+    def collect(pairs: list[tuple[str, object]]) -> None:
+        for _, field in pairs:
+            strings.extend(each for each in (field if isinstance(field, list) else [field]) if isinstance(each, str))
+
+    with contextlib.suppress(ValueError, RecursionError):
+        json.loads(value, object_pairs_hook=collect)
+    return [string.encode(errors="replace").decode() for string in strings]  # JSON allows unpaired surrogates
+
+
 class Masker:
     """A filter that replaces secrets in a stream of bytes, however the stream is split into chunks.
 
@@ -86,6 +99,7 @@ class Masker:
 
 def main(program: str, *argv: str) -> None:
     values = [os.environ[name] for name in os.environ["FFD_SECRET_NAMES"].split(",")]
+    fields = [field for value in values for field in json_strings(value)]
     pipe, program_end = os.pipe()
     wakeup, wakeup_end = os.pipe()
     for fd in (pipe, wakeup_end):
@@ -100,7 +114,8 @@ def main(program: str, *argv: str) -> None:
         sys.exit(f"ffd: cannot start {program}: {error.strerror}")
     for number in GROUP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
-    code = _copy_until_exit(pid, pipe, wakeup, Masker(values))
+    # Some fields, such as a project's name, are legitimate in an output, so they are masked only in the log.
+    code = _copy_until_exit(pid, pipe, wakeup, Masker([*values, *fields]))
     _mask_file(os.environ["FFD_OUTPUT"], Masker(values, OUTPUT_MASK))
     if code < 0:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
