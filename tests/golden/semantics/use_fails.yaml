@@ -29,7 +29,7 @@ expected:
       1.100  will end as failed: train__load[0]#1 error: exit code 1
       1.100  train__load failed: error: exit code 1
       1.100  train__fit cancelled: fail-fast: train__load failed: exit code 1
-      1.100  train cancelled: fail-fast: train__load failed: exit code 1
+      1.100  train failed: train__load failed
       1.100  report cancelled: fail-fast: train__load failed: exit code 1
       1.100  repair is ready with 1 item
       1.100  repair[0]#1 admitted to n1
