@@ -124,6 +124,15 @@ def test_gang_that_waits_for_quota_keeps_no_nodes_idle() -> None:
     assert all(job.starts == [k * RUN // 2] for k, job in enumerate(cluster.jobs[2:50]))
 
 
+def test_hold_does_not_let_a_gang_jump_the_queue_of_its_own_project() -> None:
+    """The last job waits longer than `starvation_ms`, but only for gangs that were submitted before it."""
+    cluster = SharedCluster(pool(1), {}, Policy(overtakes_count=1), check=1)
+    large = [cluster.submit(0, Job("a", 6, run_ms=5 * HOUR, declared_ms=5 * HOUR + 1)) for _ in range(3)]
+    late = cluster.submit(1, Job("a", 4, declared_ms=31 * DAY))
+    cluster.run(DAY)
+    assert [job.starts for job in (*large, late)] == [[0], [5 * HOUR], [10 * HOUR], [15 * HOUR]]
+
+
 def test_old_backlog_does_not_take_the_share_of_a_newcomer() -> None:
     cluster = SharedCluster(pool(1), {})
     for k in range(400):

@@ -79,6 +79,8 @@ def update_holds(state: State) -> None:
             block = None  # Once it holds nodes, the gang keeps them.
         if any(_competes(state, older, ask, block) for older in holds.values()):
             continue
+        if hold is None and block is None and _waits_its_turn(state, candidate):
+            continue
         if unschedulable_reason(state, live.tenant, task) or is_outranked(state, lane, live.row.priority):
             hold = None
         elif hold is None or _is_outdated(state, hold, block):
@@ -139,8 +141,26 @@ def _competes(state: State, older: Hold, ask: Resources, block: QuotaBlock | Non
     """Return whether a gang waits for something that is already held: the quota `block`, or else nodes."""
     if block is not None:
         return block.resource in older.usage and any(level.path == block.tenant for level in older.tenant.chain())
+    return _could_use(state, older.reservation, ask)
+
+
+def _could_use(state: State, reservation: Reservation, ask: Resources) -> bool:
     nodes = state.capacity.nodes
-    return any(place.node in nodes and could_host(nodes[place.node].node, ask) for place in older.reservation.places)
+    return any(place.node in nodes and could_host(nodes[place.node].node, ask) for place in reservation.places)
+
+
+def _waits_its_turn(state: State, candidate: Candidate) -> bool:
+    """Return whether an earlier workflow of the same project has reserved nodes that the gang could use.
+
+    The gang is then not starving, because only a finite amount of work is earlier. A hold would let it jump the queue.
+    """
+    live, task = _task_of(state, candidate)
+    for shape, reservation in state.reservations.items():
+        owner = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+        is_earlier = owner is not None and owner.tenant is live.tenant and owner.row.id < live.row.id
+        if is_earlier and shape is not candidate.lane.kind.shape and _could_use(state, reservation, task.resources):
+            return True
+    return False
 
 
 def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
