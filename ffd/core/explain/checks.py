@@ -61,8 +61,8 @@ from ffd.core.scheduler.fit_index import Models
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, rounded_duration_text, time_until_text
 from ffd.core.scheduler.placement import find_places
-from ffd.core.scheduler.precedence import choose_victims_around_holds
 from ffd.core.scheduler.preemption import defer_preemption_until_ms, lends, may_preempt, patience_deadline_ms
+from ffd.core.scheduler.preemption_order import plan_preemption
 from ffd.core.scheduler.queue_order import Candidate, bonus_of, head_of, path_of
 from ffd.core.scheduler.queue_position import QueuePosition, ahead_of, ahead_text, current_entry
 from ffd.core.scheduler.retry_placement import exclude_suspect, suspect_text, suspect_to_avoid
@@ -73,6 +73,9 @@ from ffd.core.text import counted, duration_text, some
 
 MAX_LANES = 1_000  # maximum number of sub-queues (lanes) searched for the gang that will use a reservation
 MAX_ACTIVE_ATTEMPTS = 20_000  # with more active attempts than this, skip start estimates and victim searches
+WILL_PREEMPT = "it will preempt other gangs when its turn comes"
+VICTIMS_TOO_YOUNG = "not yet: some running gangs have not reached the minimum run time that protects them"
+NO_VICTIMS = "the running gangs are protected from it, are already stopping, or would not free enough resources"
 
 
 class CheckResults(NamedTuple):
@@ -526,15 +529,15 @@ class _Examination:
             return f"not yet: enough resources should become free within {duration_text(policy.patience_ms)}"
         candidate = candidate_of(state, self.lane, self.entry)
         is_dirty = state.ready_queue.is_dirty
-        victims = choose_victims_around_holds(state, candidate, self.live, self.domains, block, self.now_ms)
+        plan, text = plan_preemption(state, candidate, self.domains, block, self.now_ms), WILL_PREEMPT
+        if plan.found is None and plan.yields_to is None and next_unprotected_ms(state, self.now_ms):
+            later_ms = self.now_ms + policy.min_runtime_ms
+            plan, text = plan_preemption(state, candidate, self.domains, block, later_ms), VICTIMS_TOO_YOUNG
         state.ready_queue.is_dirty = is_dirty  # an explanation must not trigger a scheduling cycle
-        if victims is None and next_unprotected_ms(state, self.now_ms):
-            self.can_preempt_later = True
-            return "not yet: some running gangs have not reached the minimum run time that protects them"
-        if victims is None:
-            return "the gangs that it may preempt would not free enough resources or are about to end"
-        self.can_preempt_later = True
-        return "it will preempt other gangs when its turn comes"
+        self.can_preempt_later = plan != (None, None)
+        if plan.yields_to is not None:
+            return f"held back: preempting would delay {self.visibility.entry(state, plan.yields_to.entry)}"
+        return text if plan.found is not None else NO_VICTIMS
 
     def _why_no_victims(self) -> str:
         is_lent = any(lends(level, self.shape.asked) for level in self.tenant.chain())

@@ -29,6 +29,7 @@ from ffd.core.explain.checks import CheckResults, examine
 from ffd.core.model import AttemptId, Node
 from ffd.core.pages import WhatIfPage
 from ffd.core.quota.admission import allowed_models, check_gang
+from ffd.core.quota.tenant_rules import max_priority
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import BYTES, COUNTS, RESOURCES, parse_amount
 from ffd.core.scheduler.backfill import affinity_domains, fulfil, register_preemption
@@ -231,7 +232,7 @@ def _add_change(state: State, subject: PendingItem, changes: Changes, key: str, 
     if key.startswith("quota."):
         return changes._replace(quotas={**changes.quotas, **_quota(subject, key.removeprefix("quota."), value)})
     if key == "priority":
-        return changes._replace(priority=_number(key, value, 0, 1_000))
+        return changes._replace(priority=_number(key, value, 0, max_priority(subject.live.tenant)))
     if key == "nodes":
         return changes._replace(nodes=(*changes.nodes, *_nodes(state, task, value, len(changes.nodes))))
     if key == "uncordon":
@@ -454,7 +455,8 @@ def _priorities(state: State, subject: PendingItem) -> list[int]:
     """Return up to two priorities that would move the task ahead of other pending work in its project, lowest first."""
     branches = state.ready_queue.branches.get(subject.live.tenant.path, {}).values()
     levels = {-level for branch in branches if branch.lane is not None for level in branch.lane.levels}
-    return sorted(level + 1 for level in levels if subject.live.row.priority <= level < 1_000)[:2]
+    limit = max_priority(subject.live.tenant)
+    return sorted(level + 1 for level in levels if subject.live.row.priority <= level < limit)[:2]
 
 
 def _more_nodes(state: State, subject: PendingItem) -> Iterator[tuple[str, ...]]:

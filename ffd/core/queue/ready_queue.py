@@ -46,6 +46,8 @@ class ReadyQueue:
         preemption_deferred: Lanes that are expected to start soon, with the time at which to reconsider preemption.
         preemption_failed: Lanes that a quota blocks and that found nothing to preempt. Each value is the
             `ClusterCapacity.version` at the time of the search.
+        preemption_yielded: Lanes that did not preempt because they would have delayed a reservation. Each value is the
+            `stamp` at the time of the search.
         blocked_lanes: Lanes that the scheduler skips because they did not fit on the nodes that they may use.
         holds: The `scheduler.starvation.Hold` of each starving lane, longest wait first.
         rescued: The attempts that were started by a hold. Only a much higher priority can preempt them.
@@ -78,6 +80,7 @@ class ReadyQueue:
         self.preemption_checks: dict[Lane, None] = {}
         self.preemption_deferred: dict[Lane, int] = {}
         self.preemption_failed: dict[Lane, int] = {}
+        self.preemption_yielded: dict[Lane, int] = {}
         self.blocked_lanes: dict[Lane, None] = {}
         self.holds: dict[Lane, Any] = {}
         self.rescued: dict[AttemptId, None] = {}
@@ -177,7 +180,8 @@ class ReadyQueue:
         """Prepare the queue for a new scheduling cycle.
 
         Request another search for preemption victims for the gangs whose search was deferred until now. Do the same for
-        the gangs whose search failed, if capacity has been released since then.
+        the gangs whose search failed, if capacity has been released since then, and for those that yielded to a
+        reservation, if the queue has changed.
 
         Also make the cycle visit the gangs that are known not to fit but hold a reservation. This is needed because the
         cycle enforces a reservation only after it has reached that gang in the queue.
@@ -196,6 +200,11 @@ class ReadyQueue:
             if not self.journal.is_open:
                 self.preemption_deferred.pop(lane, None)
                 self.preemption_failed.pop(lane, None)
+            self.preemption_checks[lane] = None
+        for lane in [lane for lane, stamp in self.preemption_yielded.items() if stamp != self.stamp]:
+            if not self.journal.is_open:
+                del self.preemption_yielded[lane]
+                lane.kind.shape.failed_searches.clear()
             self.preemption_checks[lane] = None
         for lane in self.blocked_lanes:
             if lane.kind.shape in reserved and lane.branch.lane is lane:

@@ -36,6 +36,11 @@ def max_run_ms(tenant: Tenant) -> int:
     return limit_ms
 
 
+def capped_duration_ms(tenant: Tenant, duration_ms: int) -> int:
+    """Limit a duration estimate to the tenant's maximum run time. An unknown duration (0) stays unknown."""
+    return min(duration_ms, max_run_ms(tenant) or duration_ms)
+
+
 def run_timeout_ms(task: Task, attempt: Attempt) -> int:
     """Return how long an attempt may run, given its task's timeout and its project's limit. 0 means indefinitely."""
     own_ms, limit_ms = task.timeouts.run_ms, attempt.max_run_ms

@@ -60,9 +60,10 @@ from ffd.core.scheduler.late_reservations import expire_reservations, has_pendin
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
 from ffd.core.scheduler.parallel_preemption import next_preemptor, with_storage_key
 from ffd.core.scheduler.placement import find_places
-from ffd.core.scheduler.precedence import Obligations, choose_victims_around_holds, is_any_reserved_to_borrow
+from ffd.core.scheduler.precedence import Obligations, is_any_reserved_to_borrow
 from ffd.core.scheduler.preemption import defer_preemption_until_ms, patience_deadline_ms, safe_size
 from ffd.core.scheduler.preemption_budget import VictimSearchBudget
+from ffd.core.scheduler.preemption_order import delays_gang_ahead, plan_preemption
 from ffd.core.scheduler.proposal import Proposal
 from ffd.core.scheduler.queue_order import Candidate, Heads, close, head_of
 from ffd.core.scheduler.retry_placement import exclude_suspect, move_retry
@@ -275,9 +276,9 @@ class Cycle:
                 tenant = self._task_of(candidate)[0].tenant
                 max_replicas = safe_size(self._state, tenant, shape, len(reservation.places))
                 with self._without_expiring_nodes(candidate):
-                    proposal = self._try_admit(candidate, max_replicas)[0] or self._admit_on_reserved_nodes(
-                        candidate, reservation
-                    )
+                    proposal = self._try_admit(candidate, max_replicas)[0]
+                    if proposal is None or delays_gang_ahead(self._state, candidate, proposal.places, self._now_ms):
+                        proposal = self._admit_on_reserved_nodes(candidate, reservation) or proposal
             if proposal is not None:
                 return proposal
         return None
@@ -563,7 +564,9 @@ class Cycle:
             until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
         reservation = None
         if not until_ms:
-            reservation = choose_victims_around_holds(state, candidate, workflow, domains, block, self._now_ms)
+            reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
+            if yields_to is not None:
+                self._search_budget.record_yield(lane)
             until_ms = next_unprotected_ms(state, self._now_ms) if reservation is None else 0
         if reservation is None:
             if until_ms:

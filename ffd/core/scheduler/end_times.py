@@ -12,6 +12,7 @@ from __future__ import annotations
 from bisect import bisect_right, insort
 
 from ffd.core.model import AttemptId
+from ffd.core.quota.tenant_rules import run_timeout_ms
 from ffd.core.state.allocations import End
 from ffd.core.state.apply import State
 
@@ -71,5 +72,5 @@ def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
     if began_at_ms + duration_ms > now_ms:
         return began_at_ms + duration_ms
     overdue_at_ms = now_ms + max(MIN_OVERDUE_MS, (now_ms - began_at_ms) // OVERDUE_DIVISOR)
-    timeout_at_ms = began_at_ms + task.timeouts.run_ms
+    timeout_at_ms = began_at_ms + run_timeout_ms(task, running)
     return min(overdue_at_ms, timeout_at_ms) if timeout_at_ms > now_ms else overdue_at_ms

@@ -21,6 +21,7 @@ from ffd.core.queue.groups import (
     Entry,
     Shape,
 )
+from ffd.core.quota.tenant_rules import capped_duration_ms
 from ffd.core.scheduler.backfill import Reservation, reserve
 from ffd.core.scheduler.pending_item import time_until_text
 from ffd.core.spec import Task
@@ -31,13 +32,17 @@ from ffd.core.workflow.live import LiveWorkflow
 MAX_SEARCHES = 4  # Each new search excludes the nodes that expired too early for the previous result.
 
 
+def _duration_ms(state: State, live: LiveWorkflow, task: Task) -> int:
+    return capped_duration_ms(live.tenant, state.duration_estimates.duration_ms(live.series, task))
+
+
 @contextmanager
 def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
     """Temporarily mark the nodes that would expire before the task finishes as unschedulable.
 
     The context manager yields True if it excluded at least one node.
     """
-    duration_ms = state.duration_estimates.duration_ms(live.series, task)
+    duration_ms = _duration_ms(state, live, task)
     capacity = state.capacity
     too_early = [
         node_capacity
@@ -63,7 +68,7 @@ def reserve_before_expiry(
     if not state.capacity.expiring:
         return reserve(state, entry, shape, domains, models, now_ms)
     live = state.workflows[entry[ENTRY_WORKFLOW]]
-    duration_ms = state.duration_estimates.duration_ms(live.series, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]])
+    duration_ms = _duration_ms(state, live, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]])
     with state.capacity.trial() as trial:
         for _ in range(MAX_SEARCHES):
             reservation = reserve(state, entry, shape, domains, models, now_ms)

@@ -104,6 +104,11 @@ class VictimSearchBudget:
         if block is not None and self._uses_cache:
             self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
 
+    def record_yield(self, lane: Lane) -> None:
+        """Record that only a reservation keeps a gang from preempting, so that it tries again if the queue changes."""
+        if self._uses_cache:
+            self._state.ready_queue.preemption_yielded[lane] = self._state.ready_queue.stamp
+
     def postponed_lanes(self, news: Iterable[Lane]) -> dict[Lane, None]:
         """Return the groups of pending gangs (lanes) that got no search for preemption victims for lack of budget.
 

@@ -82,7 +82,7 @@ class DryRun:
             if is_small:
                 state.ready_queue.small.add(queue_key)
             if not is_dirty:
-                del state._dirty_items[row_key]
+                state._dirty_items.pop(row_key, None)
 
         self._undo.append(undo)
         state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)

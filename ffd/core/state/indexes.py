@@ -41,6 +41,7 @@ from ffd.core.queue.groups import (
 )
 from ffd.core.queue.ready_queue import ReadyQueue
 from ffd.core.quota.accounting import UsageLedger
+from ffd.core.quota.tenant_rules import capped_duration_ms, max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, TenantTree
 from ffd.core.spec import Resources
 from ffd.core.spec import Task as TaskSpec
@@ -358,6 +359,8 @@ class IndexedState(EligibilitySource):
         # Backfilled work must end on time, so prefer the enforced timeout to an estimate.
         if policy.backfill and policy.reservations_count:
             duration_ms = task.timeouts.run_ms or self.duration_estimates.queue_means(live.series).get(task.name, 0)
+            if self.tenancy.rules_count:
+                duration_ms = capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
         follows = live.row.id if task.gang.topology_with else 0
         project = live.tenant.path if self.is_fair else ""
         return self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project)
