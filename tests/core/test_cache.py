@@ -102,6 +102,7 @@ def test_every_task_field_is_hashed_or_explicitly_excluded() -> None:
         "allow_failure",
         "template",
         "approve",
+        "preemptible",
     }
     assert set(Task.__struct_fields__) == {*HASHED_FIELDS, *rendered, *indirect, *excluded}
 
