@@ -30,7 +30,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     preempt: str = "all"  # "reclaim" preempts to restore nominal quota, "all" also for priority, and "off" never
     patience_ms: int = 600_000  # do not preempt for a gang that is expected to start within this time anyway
     victims_count: int = 64  # maximum number of gangs stopped for one gang by priority or fair share; reclaim is exempt
-    max_grace_ms: int = 3_600_000  # upper limit on the grace period of a preempted gang
+    max_grace_ms: int = 3_600_000  # upper limit on the grace period of any task
     min_runtime_ms: int = 0  # do not preempt an attempt that has run for less than this
     fair_share_preemption: bool = False  # let a tenant with a low share preempt tenants that keep a higher share
     # A gang that is overtaken for this long gets nodes and quota set aside, whatever the queue order. 0 disables this.

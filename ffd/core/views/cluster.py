@@ -332,7 +332,8 @@ def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, 
     attempt, running, live = victim.attempt, victim.running, victim.live
     task = live.dag.tasks[attempt.task]
     began_at_ms = max(running.running_at_ms, running.saved_at_ms)
-    default_ms = task.checkpoint.grace_ms if task.checkpoint else state.limits.stop_grace_ms
+    own_ms = task.checkpoint.grace_ms if task.checkpoint else state.limits.stop_grace_ms
+    default_ms = min(own_ms, state.policy.max_grace_ms)
     return StopPage(
         workflow=live.row.handle,
         project=live.row.project,
