@@ -59,8 +59,10 @@ class StepContext:
         """Return how long the task may take to exit after SIGTERM before it is killed.
 
         A task with `checkpoint` settings has its own grace period. Other tasks use `limits.stop_grace_ms`.
+        `max_grace_ms` applies to every kind of stop, because a task that is already stopping cannot be preempted.
         """
-        return task.checkpoint.grace_ms if task.checkpoint else self.state.limits.stop_grace_ms
+        grace_ms = task.checkpoint.grace_ms if task.checkpoint else self.state.limits.stop_grace_ms
+        return min(grace_ms, self.state.policy.max_grace_ms)
 
     def answer(self, answer: Answer | FfdError | None) -> None:
         """Record the response to the current command or report. The daemon sends it after committing the changes."""
