@@ -15,8 +15,8 @@ rules:
     resources: [pods/log]
     verbs: [get]
   - apiGroups: [""]
-    resources: [resourcequotas] # without this rule, a waiting gang must create pods to find out whether it fits
-    verbs: [get]
+    resources: [resourcequotas] # lets ffd check that a gang fits before it creates pods or requests nodes
+    verbs: [get, list, watch]
   - apiGroups: [""]
     resources: [events] # lets `ffd why` explain pending pods
     verbs: [list, watch]

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from hashlib import sha256
 from typing import Any, TypeVar, get_args
 
+import anyio
 import msgspec
 
 from ffd.api.authz import permitted
@@ -34,6 +35,7 @@ from ffd.core.document.scalars import MAX_DURATION_MS
 from ffd.core.handlers.tenants import refuse_path
 from ffd.core.model import AttemptId, WorkflowState
 from ffd.core.pages import (
+    Check,
     DrainPage,
     Explain,
     HoldPage,
@@ -48,11 +50,12 @@ from ffd.core.pages import (
 from ffd.core.spec import Spec
 from ffd.core.text import some
 from ffd.core.views import public_events, workflows
-from ffd.errors import Refusal
+from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import ListQuery, Principal, is_within
 from ffd.protocol.shapes import Caller, EventBatch, WatchPage
 
 ALL = "*"
+OUTAGE_WAIT_S = 1.0  # how long `why` waits for a store that is known to be failing
 VERSIONS = (0, public_events.VERSION)  # event format versions: internal (0) and public
 STATES = get_args(WorkflowState)
 NodeCommand = TypeVar("NodeCommand", Cordon, Uncordon, Drain)
@@ -234,12 +237,24 @@ class Access(msgspec.Struct, frozen=True):
         return await self.engine.spec(await self.locate(ref, project))
 
     async def why(self, ref: str, project: str, task: str, item: int, what_if: Sequence[str] = ()) -> Explain:
-        """Explain the status of a workflow, task or task instance without revealing details of other tenants."""
+        """Explain the status of a workflow, task or task instance without revealing details of other tenants.
+
+        If an outage prevents the answer, the outage is the explanation, whether or not the workflow exists.
+        """
         for text in what_if:
             check_name(text, "what_if", self.limits)
-        projects = None if self.sees_all else frozenset(filter(self.may_use, await self.engine.projects()))
-        workflow = await self.locate(ref, project)
-        return await self.engine.why(workflow, check_name(task, "task", self.limits), max(item, -1), projects, what_if)
+        check_name(task, "task", self.limits)
+        check_name(ref, "ref", self.limits)
+        with anyio.move_on_after(OUTAGE_WAIT_S if (outage := self.engine.outage()) else None):
+            try:
+                projects = None if self.sees_all else frozenset(filter(self.may_use, await self.engine.projects()))
+                return await self.engine.why(await self.locate(ref, project), task, max(item, -1), projects, what_if)
+            except Unavailable:
+                if not (outage := self.engine.outage()):
+                    raise
+        check = Check(name="storage", verdict="wait", detail=outage)
+        headline = f"no tasks can start: {outage}"
+        return Explain(subject=ref, state="unknown", headline=headline, reason="storage", checks=(check,))
 
     async def control(self, kind: type[Control], ref: str, project: str, key: str, **arguments: Any) -> Done:
         """Send a command to the workflow `ref`, and return the result once it is stored.

@@ -65,6 +65,10 @@ class Engine(Protocol):
         """Execute a command, such as `Submit` or `Cancel`, and return its result once the result is stored durably."""
         ...
 
+    def outage(self) -> str:
+        """Return why the daemon can neither use its store nor refer clients to a leader, or "" if it can."""
+        ...
+
     async def identify(self, token: str) -> AttemptId:
         """Return the attempt that a task token belongs to.
 

@@ -202,6 +202,7 @@ class Waiting(msgspec.Struct, frozen=True, gc=False):
     duration_ms: int = 0  # estimated run time of each gang, or 0 if unknown
     pool: str = ""  # the node pool that should grow for these gangs, if the runtime has reported pools
     closed_nodes: tuple[str, ...] = ()  # the pool's nodes that ffd will not use, e.g. because of a quarantine
+    project: str = ""  # the project of these gangs, if the runtime has reported pools
 
 
 AnyEffect = Launch | Stop | Settled | CheckArtifacts | SetTimer | ClearTimers | Forget | Again

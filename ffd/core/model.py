@@ -187,6 +187,20 @@ class NodePool(msgspec.Struct, frozen=True):
     selector: dict[str, str]
 
 
+class RuntimeQuota(msgspec.Struct, frozen=True):
+    """A quota that the runtime enforces itself, such as a Kubernetes ResourceQuota. It limits the growth of node pools.
+
+    Attributes:
+        name: A description for messages, such as "the resource quota ml/gpus".
+        free: The unused amount of `replicas`, `gpu_count`, `cpu_millis` and `memory_bytes`. Others are unlimited.
+        projects: The projects that share the quota, or an empty set for all projects.
+    """
+
+    name: str
+    free: dict[str, int]
+    projects: frozenset[str] = frozenset()
+
+
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A tenant's quota for one resource, in the resource's unit (see `core.resources`).
 

@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core.model import AttemptId, Node, NodePool, Place, Timer
+from ffd.core.model import AttemptId, Node, NodePool, Place, RuntimeQuota, Timer
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -94,9 +94,10 @@ class InventoryReported(Report, frozen=True, gc=False):
 
 
 class NodePoolsReported(Report, frozen=True, gc=False):
-    """The node pools that can grow, in order of preference. The list replaces the previous one."""
+    """The node pools that can grow, in order of preference, and the runtime's quotas. Both replace the earlier ones."""
 
     pools: tuple[NodePool, ...]
+    quotas: tuple[RuntimeQuota, ...] = ()
 
 
 class TimerFired(Report, frozen=True, gc=False):

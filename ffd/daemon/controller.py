@@ -104,7 +104,8 @@ class Controller:
     """The pipeline that passes commands and reports to the core and writes the core's decisions to the store.
 
     The `release` callback executes a decision, e.g. by launching tasks. It is called with each decision, in order, once
-    the decision is durable.
+    the decision is durable. `on_silent_step` is called instead after a step with nothing to store, execute or answer.
+    Such a step can still change state that is kept only in memory, such as the node pools.
 
     Attributes:
         degraded: The reason why commits are failing, or "" during normal operation.
@@ -120,6 +121,7 @@ class Controller:
         inbox: Inbox,
         metrics: Metrics,
         release: Callable[[Decision, Batch | None], None],
+        on_silent_step: Callable[[], None] = lambda: None,
     ) -> None:
         self.state = state
         self.degraded = ""
@@ -131,6 +133,7 @@ class Controller:
         self._inbox = inbox
         self._metrics = metrics
         self._release = release
+        self._on_silent_step = on_silent_step
         self._batch_sizer = BatchSizer(parts.settings.limits.batch_count)
         self._backoff = Backoff(parts.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         self._unacknowledged: list[Prepared] = []  # unacknowledged decisions: at most one in flight and one queued
@@ -179,6 +182,7 @@ class Controller:
             if prepared is not None:
                 await self.hand_over(prepared)
             else:
+                self._on_silent_step()
                 await anyio.lowlevel.checkpoint()
 
     def _is_store_idle(self) -> bool:

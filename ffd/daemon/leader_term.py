@@ -105,6 +105,11 @@ class LeaderTerm:
         """The reason why the store does not confirm commits, so that reads must wait, or ""."""
         if self.commits.stepped == self.commits.durable:
             return ""
+        return self.store_problem
+
+    @property
+    def store_problem(self) -> str:
+        """The reason why reading from the store is likely to fail or hang, or ""."""
         return self.controller.outage or self._lease_guard.degraded
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
@@ -166,7 +171,7 @@ class LeaderTerm:
         self._artifact_checker = ArtifactChecker(runtime, self.inbox)
         self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
         self.controller = Controller(
-            parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch
+            parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch, self._refresh_demand
         )
         notify_demand = optional.demand_of(runtime)
         self.demand = Demand(parts, self.state, partial(self._notify_demand, notify_demand)) if notify_demand else None
@@ -265,12 +270,15 @@ class LeaderTerm:
 
     # ------------------------------------------------------------------------------------------- committed decisions
 
+    def _refresh_demand(self) -> None:
+        if self.demand is not None:
+            self.demand.stepped()
+
     def _dispatch(self, decision: Decision, batch: Batch | None) -> None:
         perform = self._effect_handlers
         for effect in decision.effects:
             perform[type(effect)](effect)
-        if self.demand is not None:
-            self.demand.stepped()
+        self._refresh_demand()
         if batch is not None:
             self.names.learn(batch.listings)
             self.reads.invalidate(batch.listings)

@@ -172,7 +172,8 @@ def headline(page: Explain) -> tuple[str, str, str]:
     link = "" if page.state in TERMINAL else "is in " if page.state == "backoff" else "is "
     position = "next in line" if page.position == 1 else f"number {page.position} in line"
     is_queued = page.position and all(check.verdict != "fail" for check in page.checks)
-    return f"{page.subject} {link}", state_label(page.state), rest + (f". It is {position}." if is_queued else "")
+    subject = f"the state of {page.subject}" if page.state == "unknown" else page.subject
+    return f"{subject} {link}", state_label(page.state), rest + (f". It is {position}." if is_queued else "")
 
 
 def has_log(cause: Cause) -> bool:
@@ -363,8 +364,10 @@ def used_by_others(node: NodePage) -> str:
 
 
 def gpus(node: NodePage) -> str:
-    """Format a node's used and total GPUs, e.g. `5/8 H100`. Return "" if the node has no GPUs."""
-    return f"{node.gpu_used_count}/{node.gpu_count} {node.gpu_type}".rstrip() if node.gpu_count else ""
+    """Format a node's used and total GPUs, e.g. `5/8 H100`, and its slices, e.g. `2/7 1g.5gb`. Return "" if none."""
+    whole = [f"{node.gpu_used_count}/{node.gpu_count} {node.gpu_type}".rstrip()] if node.gpu_count else []
+    slices = [f"{count - node.mig_free.get(name, 0)}/{count} {name}" for name, count in sorted(node.mig.items())]
+    return ", ".join([*whole, *slices])
 
 
 def free_gpus(free_millis: Sequence[int]) -> str:

@@ -324,6 +324,9 @@ class ScriptedEngine:
     async def spec(self, workflow: int) -> dict[str, Any]:
         return {"name": self.pages[workflow].name, "tasks": []}
 
+    def outage(self) -> str:
+        return ""
+
     async def why(
         self,
         workflow: int,

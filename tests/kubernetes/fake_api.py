@@ -104,7 +104,17 @@ UNSCHEDULABLE = {
     "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
     "message": "0/1 nodes are available: 1 Insufficient nvidia.com/gpu.",
 }  # fmt: skip
-COLLECTIONS = ("events", "persistentvolumes", "pods", "nodes", "workloads", "resourceflavors", "podgroups", "queues")
+COLLECTIONS = (
+    "events",
+    "persistentvolumes",
+    "pods",
+    "nodes",
+    "workloads",
+    "resourceflavors",
+    "podgroups",
+    "queues",
+    "resourcequotas",
+)
 
 
 class FakeApi:

@@ -21,7 +21,7 @@ from typing import Any, Self
 from ffd.core.cluster.node_capacity import NodeCapacity, could_host, mismatch_reason, without_others
 from ffd.core.cluster.request_mix import Mix
 from ffd.core.cluster.topology import Topology, domain_of
-from ffd.core.model import Node, NodePool, Place
+from ffd.core.model import Node, NodePool, Place, RuntimeQuota
 from ffd.core.policy import Policy
 from ffd.core.spec import Resources
 
@@ -65,6 +65,7 @@ class ClusterCapacity:
         "order",
         "policy",
         "pools",
+        "runtime_quotas",
         "topology",
         "unhealthy",
         "version",
@@ -86,6 +87,7 @@ class ClusterCapacity:
         self.memo: Any = None
         self.mix = Mix()
         self.pools: tuple[NodePool, ...] = ()  # the node pools that an autoscaler can grow
+        self.runtime_quotas: tuple[RuntimeQuota, ...] = ()
         self.feasibility_cache: dict[Hashable, str] = {}
         self._emptied: ClusterCapacity | None = None
         self._trials: list[Trial] = []

@@ -107,8 +107,11 @@ def recheck_feasibility(work: StepContext, cause: object) -> None:
 
 
 def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
-    work.state.capacity.pools = report.pools
-    recheck_feasibility(work, report)
+    capacity = work.state.capacity
+    capacity.runtime_quotas = report.quotas
+    if capacity.pools != report.pools:
+        capacity.pools = report.pools
+        recheck_feasibility(work, report)
 
 
 def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:

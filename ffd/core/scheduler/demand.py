@@ -5,7 +5,7 @@ gangs, because more nodes would not help the other two. Gangs of suspended workf
 counted.
 
 If the runtime has reported node pools, each gang is also assigned to the first pool that has room for all of it. With
-room for three more nodes, the demand in the example is one gang.
+room for three more nodes, the demand in the example is one gang. The gang must also fit in the runtime's own quotas.
 
 `daemon.demand` passes the result to runtimes that can add nodes.
 """
@@ -13,19 +13,23 @@ room for three more nodes, the demand in the example is one gang.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from fractions import Fraction
 from itertools import islice
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ffd.core.cluster.node_pools import PoolFit, members, part_of, pool_fits, room
 from ffd.core.effects import Waiting
+from ffd.core.model import RuntimeQuota
 from ffd.core.queue.groups import ENTRY_WORKFLOW, Entry, Lane, Shape, item_key
 from ffd.core.quota.admission import check_gang, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import amounts_on
 from ffd.core.scheduler.pending_item import PendingItem
 from ffd.core.scheduler.queue_order import head_of, in_order
+from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
 
@@ -51,6 +55,7 @@ class PoolRequest(NamedTuple):
     fit: PoolFit
     lane: Lane
     entries: list[Entry]
+    project: str
 
 
 def demand(state: State) -> tuple[Waiting, ...]:
@@ -73,8 +78,9 @@ def demand(state: State) -> tuple[Waiting, ...]:
                 lane.kind.duration_ms,
                 fit.pool.name,
                 closed[fit.pool.name],
+                project,
             )
-            for fit, lane, entries in _pool_requests(state)
+            for fit, lane, entries, project in _pool_requests(state)
         )
     groups, waiting = list(_pending_groups(state)), []
     with state.tenancy.trial():
@@ -92,9 +98,13 @@ def scale_up_text(state: State, pending: PendingItem) -> str:
     fits = pool_fits(state.capacity, task.resources, task.gang, task.gang.min_replicas or task.gang.replicas)
     if not fits:
         return ""
-    for fit, _, entries in _pool_requests(state):
+    for fit, _, entries, _ in _pool_requests(state):
         if (live.row.id, live.dag.vertices[pending.name].order, pending.number) in map(item_key, entries):
             return f"requested {counted(math.ceil(fit.nodes_count), 'node')} from the node pool {fit.pool.name}"
+    size = task.gang.min_replicas or task.gang.replicas
+    for quota in _quotas_of(state.capacity.runtime_quotas, live.row.project):
+        if not _admitted_count([quota], _usage(task.resources, size), 1):
+            return f"no nodes are requested yet: {quota.name} has no room for it"
     pools = some([fit.pool.name for fit in fits])
     return f"no nodes are requested yet: it would exceed the quota or the maximum size of the node pool {pools}"
 
@@ -121,25 +131,54 @@ def _pool_requests(state: State) -> list[PoolRequest]:
     capacity, groups = state.capacity, list(_pending_groups(state))
     existing = {pool.name: members(capacity, pool) for pool in capacity.pools}
     assigned = dict.fromkeys(existing, Fraction(0))  # nodes taken by earlier gangs
+    runtime_quotas = [replace(quota, free=dict(quota.free)) for quota in capacity.runtime_quotas]
     requests, parts_count = [], 0
     with state.tenancy.trial():
         for lane, tenant, entries in groups:
             shape = lane.kind.shape
-            size = shape.sizes()[-1]
+            size, project = (
+                shape.sizes()[-1],
+                state.workflows[entries[0][ENTRY_WORKFLOW]].row.project if entries else "",
+            )
+            quotas, usage = _quotas_of(runtime_quotas, project), _usage(shape.ask, size)
             for fit in pool_fits(capacity, shape.ask, shape.gang, size):
                 name, asked = fit.pool.name, amounts_on(shape.ask, size, (fit.pool.node.gpu_type,))
                 if not entries or assigned[name] >= fit.pool.max_nodes_count or check_quota(tenant, asked):
                     continue
                 most = min(len(entries), (room(fit, existing[name], shape.ask) - assigned[name]) // fit.nodes_count)
-                count = 0
+                most, count = _admitted_count(quotas, usage, most), 0
                 while count < most and parts_count < MAX_REQUESTED_PARTS and check_quota(tenant, asked) is None:
                     state.tenancy.charge(tenant, asked)
                     count, parts_count = count + 1, parts_count + fit.parts_count
                 if count:
                     assigned[name] += count * fit.nodes_count
-                    requests.append(PoolRequest(fit, lane, entries[:count]))
+                    requests.append(PoolRequest(fit, lane, entries[:count], project))
                     entries = entries[count:]
+                    for quota in quotas:
+                        for resource in quota.free:
+                            quota.free[resource] -= count * usage.get(resource, 0)
     return requests
+
+
+def _quotas_of(quotas: Sequence[RuntimeQuota], project: str) -> list[RuntimeQuota]:
+    return [quota for quota in quotas if not quota.projects or project in quota.projects]
+
+
+def _usage(ask: Resources, size: int) -> dict[str, int]:
+    """Return the amounts that a gang of `size` replicas takes from a `RuntimeQuota`, omitting zeros."""
+    one = {
+        "replicas": 1,
+        "gpu_count": ask.gpu_count,
+        "cpu_millis": ask.cpu_millis,
+        "memory_bytes": ask.held_memory_bytes,
+    }
+    return {resource: amount * size for resource, amount in one.items() if amount}
+
+
+def _admitted_count(quotas: list[RuntimeQuota], usage: dict[str, int], max_count: int) -> int:
+    """Return how many gangs with this usage, up to `max_count`, fit in all the quotas."""
+    counts = [free // usage[resource] for quota in quotas for resource, free in quota.free.items() if resource in usage]
+    return min([max_count, *counts])
 
 
 def _allowed_count(state: State, tenant: Tenant, shape: Shape, max_count: int) -> int:

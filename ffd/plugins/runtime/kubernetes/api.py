@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
@@ -32,6 +33,7 @@ CONFLICT_PAUSE_S = 0.02  # Initial delay after a routine error without `Retry-Af
 RETRY_AFTER_S, MAX_RETRY_AFTER_S = 1.0, 30.0
 MAX_ERROR_CHARS = 1_000
 READ_BUFFER_BYTES = 1 << 20  # Read buffer per stream, so that a briefly slow reader does not block the server.
+TLS_CONTEXT = re.compile(r" ssl:<[^>]*>")  # aiohttp puts the repr of a Python object in its error messages.
 UNAUTHENTICATED = "authentication to the Kubernetes API server failed"
 CREDENTIALS_HINT = "check the credentials in kubernetes.kubeconfig; the certificate or token may have expired"
 
@@ -129,7 +131,8 @@ class Api:
         if isinstance(error, aiohttp.ClientSSLError):  # The kubeconfig may have a new CA or client certificate.
             with suppress(PluginError):
                 await self._access.renew()
-        return Unavailable(f"the Kubernetes API server is not responding: {str(error) or type(error).__name__}")
+        reason = TLS_CONTEXT.sub("", str(error)) or type(error).__name__
+        return Unavailable(f"the Kubernetes API server is not responding: {reason}")
 
     @asynccontextmanager
     async def stream(self, path: str, params: dict[str, str], silence_s: float) -> AsyncIterator[AsyncIterator[bytes]]:

@@ -6,10 +6,11 @@ import re
 
 from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins.runtime.kubernetes.api import Refused
-from ffd.plugins.runtime.kubernetes.error_policy import action_for
+from ffd.plugins.runtime.kubernetes.error_policy import DENIED_BY_POLICY, action_for
 from ffd.plugins.runtime.kubernetes.nodes import quantity
 
 PERMISSIONS_HINT = "apply the manifests in config/kubernetes to grant ffd the required permissions"
+POLICY_HINT = "change the admission policy or the pod, so that the policy allows the request"
 QUOTA = re.compile(r"exceeded quota: (?P<name>[^,]+), requested: (?P<asked>.+), used: .+, limited: (?P<most>.+)")
 
 
@@ -49,7 +50,8 @@ def parse_resources(text: str) -> dict[str, str]:
 
 
 def permission_error(error: Refused) -> PluginError:
-    return PluginError(f"Kubernetes denied a request from ffd: {error.message}", hint=PERMISSIONS_HINT)
+    hint = POLICY_HINT if re.search(DENIED_BY_POLICY, error.message) else PERMISSIONS_HINT
+    return PluginError(f"Kubernetes denied a request from ffd: {error.message}", hint=hint)
 
 
 def as_retryable(error: FfdError | Refused) -> Unavailable:

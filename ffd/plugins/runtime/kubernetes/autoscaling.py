@@ -9,7 +9,8 @@ chosen their nodes. For a pending gang of 2 x 8 GPUs, the steps are:
 4. The gang's pods preempt the placeholders, which have a lower priority. ffd also deletes them.
 
 Placeholders have their own namespace, so they use none of the tasks' ResourceQuota and get no sidecars. Their names are
-derived from their spec, so repeating a request or changing the leader creates no duplicates.
+derived from their spec, so repeating a request or changing the leader creates no duplicates. `namespace_quotas` tells
+the core how much of that quota is left.
 """
 
 from __future__ import annotations
@@ -28,9 +29,11 @@ from ffd.core.effects import Waiting
 from ffd.core.reports import AnyReport, NodePoolsReported
 from ffd.errors import FfdError
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes.namespace_quotas import NamespaceQuotas
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
 from ffd.plugins.runtime.kubernetes.objects import Pod, quantity
 from ffd.plugins.runtime.kubernetes.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes.pod_client import Pods
 from ffd.plugins.runtime.kubernetes.pod_spec import (
     DO_NOT_DISRUPT,
     PLACEHOLDER,
@@ -107,12 +110,14 @@ class Placeholders:
         nodes: Nodes,
         report: Callable[[AnyReport], None],
         awaited_nodes: Callable[[], Collection[str]],
+        pods: Pods,
     ) -> None:
         self._api = api
         self._settings = settings
         self._nodes = nodes
         self._report = report
         self._awaited_nodes = awaited_nodes
+        self._quotas = NamespaceQuotas(api, settings, pods)
         self._path = placeholders_path(settings)
         self._pods: dict[str, Pod] = {}  # The existing placeholders, by name.
         self._manifests: dict[str, Json] = {}  # This and the next two attributes are keyed by name prefix.
@@ -124,6 +129,7 @@ class Placeholders:
 
     def set_demand(self, demand: tuple[Waiting, ...]) -> None:
         self._manifests, self._wanted, self._closed_nodes = {}, Counter(), set()
+        self._quotas.add_projects(waiting.project for waiting in demand)
         for waiting in demand:
             try:
                 pod = placeholder_pod(self._settings, waiting) if waiting.pool else None
@@ -138,10 +144,12 @@ class Placeholders:
         """Report the node pools, and create and delete placeholders, until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(watch_optional(self._reflector, f"cannot watch the placeholder pods ({HINT})"))
-            pools, ready_s = None, time.monotonic() + SETTLE_S
+            report, ready_s = None, time.monotonic() + SETTLE_S
             while True:
-                if pools != (pools := self._nodes.pools()):
-                    self._report(NodePoolsReported(pools))
+                for watch in self._quotas.new_watches():
+                    group.create_task(watch)
+                if report != (report := NodePoolsReported(self._nodes.pools(), self._quotas.all())):
+                    self._report(report)
                 if self._reflector.is_synced.is_set() and time.monotonic() >= ready_s:
                     await self._reconcile()
                 await asyncio.sleep(INTERVAL_S)

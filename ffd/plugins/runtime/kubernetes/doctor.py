@@ -81,7 +81,8 @@ async def check_cluster(settings: KubernetesSettings, projects: tuple[str, ...] 
         if (expiry_s := token_expiry_s(access)) is not None:
             detail = f"the kubeconfig's token expires on {time.strftime('%Y-%m-%d %H:%M UTC', time.gmtime(expiry_s))}"
             is_soon = expiry_s - time.time() < TOKEN_WARNING_S
-            findings.append(Finding("token", "warn" if is_soon else "ok", detail, "write a new token to the file"))
+            hint = "write a new token to the file" if is_soon else ""
+            findings.append(Finding("token", "warn" if is_soon else "ok", detail, hint))
         namespaces = (pods.namespace,) if pods.namespace else _tenant_namespaces(pods, projects)
         findings.append(
             await (
@@ -211,6 +212,12 @@ async def _check_details(api: Api, settings: KubernetesSettings, namespaces: tup
             f"ffd lacks permission to watch events in {', '.join(denied)}, so `ffd why` omits mount and network errors"
         )
         findings.append(Finding("events", "warn", detail, REAPPLY_HINT))
+    scaled = usable if settings.pools else []
+    if denied := [
+        namespace for namespace in scaled if not await _is_allowed(api, "watch", "resourcequotas", namespace)
+    ]:
+        detail = f"ffd lacks permission to watch resourcequotas in {', '.join(denied)}, so autoscaling ignores them"
+        findings.append(Finding("quotas", "warn", detail, REAPPLY_HINT))
     has_claims = settings.claims or settings.run_claim or settings.checkpoint_claim
     if has_claims and not await _is_allowed(api, "watch", "persistentvolumes", ""):
         detail = "ffd lacks permission to watch persistentvolumes, so it may choose nodes that cannot mount a volume"

@@ -176,7 +176,7 @@ class KubernetesRuntime:
                     self._spawn(reflector.run())
                 self._spawn(self._nodes.watch_foreign_pods())
                 self._spawn(self._nodes.watch_volumes())
-                self._placeholders = Placeholders(api, settings, self._nodes, self._report, self._awaited_nodes)
+                self._placeholders = Placeholders(api, settings, self._nodes, self._report, self._awaited_nodes, pods)
                 if settings.pools:
                     self._spawn(self._placeholders.run())
             await self._wait_for_sync()
