@@ -14,15 +14,20 @@ from ffd.errors import Refusal
 MAX_REPORT_ROWS = 10_000
 
 
-async def usage(access: Access, since_at_ms: int, by: Sequence[str]) -> UsageReport:
-    """Report the GPU time used since `since_at_ms`, grouped by the dimensions `by`, or by project if there are none."""
+async def usage(access: Access, since_at_ms: int, by: Sequence[str], project: str = "") -> UsageReport:
+    """Report the GPU time used since `since_at_ms`, grouped by the dimensions `by`, or by project if there are none.
+
+    If `project` is given, report only that project and its sub-projects.
+    """
     for name in by:
         if name not in DIMENSIONS:
             raise Refusal(f"cannot group usage by {name[:40]!r}", field="by", hint=f"use {', '.join(DIMENSIONS)}")
     if since_at_ms < 0:
         raise Refusal(f"since_at_ms must be 0 or more, got {since_at_ms}", field="since_at_ms")
+    scope = f"{access.check_project(project)}/" if project else ""
     report = await access.engine.usage(since_at_ms)
-    rows = grouped((row for row in report.rows if access.may_use(row.project)), frozenset(by or ("project",)))
+    selected = (row for row in report.rows if access.may_use(row.project) and f"{row.project}/".startswith(scope))
+    rows = grouped(selected, frozenset(by or ("project",)))
     if len(rows) > MAX_REPORT_ROWS:
         hint = "choose a shorter period, or group by fewer dimensions"
         raise Refusal(f"the report has {len(rows)} rows, but the limit is {MAX_REPORT_ROWS}", code="limit", hint=hint)

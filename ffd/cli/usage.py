@@ -56,11 +56,13 @@ FORMULA_STARTS = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
 def usage(session: Session, since_at_ms: int, by: str, form: str) -> None:
     """Report the GPU-hours that were used, and lost to preemption and failure.
 
-    The report covers your projects and includes running tasks. Lost hours are part of the used hours. The start of the
-    period is rounded down to a whole hour, or to a block of 30 days for old data.
+    The report covers your projects, or only the one given with --project, and includes running tasks. Lost hours are
+    part of the used hours. The start of the period is rounded down to a whole hour, or to a block of 30 days for old
+    data.
     """
     dimensions = list(dict.fromkeys(name.strip() for name in by.split(",")))
-    report = session.read(lambda client: client.usage(since_at_ms, by=dimensions))
+    project = session.flags.get("project", "")  # a default project from the configuration does not narrow the report
+    report = session.read(lambda client: client.usage(since_at_ms, by=dimensions, project=project))
     if form == "json":
         output.write(output.encode(report, indent=2) + "\n")
         return

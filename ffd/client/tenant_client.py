@@ -44,9 +44,12 @@ class TenantCalls:
         reply = await self._connection.call(ClusterStub, "Shares", pb.SharesRequest())
         return [from_proto(SharePage, page) for page in reply.shares]
 
-    async def usage(self, since_at_ms: int = 0, *, by: Sequence[str] = ("project",)) -> UsageReport:
-        """Report the GPU-hours of your projects since a time, grouped by any of `project`, `user` and `model`."""
-        request = pb.UsageRequest(since_at_ms=since_at_ms, by=by)
+    async def usage(self, since_at_ms: int = 0, *, by: Sequence[str] = ("project",), project: str = "") -> UsageReport:
+        """Report the GPU-hours of your projects since a time, grouped by any of `project`, `user` and `model`.
+
+        If `project` is given, report only that project and its sub-projects.
+        """
+        request = pb.UsageRequest(since_at_ms=since_at_ms, by=by, project=project)
         return from_proto(UsageReport, await self._connection.call(ClusterStub, "Usage", request))
 
     async def set_tenant(

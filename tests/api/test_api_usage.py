@@ -33,6 +33,10 @@ async def test_usage_covers_only_the_callers_projects(tmp_path: Path) -> None:
         total = UsagePage(user="ann", gpu_hours=3.5, failed_gpu_hours=1.0)
         assert await client.usage(7, by=["user"]) == UsageReport(since_at_ms=7, until_at_ms=99, rows=(total,))
         assert [row.project for row in (await client.usage(by=[])).rows] == ["team/a", "team/b"]
+        assert [row.project for row in (await client.usage(project="team/a")).rows] == ["team/a"]
+        with pytest.raises(Refusal) as refused:
+            await client.usage(project="other")
+        assert refused.value.code == "forbidden"
         with pytest.raises(Refusal, match="cannot group usage by 'colour'"):
             await client.usage(by=["colour"])
 

@@ -44,6 +44,7 @@ class Scope(Query):
 class GetUsage(Query):
     since_at_ms: Int = 0
     by: tuple[str, ...] = ()
+    project: str = ""
 
 
 class ListWorkflows(Scope):
