@@ -20,6 +20,7 @@ from ffd.core.reports import InventoryReported, Recovered
 from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.core.storage_format import FORMAT
+from ffd.core.views.usage import usage_report
 from ffd.daemon.fsck import check
 from ffd.plugins.ports import Batch, Lease, ListQuery, Store
 from ffd.plugins.store.lease import Claim
@@ -226,3 +227,26 @@ def test_first_commit_upgrades_format_2_without_rewriting_rows(tmp_path: Path) -
 
     asyncio.run(job())
     assert format_of(tmp_path) == FORMAT
+
+
+def test_format_4_stores_tenant_rules_usage_and_scheduled_drains(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 4)) as store:
+            assert await check(store) == []
+            rows = (await store.load(None)).rows
+            assert {"usage", "run-time"} <= {name.partition("/")[0] for name in rows.meta}
+            state = State.load(rows)
+            research = state.tenancy.nodes["research"].row
+            assert (research.max_priority, research.max_run_ms, research.user_fair_share) == (600, 86_400_000, True)
+            assert state.health.mark("node-0001").planned_drain is not None
+            (live,) = state.workflows.values()
+            assert live.row.user_tenant.startswith("research/@") and not live.dag.tasks["train"].preemptible
+            running, cancelled = live.tasks["train"].items
+            assert (running.state, cancelled.state, cancelled.cause.kind) == ("running", "failed", "item-cancelled")
+            (used,) = usage_report(state, 0, running.since_at_ms).rows
+            assert (used.project, used.model) == ("research", "H100") and 0 < used.failed_gpu_hours < used.gpu_hours
+            ended = await store.list_workflows(ListQuery())
+            assert {listing.name: listing.state for listing in ended}["sweep"] == "succeeded"
+
+    asyncio.run(job())
+    assert format_of(tmp_path) == 4
