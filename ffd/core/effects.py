@@ -43,6 +43,7 @@ class Artifact(msgspec.Struct, frozen=True, gc=False):
     size: int
     sha256: str  # empty if no checksum was recorded
     may_be_missing: bool = False  # as an input, it is verified only if it still exists
+    is_literal: bool = False  # the task names the path literally, so it is verified only if it is a regular file
 
 
 class Effect(msgspec.Struct, frozen=True, tag=True, gc=False):

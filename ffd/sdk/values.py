@@ -15,6 +15,9 @@ MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's
 MAX_METRICS_COUNT = 64
 SECRET_MASK = "***SECRET***"  # the daemon discards an output with this value, and records a warning
 MIN_SECRET_CHARS = 6  # shorter secrets occur in ordinary text too often to be detected
+# A short word counts as a secret in an output only as a value of its own. Must match `mask_secrets`.
+ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
+WORD_AS_VALUE = r"""(?:^|[:="'])\s*%s(?![\w/.-])"""
 _INT_BOUND = 1 << 63
 
 
@@ -112,7 +115,11 @@ def encode_output(value: Any, what: str) -> str:
 
 def mask_output(text: str) -> str:
     """Replace an encoded output by `SECRET_MASK` if it contains one of the task's secrets."""
-    return text if hide_secrets(text) == text else json.dumps(SECRET_MASK)
+    for secret in _secrets().values():
+        is_harmless = re.fullmatch(ORDINARY_WORD, secret) and not re.search(WORD_AS_VALUE % secret, text)
+        if not is_harmless and _replace_in_strings(text, secret, SECRET_MASK) != text:
+            return json.dumps(SECRET_MASK)
+    return text
 
 
 def encode_object(value: object, what: str) -> str:
@@ -145,6 +152,8 @@ def check_progress(step: object, total: object, metrics: dict[str, object]) -> P
             code="limit",
             field="MAX_METRICS_COUNT",
         )
+    for secret in _secrets().values() if metrics else ():
+        metrics = {name.replace(secret, "***"): value for name, value in metrics.items()}
     numbers = {name: _to_float(value, f"metric {name}") for name, value in metrics.items()}
     values = {name: number if math.isfinite(number) else str(number) for name, number in numbers.items()}
     return Progress(_to_count(step, "step"), None if total is None else _to_count(total, "total"), values)

@@ -191,6 +191,8 @@ class Ledger:
         failed = [name for name in self._failed(e.workflow) if not self._is_failure_allowed(e.workflow, name)]
         if not outcome and self._round[e.workflow] > 1:  # a retry of one task can leave cancelled tasks in place
             failed += [key[1] for key, state in self._finished.items() if key[0] == e.workflow and state == "cancelled"]
+            if e.cause and e.cause.kind == "rejected":  # a retry can skip a rejected task, but not undo the rejection
+                failed.append(e.cause.task)
         if not outcome and (e.state == "failed") != bool(failed):
             yield f"S10 workflow {e.workflow} ended as {e.state}, but its list of fatal task failures is {failed}"
         if e.state == "failed" and (e.cause is None or not (e.cause.task or e.cause.kind == "workflow-timeout")):

@@ -16,9 +16,9 @@ from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 from ffd.core.limits import Limits
 from ffd.core.spec import Resources, Task
 from ffd.core.workflow.outputs import SECRET_MASK, read_outputs
-from ffd.plugins.runtime.local.mask_secrets import Masker
+from ffd.plugins.runtime.local.mask_secrets import Masker, mask_outputs
 from ffd.plugins.runtime.local.secret_files import read_secret, secret_warning
-from ffd.sdk.values import encode_object, encode_output, hide_secrets, restore_secrets
+from ffd.sdk.values import check_progress, encode_object, encode_output, hide_secrets, restore_secrets
 from ffd.testing.conformance.runtime import Wish, opened
 
 VALUE = 'it\'s/a "töken"\\42'
@@ -146,3 +146,33 @@ async def test_fields_of_a_json_secret_are_masked_in_the_log(world: LocalWorld) 
     script = 'echo "password: hunter22"; exit 1'
     exited = await run(world, launch_of(A, script=script, secrets=SECRETS))
     assert exited.tail == "password: ***"
+
+
+@pytest.mark.parametrize(
+    ("secret", "value", "is_kept"),
+    [
+        ("research", "/data/research/x", True),
+        ("research", "research-v2", True),
+        ("research", "the research set", True),
+        ("research", "research", False),
+        ("research", "db://me:research@host", False),
+        ("research", "password = research", False),
+        ("research1", "/data/research1/x", False),
+        ("reSearch", "/data/reSearch/x", False),
+        ("researching", "/data/researching/x", False),
+    ],
+)
+def test_output_may_contain_a_secret_that_is_an_ordinary_word(
+    monkeypatch: pytest.MonkeyPatch, secret: str, value: str, is_kept: bool
+) -> None:
+    monkeypatch.setenv("FFD_SECRET_NAMES", "KEY")
+    monkeypatch.setenv("KEY", secret)
+    assert json.loads(encode_output(value, "output n")) == (value if is_kept else SECRET_MASK)
+    masked = value if is_kept else value.replace(secret, SECRET_MASK)
+    assert mask_outputs(f"n={value}\n".encode(), [secret]).decode() == f"n={masked}\n"
+
+
+def test_secret_is_masked_in_the_name_of_a_metric(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FFD_SECRET_NAMES", "KEY")
+    monkeypatch.setenv("KEY", VALUE)
+    assert check_progress(1, 2, {f"calls/{VALUE}": 3, "loss": 0.5}) == (1, 2, {"calls/***": 3, "loss": 0.5})

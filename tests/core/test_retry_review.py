@@ -208,6 +208,20 @@ def test_only_an_approver_can_undo_a_rejection_by_skipping_the_gate(given: dict[
     assert retry(cluster, SHIP, by="lead", task="review", may_lose=True) == ["deploy", "stage"]
 
 
+@pytest.mark.parametrize("given", [{"ask": False}, {"parts": []}, {"base": "none"}])
+@pytest.mark.parametrize(("allowed", "state"), [("false", "failed"), ("true", "succeeded")])
+def test_skipping_a_rejected_gate_keeps_the_workflow_state(given: dict[str, Any], allowed: str, state: str) -> None:
+    text = SHIP.replace("build: {", "build: {when: params.base != 'none', ")
+    text = text.replace("review: {approve", f"review: {{needs: [build], allow_failure: {allowed}, approve")
+    cluster = ended(text, {})
+    decide(cluster, reject=True)
+    assert cluster.states()[""] == state
+    assert retry(cluster, text, by="me", given=given, may_lose=True) == []
+    assert cluster.states()[""] == state
+    retry(cluster, text, by="lead", task="build", may_lose=True)
+    assert cluster.states()[""] == "succeeded"
+
+
 def test_a_rejection_outlives_a_cancelled_request_and_ends_with_an_approval() -> None:
     cluster = ended(SHIP, {})
     decide(cluster, reject=True)

@@ -166,3 +166,71 @@ def test_cleanup_runs_if_the_artifact_is_gone_but_not_if_it_changed(here: Direct
     workflow = here.runner.portal.call(here.runner.client.submit_one, submission).workflow
     assert here.runner.results(str(workflow)).state == state
     assert here.model.exists() == (state == "failed")
+
+
+@pytest.mark.parametrize(("first", "second"), [("out", "out/m.bin"), ("out/m.bin", "out")])
+def test_second_run_cannot_write_inside_or_around_a_path_in_use(here: Directory, first: str, second: str) -> None:
+    os.mkfifo(here.path / "go")
+    script = 'mkdir -p out; echo "${{ params.data }}" > out/m.bin'
+    workflow = here.submit(train={"run": f"{script}; cat go", "artifacts": {"model": {"path": first}}})
+    with (here.path / "go").open("w"):
+        refused = here.run("junk", train={"run": script, "artifacts": {"model": {"path": second}}})
+        neighbor = here.run(train=TRAIN | {"artifacts": {"model": {"path": f"{first}2"}}})
+    assert f"writes an artifact that overlaps {here.path / second}; " in refused.causes["train"]
+    assert [neighbor.state, here.runner.results(workflow).state] == ["succeeded"] * 2
+    assert (here.path / "out/m.bin").read_text() == "good\n"
+
+
+def test_tasks_of_one_workflow_can_fill_a_directory_together(here: Directory) -> None:
+    os.mkfifo(here.path / "go")
+    (here.path / "out").mkdir()
+    parts = TRAIN | {"foreach": ["a", "b"], "artifacts": {"model": {"path": "out/${{ item }}"}}}
+    whole = {"run": "cat go", "artifacts": {"all": {"path": "out"}}}
+    assert here.run(whole=whole, parts=parts, done={"needs": ["parts"], "run": ": > go"}).state == "succeeded"
+
+
+@pytest.mark.parametrize("form", ["relative", "absolute", "env", "behind a gate"])
+def test_literal_path_of_a_dependency_is_verified(here: Directory, runner: Runner, form: str) -> None:
+    read = {
+        "absolute": {"command": ["cat", str(here.model)]},
+        "env": {"run": 'cat "$M"', "env": {"M": "./model.bin"}},
+    }.get(form, {"run": "cat model.bin"})
+    gate = "gate" if form == "behind a gate" else "read"
+    tasks = {"gate": {"run": "true", "needs": ["train"]}, "read": read | {"needs": ["train", "gate"]}}
+    workflow = here.pause_at(gate, train=TRAIN, **tasks)
+    here.model.write_text("evil\n")
+    assert f"{here.model} has changed" in here.resume(workflow, gate).causes["read"]
+    runner.portal.call(runner.client.retry, workflow)
+    runner.approve(workflow, gate)
+    assert (runner.results(workflow).state, here.model.read_text()) == ("succeeded", "good\n")
+
+
+APPEND = {"needs": ["train"], "run": "echo more >> model.bin"}
+
+
+@pytest.mark.parametrize(
+    "tasks",
+    [
+        {"edit": APPEND, "read": {"needs": ["train", "edit"], "run": "cat model.bin"}},
+        {"one": APPEND, "other": APPEND},
+        {"edit": APPEND | {"foreach": [1, 2], "max_parallel": 1}},
+        {
+            "edit": APPEND
+            | {"run": "echo >> model.bin; [ $(wc -l < model.bin) = 3 ]", "retry": {"max": 1, "backoff": "1ms"}}
+        },
+    ],
+    ids=["in between", "siblings", "items", "retry"],
+)
+def test_workflow_can_change_its_own_artifact_by_a_literal_path(here: Directory, tasks: dict[str, Any]) -> None:
+    assert here.run(train=TRAIN, **tasks).state == "succeeded"
+
+
+def test_later_task_can_edit_an_earlier_tasks_file_in_every_run(here: Directory) -> None:
+    write = {"files": {"conf": "lr 1"}, "run": "true"}
+    edit = {"needs": ["write"], "run": 'printf 0 >> conf; echo "v=$(cat conf)" >> "$FFD_OUTPUT"'}
+    for _ in range(2):
+        assert here.run(write=write, edit=READ | edit).tasks["edit"] == ("succeeded", {"v": "lr 10"})
+    assert here.run(unrelated={"run": "sleep 0.02"}).state == "succeeded"  # file timestamps are coarse
+    (here.path / "conf").write_text("mine")
+    assert "already exists with different content" in here.run(write=write).causes["write"]
+    assert (here.path / "conf").read_text() == "mine"

@@ -29,6 +29,7 @@ from ffd.core.model import (
     Workflow,
 )
 from ffd.core.spec import Need, Retry
+from ffd.core.workflow.approval_gates import skipped_rejection
 from ffd.core.workflow.dag import is_met
 from ffd.core.workflow.expr_context import evaluate_when, fan_out
 from ffd.core.workflow.input_artifacts import duplicate_path_error
@@ -425,7 +426,7 @@ def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
     row = live.row
     if live.main_left or row.state in TERMINAL:
         return
-    state, cause = _result(row)
+    state, cause = _result(live)
     if live.dag.finally_names and not row.finalizing:
         work.emit(ev.WorkflowFinalizing(row.id, state, cause))
     elif live.finally_left == 0:
@@ -448,12 +449,14 @@ def finalize(work: StepContext, event: ev.WorkflowFinalizing) -> None:
     _end_if_complete(work, live)
 
 
-def _result(row: Workflow) -> tuple[Outcome, Cause | None]:
+def _result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
     """Return the final state of a workflow and the cause of any failure or cancellation.
 
     An aborted workflow ends as failed or cancelled, depending on why it was aborted. Any other workflow succeeds unless
-    a task without `allow_failure` failed.
+    a task without `allow_failure` failed, or was rejected and then skipped by a manual retry.
     """
+    row = live.row
     if row.verdict:
         return row.verdict, row.cause
-    return ("failed", row.cause) if row.cause else ("succeeded", None)
+    cause = row.cause or (skipped_rejection(live) if row.round else None)
+    return ("failed", cause) if cause else ("succeeded", None)

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 
+from msgspec.structs import replace
+
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cache.cache_key import render_task
@@ -23,6 +25,7 @@ from ffd.core.spec import Retry, Task
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.expr_context import ExprContext
 from ffd.core.workflow.input_artifacts import input_artifacts, upstream_artifact_names
+from ffd.core.workflow.literal_inputs import literal_inputs
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.path_claims import claims_of, secret_path_error
 from ffd.core.workflow.subworkflows import run_subdir
@@ -138,7 +141,7 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
     shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
     argv, with_, env, files, workdir, checkpoint_path = render_task(live, live_task, attempt.item, shared)
     texts = [argv, with_, env, files, workdir, checkpoint_path]
-    return effects.Launch(
+    request = effects.Launch(
         attempt,
         live.handle,
         live.row.project,
@@ -170,6 +173,9 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
     )
+    if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):
+        return replace(request, inputs=(*request.inputs, *literal))
+    return request
 
 
 def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
@@ -211,7 +217,8 @@ def recovered(work: StepContext, report: Recovered) -> None:
         work.emit(ev.NodesChanged(work.state.nodes))
     for attempt, running, live in work.state.active_attempts():
         item = live.tasks[attempt.task].items[attempt.item]
-        if (vertex := live.tasks[attempt.task].vertex).has_expressions or vertex.spec.env or vertex.spec.files:
+        vertex = live.tasks[attempt.task].vertex
+        if vertex.has_expressions or vertex.spec.env or vertex.spec.files or vertex.spec.needs:
             with contextlib.suppress(ExprError):
                 work.state.path_claims.hold(attempt, claims_of(build_launch_request(work, attempt)))
         _resend_effects(work, attempt, item, running, live)

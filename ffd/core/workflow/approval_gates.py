@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from ffd.core.model import Cause
 from ffd.core.spec import Task
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveWorkflow
@@ -32,6 +33,15 @@ def outdated_approvals(live: LiveWorkflow, dag: Dag, changed: Iterable[str]) -> 
     _add_protecting(dag, affected)
     gates = (name for name, task in dag.tasks.items() if task.approve and name in affected and name in live.tasks)
     return [name for name in gates if live.tasks[name].row.approval is not None]
+
+
+def skipped_rejection(live: LiveWorkflow) -> Cause | None:
+    """Return why a workflow whose tasks have ended must fail, if a retry skipped a gate whose rejection still holds."""
+    for name, task in live.tasks.items():
+        if task.row.was_rejected and task.vertex.spec.approve and not live.dag.is_failure_allowed(name):
+            message = "rejected earlier and not approved since; retry with params that let it ask for approval again"
+            return Cause("rejected", message, task=name)
+    return None
 
 
 def weakened_gates(old: Dag, new: Dag) -> list[str]:

@@ -8,6 +8,9 @@ path only if they agree on its content:
     reads an artifact there         other readers
     has one of its `files` there    attempts that were given the same content
 
+The same applies if one artifact is inside the other, such as `out/model.bin` and `out`, but only between workflows.
+Within one workflow, tasks may fill a directory together, or write into a directory that they read.
+
 An attempt whose claim conflicts fails before it starts, so the attempt that came first loses no work. The claims are
 not stored. After a restart, they are derived again from the launch requests of the active attempts.
 
@@ -18,6 +21,7 @@ through a symlink, the runtime's check of the reader's inputs still detects an o
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ffd.core.effects import Launch
@@ -26,7 +30,10 @@ from ffd.core.spec import ARTIFACT, SCHEME, Volume
 
 # Variables that only the runtime can expand, but that have the same value in all attempts.
 SAME_EVERYWHERE: Final = ("HOME", "LOGNAME", "TMPDIR", "USER")
-UNIQUE_PATH_HINT: Final = "give each run and item its own path, such as model-${{ run.id }}-${{ item }}.bin"
+UNIQUE_PATH_HINT: Final = (
+    "give each run and item its own path, such as model-${{ run.id }}-${{ item }}.bin, "
+    "or declare a directory that several items fill as the artifact of one later task"
+)
 FILES_HINT: Final = "put ${{ run.id }} and ${{ item }} in the file's name, or use a `workdir` that is not on a volume"
 
 
@@ -40,6 +47,7 @@ class Claim(NamedTuple):
     """
 
     label: str
+    workflow: int
     project: str
     path: str
     use: str
@@ -50,46 +58,71 @@ class PathClaims:
     """The claims of the active attempts."""
 
     def __init__(self) -> None:
-        self._holders: dict[str, dict[AttemptId, Claim]] = {}  # by location
-        self._locations: dict[AttemptId, list[str]] = {}
+        # By location, then by workflow and use. The key `out/` has the claims on artifacts anywhere inside `out`.
+        self._holders: dict[str, dict[tuple[int, str], dict[AttemptId, Claim]]] = {}
+        self._entries: dict[AttemptId, list[tuple[str, str]]] = {}  # the (location, use) pairs of each attempt
 
     def conflict(self, claims: dict[str, Claim]) -> str:
         """Return an error message if an active attempt conflicts with one of the claims, or else ""."""
         for location, claim in claims.items():
-            other = next(iter(self._holders.get(location, {}).values()), None)  # all holders agree with each other
+            other = next(self._holders_of(location), None)  # all holders agree with each other
             if other is not None and (
                 claim.use == "writes" or (claim.use, claim.content) != (other.use, other.content)
             ):
-                holder = other.label if other.project == claim.project else "a task of another project"
-                if "files" in (claim.use, other.use):
-                    return f"files: {holder} is running with different content in {claim.path}; {FILES_HINT}"
-                return f"{holder} is running and {other.use} the artifact at {claim.path}; {UNIQUE_PATH_HINT}"
+                return _conflict_message(claim, other)
+            for nested in (f"{location}/", *_parents(location)) if claim.use != "files" else ():
+                for other in self._holders_of(nested):
+                    if other.workflow != claim.workflow and other.use != "files" and "writes" in (claim.use, other.use):
+                        return _conflict_message(claim, other)
         return ""
 
+    def _holders_of(self, location: str) -> Iterator[Claim]:
+        """Yield one claim on the location for each workflow and use."""
+        return (next(iter(group.values())) for group in self._holders.get(location, {}).values())
+
     def hold(self, attempt: AttemptId, claims: dict[str, Claim]) -> None:
-        if claims:
-            self._locations[attempt] = list(claims)
+        entries = {(location, claim.use): claim for location, claim in claims.items()}
         for location, claim in claims.items():
-            self._holders.setdefault(location, {})[attempt] = claim
+            entries.update({(f"{parent}/", claim.use): claim for parent in _parents(location)})
+        if entries:
+            self._entries[attempt] = list(entries)
+        for (location, use), claim in entries.items():
+            self._holders.setdefault(location, {}).setdefault((attempt.workflow, use), {})[attempt] = claim
 
     def release(self, attempt: AttemptId) -> None:
-        for location in self._locations.pop(attempt, ()) if self._locations else ():
-            del self._holders[location][attempt]
-            if not self._holders[location]:
+        for location, use in self._entries.pop(attempt, ()) if self._entries else ():
+            groups = self._holders[location]
+            del groups[attempt.workflow, use][attempt]
+            if not groups[attempt.workflow, use]:
+                del groups[attempt.workflow, use]
+            if not groups:
                 del self._holders[location]
+
+
+def _parents(location: str) -> Iterator[str]:
+    while location := location.rpartition("/")[0]:
+        yield location
+
+
+def _conflict_message(claim: Claim, other: Claim) -> str:
+    holder = other.label if other.project == claim.project else "a task of another project"
+    if "files" in (claim.use, other.use):
+        return f"files: {holder} is running with different content in {claim.path}; {FILES_HINT}"
+    artifact = "the artifact at" if other.path == claim.path else "an artifact that overlaps"
+    return f"{holder} is running and {other.use} {artifact} {claim.path}; {UNIQUE_PATH_HINT}"
 
 
 def claims_of(launch: Launch) -> dict[str, Claim]:
     """Return an attempt's claims, keyed by a location that is equal for all attempts that use the same file."""
-    label, project = f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", launch.project
-    claims = [Claim(label, project, artifact.path, "reads") for artifact in launch.inputs]
+    holder = f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", launch.attempt.workflow, launch.project
+    claims = [Claim(*holder, artifact.path, "reads") for artifact in launch.inputs]
     for name, content in launch.files.items():
         path = _absolute(launch, name)
         if volume_of(launch, path) is not None:  # elsewhere, a pod's files are private and local attempts take turns
-            claims.append(Claim(label, project, path, "files", content))
+            claims.append(Claim(*holder, path, "files", content))
     for name, location in launch.artifacts().items():
         if not SCHEME.match(location) and (path := _artifact_path(launch, name)):
-            claims.append(Claim(label, project, path, "writes"))
+            claims.append(Claim(*holder, path, "writes"))
     return {_location(launch, claim.path): claim for claim in claims}
 
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Mapping, Sequence
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -122,15 +123,24 @@ def wrap_with_artifacts(
     if not places and not inputs:
         return tuple(command)
     lines = _definitions(idle_ms, kept, options)
-    if inputs:  # The subshell keeps the wrapper's variables from overwriting the task's.
-        unless = '[ ! -e "$4" ] || ' if all(each.may_be_missing for each in inputs) else ""
+    checks: list[str] = []
+    for unless, group in groupby(inputs, _exemption):
+        words = [word for each in group for word in (each.name, str(each.size), each.sha256 or UNKNOWN, each.path)]
+        # The subshell keeps the wrapper's variables from overwriting the task's.
         lines.append(f'(while [ "$1" != -- ]; do {unless}check "$1" "$2" "$3" "$4"; shift 4; done) || exit')
-        lines.append(f"shift {4 * len(inputs) + 1}")
+        lines.append(f"shift {len(words) + 1}")
+        checks += [*words, "--"]
     if len(options.inputs) > len(inputs):
         lines.append(f"echo 'ffd: verified only the first {len(inputs)} of {len(options.inputs)} input artifacts'")
     lines += _run_and_register(places, options) if places else ['exec "$@"']
-    checks = (word for each in inputs for word in (each.name, str(each.size), each.sha256 or UNKNOWN, each.path))
-    return ("/bin/sh", "-c", "\n".join(lines), "sh", *checks, *(("--",) if inputs else ()), *command)
+    return ("/bin/sh", "-c", "\n".join(lines), "sh", *checks, *command)
+
+
+def _exemption(artifact: Artifact) -> str:
+    """Return the shell test that skips the verification of the input at "$4"."""
+    if artifact.is_literal:  # Unrelated tasks may write to a directory that a script only mentions.
+        return '[ ! -f "$4" ] || '
+    return '[ ! -e "$4" ] || ' if artifact.may_be_missing else ""
 
 
 def sdk_check_env(launch: Launch, kept: Sequence[str] | None, options: WrapperOptions) -> dict[str, str]:

@@ -9,14 +9,16 @@ attempt's file depends on what is at its path:
     the same content                                    use the file as it is
     a different file that a running attempt was given   wait until that attempt has exited
     a different file that ffd wrote                     replace it
+    ffd's file, changed while its workflow was running  back it up and replace it
     any other file                                      fail the attempt, and leave the file alone
 
 A private directory of symlinks would let such items run in parallel, but it is not equivalent to the real directory.
 Python resolves a script's symlink before it imports the script's neighbors, and new files would not be shared.
 
-Two kinds of record survive a daemon restart:
+Three kinds of record survive a daemon restart:
 
-    <root>/written/<hash of the path>    the inode, size and mtime of each file that ffd wrote
+    <root>/written/<hash of the path>    the inode, size and mtime of each file that ffd wrote, and its last workflow
+    <root>/<workflow>/last-exit          an empty file whose mtime is the last exit of one of the workflow's replicas
     <replica path>.files                 the paths and content digests that a replica was given
 """
 
@@ -35,7 +37,7 @@ from ffd.plugins.runtime.launch import Unstartable
 
 WRITTEN_DIR = "written"
 REPLACED_DIR = "replaced"  # The backups of changed files. Retention does not delete them.
-UNCHANGED, CHANGED = "unchanged", "changed"  # Whether a file changed while the attempt that it was written for ran.
+UNCHANGED, CHANGED = "unchanged", "changed"  # Whether a file changed while the workflow that it was written for ran.
 RENAME_HINT = "give each file its own name, such as config-${{ run.id }}-${{ item }}.yaml"
 
 
@@ -71,6 +73,7 @@ class SharedFiles:
     """
 
     def __init__(self, root: str) -> None:
+        self._root = root
         self._written_dir = f"{root}/{WRITTEN_DIR}"
         self._replaced_dir = f"{root}/{REPLACED_DIR}"
         self._leases: dict[str, Lease] = {}
@@ -101,7 +104,14 @@ class SharedFiles:
             if self._origin(path) == CHANGED:
                 _back_up(path, f"{self._replaced_dir}/{launch.attempt.path()}{path}", prefix)
             write_file(path, contents[path], cwd)
-            self._record(path, UNCHANGED)
+            self._record(path, UNCHANGED, launch.attempt.workflow)
+        for path in contents.keys() - outdated:
+            if path not in self._users and (origin := self._origin(path)):
+                self._record(path, origin, launch.attempt.workflow)
+        if not os.path.exists(last_exit := self._last_exit_path(launch.attempt.workflow)):
+            os.makedirs(os.path.dirname(last_exit), mode=0o700, exist_ok=True)
+            write_atomically(last_exit, b"")
+            os.utime(last_exit, (0, 0))  # No replica has exited yet.
         lease = Lease(launch.attempt, f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", digests)
         write_atomically(f"{prefix}.files", msgspec.msgpack.encode(lease))
         self._add(prefix, lease)
@@ -155,22 +165,33 @@ class SharedFiles:
                 unused.append(path)
         for path in unused:
             with contextlib.suppress(OSError):  # Without the record, the file is treated as the user's.
-                if os.path.exists(self._record_path(path)) and not self._origin(path):
-                    self._record(path, CHANGED)
+                if lease and os.path.exists(self._record_path(path)) and self._origin(path) != UNCHANGED:
+                    self._record(path, CHANGED, lease.attempt.workflow)
         return bool(unused)
+
+    def record_exit(self, workflow: int) -> None:
+        """Record that a replica has exited, because it may have edited the `files` of an earlier task."""
+        with contextlib.suppress(OSError):  # The file exists only if the workflow has `files`.
+            os.utime(self._last_exit_path(workflow))
+
+    def _last_exit_path(self, workflow: int | str) -> str:
+        return f"{self._root}/{workflow}/last-exit"
 
     def _origin(self, path: str) -> str:
         """Return UNCHANGED or CHANGED if ffd wrote the file at `path`, or "" if it is missing or someone else's."""
         try:
             with open(self._record_path(path), "rb") as file:
-                origin, _, signature = file.readline().decode().strip().partition(" ")
-            return origin if signature == _signature(path) else ""
-        except (FileNotFoundError, NotADirectoryError):
+                origin, workflow, signature = file.readline().decode().strip().split(" ", 2)
+            if signature == _signature(path):
+                return origin
+            last_exit_ns = os.stat(self._last_exit_path(workflow)).st_mtime_ns
+            return CHANGED if os.lstat(path).st_ctime_ns <= last_exit_ns and os.path.isfile(path) else ""
+        except (FileNotFoundError, NotADirectoryError, ValueError):
             return ""
 
-    def _record(self, path: str, origin: str) -> None:
+    def _record(self, path: str, origin: str, workflow: int) -> None:
         os.makedirs(self._written_dir, mode=0o700, exist_ok=True)
-        write_atomically(self._record_path(path), os.fsencode(f"{origin} {_signature(path)}\n{path}\n"))
+        write_atomically(self._record_path(path), os.fsencode(f"{origin} {workflow} {_signature(path)}\n{path}\n"))
 
     def _record_path(self, path: str) -> str:
         return f"{self._written_dir}/{sha256(os.fsencode(path)).hexdigest()}"

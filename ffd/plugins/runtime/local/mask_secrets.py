@@ -24,6 +24,10 @@ from collections.abc import Iterable
 MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be masked.
 LOG_MASK = b"***"
 OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Must match `outputs.SECRET_MASK`.
+# A secret that is a short word, such as `research`, also occurs in ordinary values such as `/data/research/x`. In an
+# output it counts only as a value of its own: at the start or after `:`, `=` or a quote, and not as part of a path.
+ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
+WORD_AS_VALUE = r"""(?:^|[:="'])\s*%s(?![\w/.-])"""
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
 MAX_OUTPUT_BYTES = 256 << 20  # Far above `limits.output_bytes`, beyond which the outputs are discarded anyway.
@@ -116,7 +120,7 @@ def main(program: str, *argv: str) -> None:
         signal.signal(number, signal.SIG_IGN)
     # Some fields, such as a project's name, are legitimate in an output, so they are masked only in the log.
     code = _copy_until_exit(pid, pipe, wakeup, Masker([*values, *fields]))
-    _mask_file(os.environ["FFD_OUTPUT"], Masker(values, OUTPUT_MASK))
+    _mask_file(os.environ["FFD_OUTPUT"], values)
     if code < 0:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
         if -code != signal.SIGKILL:
@@ -150,12 +154,24 @@ def _log(data: bytes) -> None:
             data = data[os.write(1, data) :]
 
 
-def _mask_file(path: str, masker: Masker) -> None:
+def mask_outputs(data: bytes, values: list[str]) -> bytes:
+    """Mask the secrets in the content of an output file."""
+    words = [value.strip() for value in values if re.fullmatch(ORDINARY_WORD, value.strip())]
+    masker = Masker((value for value in values if value.strip() not in words), OUTPUT_MASK)
+    lines = []
+    for line in data.splitlines(keepends=True):
+        if not line.startswith(b"FFD_ARTIFACT_"):  # A masked artifact path would no longer name its file.
+            exposed = [word for word in words if re.search((WORD_AS_VALUE % word).encode(), line)]
+            line = (Masker(values, OUTPUT_MASK) if exposed else masker).finish(line)
+        lines.append(line)
+    return b"".join(lines)
+
+
+def _mask_file(path: str, values: list[str]) -> None:
     if os.path.isfile(path) and os.path.getsize(path) <= MAX_OUTPUT_BYTES:
         with open(path, "r+b") as file:
             data = file.read()
-            lines = data.splitlines(keepends=True)  # A masked artifact path would no longer name its file.
-            masked = b"".join(line if line.startswith(b"FFD_ARTIFACT_") else masker.finish(line) for line in lines)
+            masked = mask_outputs(data, values)
             if masked != data:
                 file.seek(0)
                 file.write(masked)

@@ -267,6 +267,7 @@ class LocalRuntime:
             self._track(replica, message.pid)
             self._report_started(replica)
         elif message.told == "ended":
+            self._host.shared_files.record_exit(replica.key[0].workflow)
             self._call_with_retry(partial(self._on_exit, message), replica)
         elif message.told == "known":
             self._call_with_retry(self._retry_start, replica)
