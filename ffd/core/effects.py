@@ -94,6 +94,7 @@ class Launch(Effect, frozen=True, gc=False):
     inputs: tuple[Artifact, ...] = ()  # upstream artifacts to verify before the program starts
     env_pieces: dict[str, tuple[str, ...]] = {}  # for `split_variables`: the values with both `$` and an expression
     upstream_artifacts: tuple[str, ...] = ()  # TASK.NAME of each file artifact that `ffd.get_input` can return
+    queue_until_ms: int = 0  # the earliest time at which `timeout.queue` expires, or 0; see `QuotaAwaited`
 
     @property
     def is_gang(self) -> bool:

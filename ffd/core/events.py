@@ -234,6 +234,7 @@ class ItemAdmitted(Event, frozen=True, gc=False):
 
     attempt: AttemptId
     places: tuple[Place, ...]
+    queued_ms: int = 0  # how much of `timeout.queue` the item has used; 0 if the task has no such timeout
 
 
 class AttemptLaunching(Event, frozen=True, gc=False):

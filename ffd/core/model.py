@@ -288,6 +288,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     models: tuple[str, ...] = ()  # allocated GPU model by rank; one entry if all are equal; empty without GPUs
     warnings: dict[str, str] | None = None  # output name -> warning; the key "" refers to the output file
     max_run_ms: int = 0  # the project's maximum run time when the attempt was admitted, or 0
+    queued_ms: int = 0  # how much of `timeout.queue` was used before the attempt was admitted
 
 
 class Item(msgspec.Struct, omit_defaults=True, gc=False):

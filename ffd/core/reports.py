@@ -93,6 +93,16 @@ class InventoryReported(Report, frozen=True, gc=False):
     nodes: tuple[Node, ...]
 
 
+class QuotaAwaited(Report, frozen=True, gc=False):
+    """An attempt is still waiting for a quota of the runtime, although its `Launch.queue_until_ms` has passed.
+
+    The runtime repeats this report for as long as the attempt waits, because a suspension moves the deadline.
+    """
+
+    attempt: AttemptId
+    message: str
+
+
 class NodePoolsReported(Report, frozen=True, gc=False):
     """The node pools that can grow, in order of preference, and the runtime's quotas. Both replace the earlier ones."""
 
@@ -177,6 +187,7 @@ AnyReport = (
     | LaunchFailed
     | InventoryReported
     | NodePoolsReported
+    | QuotaAwaited
     | TimerFired
     | OutputsReported
     | InputsRead

@@ -53,6 +53,7 @@ HANDLE: dict[type, Stage] = {
     reports.LaunchFailed: report_handlers.launch_failed,
     reports.InventoryReported: report_handlers.inventory_reported,
     reports.NodePoolsReported: queue_timeouts.node_pools_reported,
+    reports.QuotaAwaited: queue_timeouts.quota_awaited,
     reports.TimerFired: report_handlers.timer_fired,
     reports.OutputsReported: report_handlers.outputs_reported,
     reports.CheckpointReported: report_handlers.checkpoint_reported,
@@ -207,4 +208,4 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
             work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))
     if proposal.reservation is None:
         fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
-        work.emit(ev.ItemAdmitted(proposal.attempt, proposal.places))
+        work.emit(ev.ItemAdmitted(proposal.attempt, proposal.places, queue_timeouts.queued_ms(work, proposal.attempt)))

@@ -15,6 +15,7 @@ from ffd.core.reports import NodePoolsReported
 from ffd.core.spec import Gang, Resources
 from ffd.errors import Refusal
 from ffd.plugins import optional
+from ffd.plugins.ports import StoreIdentity
 from ffd.plugins.runtime.kubernetes import autoscaling
 from ffd.testing.conformance.runtime import Wish, opened
 
@@ -89,6 +90,22 @@ async def test_placeholders_follow_the_demand(world: KubernetesWorld) -> None:
         await until_on_nodes(world, "", "", "", "node-0001")
         await watched.runtime.demand(())
         await until_on_nodes(world)
+
+
+@in_cluster
+async def test_daemons_with_the_same_name_keep_each_others_placeholders(world: KubernetesWorld) -> None:
+    def stores() -> list[str]:
+        return sorted(pod["metadata"]["labels"]["ffd/store"] for pod in placeholders(world).values())
+
+    with_settings(world, pools=settings_of(POOL).pools)
+    for store, count, expected in [("a", 2, "aa"), ("b", 1, "aab"), ("a", 0, "b")]:
+        runtime = await world.open()
+        runtime.set_store(StoreIdentity(store, 1))
+        try:
+            await runtime.demand(wanting(count) if count else ())
+            await eventually(lambda expected=expected: stores() == list(expected))
+        finally:
+            await runtime.close()
 
 
 @in_cluster

@@ -7,11 +7,12 @@ import json
 import random
 from pathlib import Path
 
+import anyio
 import pytest
 from control_plane import ControlPlane
 from fake_nodes import Life
 from kubernetes_world import A, KubernetesWorld, add_backend, fake_world, in_cluster, real_world
-from test_api_faults import REQUESTS, Outage, running_daemon, short_delays, until
+from test_api_faults import PATIENCE_S, REQUESTS, Outage, running_daemon, short_delays, until
 from test_control_plane import kubeconfig, plane
 from test_kubernetes_daemon import until_empty, until_succeeded
 
@@ -68,6 +69,26 @@ async def test_cancelled_gang_leaves_the_line(world: KubernetesWorld) -> None:
         await watched.exits(A, 3)
         await watched.runtime.forget([A])
         await launched_waiting(watched, world, B, 2)
+
+
+@pytest.mark.parametrize(("quota", "gang"), [(3, 3), (1, 1)])
+def test_queue_timeout_limits_the_wait(quota: int, gang: int, tmp_path: Path) -> None:
+    limited = {"timeout": {"queue": "500ms"}, "retry": 2}
+
+    async def scenario() -> None:
+        async with fake_world(tmp_path) as world, running_daemon(world) as (_, client):
+            world.api.quota = quota
+            await client.submit(json.dumps({"tasks": {"t": {"command": ["serve"]}}}).encode())
+            await until(lambda: world.nodes.started)
+            await client.submit(json.dumps({"tasks": {"t": {"command": ["true"], "gang": gang, **limited}}}).encode())
+            with anyio.fail_after(PATIENCE_S):
+                async for _ in client.watch("2", token="0.0"):
+                    pass
+            page = await client.get("2")
+            assert page.cause and "not scheduled within 500ms: the namespace's resource quota" in page.cause.message
+            await until(lambda: pod_names(world) == list(world.nodes.started) == ["ffd-1-t-0-1-0"])
+
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("backend", BACKENDS)

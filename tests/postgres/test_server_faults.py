@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import asyncpg
 import msgspec
@@ -156,6 +157,32 @@ def test_a_silent_host_does_not_hide_the_others(tmp_path: Path) -> None:
         for _ in range(2):  # one attempt each from the doctor and the store; later ones start with the host that worked
             silent.accept()[0].close()
         with pytest.raises(BlockingIOError):
+            silent.accept()
+
+
+def resolve_as(monkeypatch: pytest.MonkeyPatch, names: tuple[str, ...], addresses: tuple[str, ...]) -> None:
+    real_lookup = socket.getaddrinfo
+
+    def lookup(name: str, *args: Any, **options: Any) -> Any:
+        found = addresses if name in names else [name]
+        return [entry for address in found for entry in real_lookup(address, *args, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", lookup)
+
+
+def test_a_silent_address_does_not_hide_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def job(dsn: str) -> None:
+        async with opened(dsn, tmp_path) as store:
+            assert (await commit(store, await lead(store), inventory("n1"))).number == 1
+
+    new_database(NAME)
+    dsn = server().network_dsn(NAME)
+    resolve_as(monkeypatch, ("db.test",), ("127.0.0.2", "127.0.0.1"))
+    with socket.create_server(("127.0.0.2", urlsplit(dsn).port)) as silent:
+        run(job(dsn.replace("127.0.0.1", "db.test")))
+        silent.setblocking(False)
+        silent.accept()[0].close()
+        with pytest.raises(BlockingIOError):  # later connections start with the address that worked
             silent.accept()
 
 
@@ -412,7 +439,7 @@ def test_channel_binding_is_replaced_by_verifying_the_certificate(
     data = primary.directory / "data"
     for directory in (data, tmp_path):
         request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=db -keyout server.key"
-        arguments = [*request.split(), "-out", "server.crt", "-addext", "subjectAltName=IP:127.0.0.1"]
+        arguments = [*request.split(), "-out", "server.crt", "-addext", "subjectAltName=IP:127.0.0.1,DNS:db.test"]
         subprocess.run(["openssl", *arguments], cwd=directory, check=True, capture_output=True)
     os.chown(data / "server.key", data.stat().st_uid, -1)
 
@@ -425,6 +452,9 @@ def test_channel_binding_is_replaced_by_verifying_the_certificate(
         dsn = f"{primary.network_dsn(NAME)}?sslmode=require&channel_binding=require&connect_timeout=5&keepalives=1"
         monkeypatch.setenv("SSL_CERT_FILE", str(data / "server.crt"))
         assert await doctor(dsn) == {"database": "ok"}
+        resolve_as(monkeypatch, ("db.test", "other.test"), ("127.0.0.2", "127.0.0.1"))
+        assert await doctor(dsn.replace("127.0.0.1", "db.test")) == {"database": "ok"}
+        assert await doctor(dsn.replace("127.0.0.1", "other.test")) != {"database": "ok"}  # the name is verified
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "server.crt"))
         assert "not trusted" in (await raises(Unavailable, opened(dsn, tmp_path).__aenter__())).message
         await raises(WrongSettings, opened(f"{dsn}&sslcert=/nowhere", tmp_path).__aenter__())

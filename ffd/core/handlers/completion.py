@@ -194,7 +194,7 @@ def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> boo
     `retry.causes` is set, only the listed causes are retried, in both categories. An attempt whose expressions
     failed to evaluate is never retried.
     """
-    if cause.kind == "item-cancelled":
+    if cause.kind in ("item-cancelled", "queue-timeout"):
         return False
     if cause.kind == "input" or cause.kind == "expression":
         return False  # evaluating the same expression on the same values would fail again

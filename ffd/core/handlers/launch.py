@@ -16,7 +16,7 @@ from ffd.core.cache.cache_key import render_task
 from ffd.core.cluster.node_health import longest_ms, quarantine_timer
 from ffd.core.expr import ExprError
 from ffd.core.handlers.quarantine import set_node_timer
-from ffd.core.handlers.queue_timeouts import check_workflow_feasibility, recheck_feasibility, watch_all
+from ffd.core.handlers.queue_timeouts import check_workflow_feasibility, queue_until_ms, recheck_feasibility, watch_all
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause, Item, Timer
 from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
@@ -172,6 +172,7 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         inputs=input_artifacts(live, live_task, texts) if has_expressions else (),
         upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
+        queue_until_ms=queue_until_ms(task, running),
     )
     if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):
         return replace(request, inputs=(*request.inputs, *literal))

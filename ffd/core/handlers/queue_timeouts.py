@@ -5,6 +5,8 @@
 
 A task that can never run with the current nodes and quotas is exempt from `max_parallel`, so that it does not block
 other tasks. The limit applies again if the task becomes able to run. `report_handlers` handles expired timers.
+
+A scheduled task can still wait for a quota of the runtime. That wait gets what is left of `timeout.queue`.
 """
 
 from __future__ import annotations
@@ -14,9 +16,11 @@ from collections.abc import Iterable
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import AttemptId, Timer
-from ffd.core.reports import NodePoolsReported
+from ffd.core.model import Attempt, AttemptId, Cause, Timer
+from ffd.core.reports import NodePoolsReported, QuotaAwaited
 from ffd.core.scheduler.feasibility import unschedulable_reason
+from ffd.core.spec import Task
+from ffd.core.text import duration_text
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.live import LiveWorkflow
 
@@ -85,6 +89,39 @@ def mark_queued_items(work: StepContext) -> None:
                 continue
             if item.queued_at_ms != work.now_ms:  # skip duplicates
                 work.emit(ev.ItemQueued(AttemptId(workflow, name, number, item.number)))
+
+
+# ------------------------------------------------------------------------------------------------ quotas of the runtime
+
+
+def queued_ms(work: StepContext, attempt: AttemptId) -> int:
+    """Return how much of its `timeout.queue` an item has used. Call this before the item is admitted."""
+    live = work.state.workflows[attempt.workflow]
+    if not live.dag.tasks[attempt.task].timeouts.queue_ms:
+        return 0
+    since_ms = live.waits_since_ms(attempt.task, attempt.item)
+    return 0 if since_ms is None else max(0, work.now_ms - since_ms)
+
+
+def queue_until_ms(task: Task, attempt: Attempt) -> int:
+    """Return when `timeout.queue` expires for an admitted attempt, ignoring later suspensions, or 0 if never."""
+    queue_ms = task.timeouts.queue_ms
+    return attempt.admitted_at_ms + queue_ms - attempt.queued_ms if queue_ms else 0
+
+
+def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
+    """Stop an attempt that waits for a quota of the runtime, if its `timeout.queue` has expired."""
+    current = work.state.current(report.attempt)
+    if current is None:
+        return
+    live, _, item, attempt = current
+    task = live.dag.tasks[report.attempt.task]
+    is_waiting = item.state == "launching" and live.row.state != "suspended"
+    suspended_ms = live.skip_suspensions(attempt.admitted_at_ms) - attempt.admitted_at_ms
+    if is_waiting and 0 < queue_until_ms(task, attempt) <= work.now_ms - suspended_ms:
+        reason = report.message[: work.state.limits.tail_bytes]
+        cause = Cause("queue-timeout", f"not scheduled within {duration_text(task.timeouts.queue_ms)}: {reason}")
+        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task)))
 
 
 # ------------------------------------------------------------------------------------------------- infeasible tasks

@@ -341,6 +341,7 @@ class State(NodeState):
         models = self.models_of(places, request)
         exited = {} if len(places) > 1 else NO_EXITS
         item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
+        item.live.queued_ms = e.queued_ms
         if self.tenancy.rules_count:
             item.live.max_run_ms = max_run_ms(live.tenant)
         self.allocations.add(attempt, live)

@@ -278,6 +278,10 @@ class LiveWorkflow:
         if self.row.state == "suspended" or not self.holds_slot(name, number):
             return None
         since_ms = item.queued_at_ms if item.queued_at_ms >= 0 else item.since_at_ms or task.row.opened_at_ms
+        return self.skip_suspensions(since_ms)
+
+    def skip_suspensions(self, since_ms: int) -> int:
+        """Move a timestamp forward by the time for which the workflow has been suspended since then."""
         suspensions = self.row.suspensions
         return since_ms + sum(
             resumed_ms - max(suspended_ms, since_ms)

@@ -9,8 +9,8 @@ chosen their nodes. For a pending gang of 2 x 8 GPUs, the steps are:
 4. The gang's pods preempt the placeholders, which have a lower priority. ffd also deletes them.
 
 Placeholders have their own namespace, so they use none of the tasks' ResourceQuota and get no sidecars. Their names are
-derived from their spec, so repeating a request or changing the leader creates no duplicates. `namespace_quotas` tells
-the core how much of that quota is left.
+derived from their spec and the database's ID, so repeating a request or changing the leader creates no duplicates.
+`namespace_quotas` tells the core how much of the ResourceQuota is left.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ SETTLE_S = 2.5
 HINT = "apply config/kubernetes/autoscaling"
 
 
-def placeholder_pod(settings: KubernetesSettings, waiting: Waiting) -> Json:
+def placeholder_pod(settings: KubernetesSettings, waiting: Waiting, owner: dict[str, str] | None = None) -> Json:
     """Build a placeholder for `waiting.gang.replicas` replicas on one node. Its name is a prefix, without the index."""
     pool, ask = settings.pools[waiting.pool], waiting.resources
     one = container_resources(settings, ask, pool.labels | pool.node_selector, template_of(settings, ask))
@@ -83,11 +83,11 @@ def placeholder_pod(settings: KubernetesSettings, waiting: Waiting) -> Json:
         "containers": [{**container, "securityContext": container_security_context(USER_ID)}],
         "securityContext": pod_security_context(USER_ID),
     }
-    digest = hashlib.sha256(msgspec.json.encode(spec, order="sorted")).hexdigest()[:12]
+    digest = hashlib.sha256(msgspec.json.encode([spec, owner], order="sorted")).hexdigest()[:12]
     labels = {name: value.replace(TENANT, settings.name) for name, value in settings.labels.items()}
     metadata = {
         "name": f"{settings.name}-{digest}",
-        "labels": {**labels, PLACEHOLDER: settings.name},
+        "labels": {**labels, **(owner or {}), PLACEHOLDER: settings.name},
         "annotations": {**DO_NOT_DISRUPT, "ffd/pool": waiting.pool},
     }
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
@@ -100,7 +100,8 @@ def placeholders_path(settings: KubernetesSettings) -> str:
 class Placeholders:
     """A controller that keeps the placeholder pods equal to the latest demand.
 
-    `report` sends a report to the core. `awaited_nodes` returns the nodes for which a task's pod is waiting.
+    `report` sends a report to the core. `awaited_nodes` returns the nodes for which a task's pod is waiting. `owner`
+    holds the labels that distinguish this daemon's pods from those of a daemon with another database.
     """
 
     def __init__(
@@ -111,6 +112,7 @@ class Placeholders:
         report: Callable[[AnyReport], None],
         awaited_nodes: Callable[[], Collection[str]],
         pods: Pods,
+        owner: dict[str, str],
     ) -> None:
         self._api = api
         self._settings = settings
@@ -118,13 +120,15 @@ class Placeholders:
         self._report = report
         self._awaited_nodes = awaited_nodes
         self._quotas = NamespaceQuotas(api, settings, pods)
+        self._owner = owner
         self._path = placeholders_path(settings)
         self._pods: dict[str, Pod] = {}  # The existing placeholders, by name.
         self._manifests: dict[str, Json] = {}  # This and the next two attributes are keyed by name prefix.
         self._wanted: Counter[str] = Counter()
         self._shortages: dict[str, list[tuple[float, int]]] = {}  # Recent (time, missing pods), oldest first.
         self._closed_nodes: set[str] = set()
-        query = {"labelSelector": f"{PLACEHOLDER}={settings.name}"}
+        labels = {PLACEHOLDER: settings.name, **owner}
+        query = {"labelSelector": ",".join(f"{name}={value}" for name, value in labels.items())}
         self._reflector = Reflector(api, self._path, Pod, self._on_pod, query)
 
     def set_demand(self, demand: tuple[Waiting, ...]) -> None:
@@ -132,7 +136,7 @@ class Placeholders:
         self._quotas.add_projects(waiting.project for waiting in demand)
         for waiting in demand:
             try:
-                pod = placeholder_pod(self._settings, waiting) if waiting.pool else None
+                pod = placeholder_pod(self._settings, waiting, self._owner) if waiting.pool else None
             except Unstartable:  # For example, a fractional GPU. New nodes would not help.
                 continue
             if pod is not None:

@@ -26,9 +26,12 @@ class Ownership:
         self._foreign: dict[str, str] = {}  # The names of other databases' pods, by UID.
         self._is_starting = True
 
+    @property
+    def labels(self) -> dict[str, str]:
+        return {} if self.store is None else {STORE: self.store.id}
+
     def label(self, pod: dict[str, Any]) -> None:
-        if self.store is not None:
-            pod["metadata"]["labels"][STORE] = self.store.id
+        pod["metadata"]["labels"].update(self.labels)
 
     def owns(self, pod: Pod, key: Key) -> bool:
         store = self.store

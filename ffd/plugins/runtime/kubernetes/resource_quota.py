@@ -13,11 +13,15 @@ Single pods do not join the line, because they cannot hold part of what they nee
 
 from __future__ import annotations
 
+import asyncio
 import re
+import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
+from ffd.core.reports import AnyReport, QuotaAwaited
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import QUOTA, NoQuota, parse_resources
 from ffd.plugins.runtime.kubernetes.nodes import quantity
@@ -27,6 +31,7 @@ from ffd.plugins.runtime.launch import Unstartable
 
 ACCELERATOR = re.compile(r"requests\..*(/gpu|/mig-.*)")
 QUEUED = "queued"  # The error code that tells the daemon that a retry is cheap, so it need not back off far.
+OVERDUE_REPEAT_S = 1.0  # Interval between reports about an attempt that waits beyond its `timeout.queue`.
 
 
 class QuotaStatus(KubeStruct, frozen=True, gc=False):
@@ -57,10 +62,12 @@ class Shortage:
 
 
 class QuotaLine:
-    """The gangs whose pods have not all been created yet, oldest first."""
+    """The gangs whose pods have not all been created yet, oldest first. `report` sends a report to the core."""
 
-    def __init__(self, api: Api) -> None:
+    def __init__(self, api: Api, report: Callable[[AnyReport], None]) -> None:
         self._api = api
+        self._report = report
+        self._deadlines: dict[AttemptId, asyncio.TimerHandle] = {}
         self._lines: dict[str, dict[AttemptId, Shortage]] = {}  # By namespace.
 
     async def check_turn(self, gang: Launch, namespace: str, missing_count: int) -> None:
@@ -102,10 +109,30 @@ class QuotaLine:
             shortage.quota, shortage.per_pod = match["name"], known | parse_resources(match["asked"])
             _check_size(gang, shortage, parse_resources(match["most"]))
 
+    def watch_deadline(self, order: Launch, reason: str) -> None:
+        """Tell the core if a gang or a single pod is still waiting for the quota when its `timeout.queue` expires."""
+        if order.queue_until_ms:
+            self._report_after(order.queue_until_ms / 1000 - time.time(), QuotaAwaited(order.attempt, reason))
+
+    def _report_after(self, delay_s: float, report: QuotaAwaited) -> None:
+        def send() -> None:
+            self._report(report)
+            self._report_after(OVERDUE_REPEAT_S, report)
+
+        if timer := self._deadlines.get(report.attempt):
+            timer.cancel()
+        self._deadlines[report.attempt] = asyncio.get_running_loop().call_later(max(0, delay_s), send)
+
     def leave(self, attempt: AttemptId) -> None:
-        """Remove a gang that has all its pods or will never need them."""
+        """Remove an attempt that has all its pods or will never need them."""
         for line in self._lines.values():
             line.pop(attempt, None)
+        if timer := self._deadlines.pop(attempt, None):
+            timer.cancel()
+
+    def close(self) -> None:
+        for timer in self._deadlines.values():
+            timer.cancel()
 
 
 def _check_size(gang: Launch, shortage: Shortage, limits: dict[str, str]) -> None:

@@ -161,7 +161,7 @@ class KubernetesRuntime:
                     await api.close()
                     raise
                 self._api, self._pods, self._tokens = api, pods, PodTokens(api)
-                self._quota_line = QuotaLine(api)
+                self._quota_line = QuotaLine(api, self._report)
                 self._collector = LogCollector(
                     api, self._store, self._root, self._log_bytes, settings.log_streams_count, self._is_shared
                 )
@@ -176,7 +176,9 @@ class KubernetesRuntime:
                     self._spawn(reflector.run())
                 self._spawn(self._nodes.watch_foreign_pods())
                 self._spawn(self._nodes.watch_volumes())
-                self._placeholders = Placeholders(api, settings, self._nodes, self._report, self._awaited_nodes, pods)
+                self._placeholders = Placeholders(
+                    api, settings, self._nodes, self._report, self._awaited_nodes, pods, self._ownership.labels
+                )
                 if settings.pools:
                     self._spawn(self._placeholders.run())
             await self._wait_for_sync()
@@ -359,8 +361,10 @@ class KubernetesRuntime:
             with self._retries.tracked(order.attempt, "start pods"):
                 await self._launch_attempt(order, credentials)
         except Unavailable as error:
-            if isinstance(error, NoQuota) and order.attempt not in self._create_errors:
-                _log.warning("cannot create a pod yet, will retry: %s", error.message)
+            if isinstance(error, NoQuota):
+                self._quota_line.watch_deadline(order, error.message)
+                if order.attempt not in self._create_errors:
+                    _log.warning("cannot create a pod yet, will retry: %s", error.message)
             self._create_errors[order.attempt] = error.message
             raise
         self._create_errors.pop(order.attempt, None)
@@ -631,6 +635,7 @@ class KubernetesRuntime:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._api is not None:
             self._nodes.close()
+            self._quota_line.close()
             await self._collector.close()
             await self._api.close()
 

@@ -13,19 +13,21 @@ import asyncio
 import contextlib
 import ssl
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any, TypeVar, cast
 
 import asyncpg
 
 from ffd.errors import FfdError, PluginError, Unavailable, WrongSettings
 from ffd.plugins.store.postgres import dsn, errors
+from ffd.plugins.store.postgres.addresses import PinnedLoop, resolve
 from ffd.plugins.store.postgres.dsn import EXPECTED, FILES, SCHEMES, Dsn, Host  # noqa: F401 (compat: defined here in 0.1.0)
 from ffd.plugins.store.postgres.settings import PostgresSettings
 
 CONNECT_S = 10.0  # Time limit for connecting to one host, unless the DSN sets a shorter connect_timeout.
-NEXT_HOST_S = 0.25  # If a host has not answered after this long, the next host is tried in parallel.
+NEXT_HOST_S = 0.25  # If a host or address has not answered after this long, the next one is tried in parallel.
 CLOSE_S = 2.0
 PING_AFTER_IDLE_S = 0.3  # A connection that has been idle for longer than this is pinged before use.
 PING_S = 2.0  # A connection that does not answer a ping within this time is replaced.
@@ -57,6 +59,7 @@ DSN_OPTION_ERRORS = {
 BROKEN = (*errors.ERRORS, AttributeError)  # asyncpg can raise AttributeError after a connection is terminated.
 
 Connection = asyncpg.Connection
+T = TypeVar("T")
 
 
 class Server:
@@ -76,6 +79,7 @@ class Server:
         self._has_connected = False
         self._detects_disconnects = False
         self._last_host: Host | None = None  # The host that accepted the latest connection.
+        self._last_address = ""  # The IP address that worked last, for a host name that has several.
         self._read_only_host: Host | None = None  # The host that most recently rejected a write.
         self._connections: set[Connection] = set()
         self._cancellations: set[asyncio.Task[None]] = set()
@@ -141,31 +145,25 @@ class Server:
         return db
 
     async def _connect_to_any(self, target: Dsn, timeout_s: float) -> tuple[Host, Connection]:
-        """Connect to the first host that accepts, starting with the one that worked last.
-
-        A powered-off host neither accepts nor refuses a connection. The attempts therefore overlap: with hosts db1
-        (silent) and db2, the attempt for db2 starts after `NEXT_HOST_S`, and its success cancels the attempt for db1.
-        """
-        untried = sorted(target.hosts, key=lambda host: (host == self._read_only_host, host != self._last_host))
-        attempts: dict[asyncio.Task[Connection], Host] = {}
-        winner = None
-        try:
-            while winner is None and (untried or not all(attempt.done() for attempt in attempts)):
-                if untried:
-                    host = untried.pop(0)
-                    attempts[asyncio.create_task(self._connect_to(target, host, timeout_s))] = host
-                pending = [attempt for attempt in attempts if not attempt.done()]
-                await asyncio.wait(pending, timeout=NEXT_HOST_S if untried else None, return_when="FIRST_COMPLETED")
-                winner = next((attempt for attempt in attempts if attempt.done() and not attempt.exception()), None)
-        finally:
-            for attempt in attempts.keys() - {winner}:
-                attempt.cancel()
-                attempt.add_done_callback(_close_unused)
-        # If all hosts failed, a wrong password or the like explains more than an unreachable host does.
-        chosen = winner or max(attempts, key=lambda attempt: isinstance(attempt.exception(), WrongSettings))
-        return attempts[chosen], chosen.result()
+        """Connect to the first host that accepts, starting with the one that worked last."""
+        hosts = sorted(target.hosts, key=lambda host: (host == self._read_only_host, host != self._last_host))
+        return await _first_to_accept(hosts, lambda host: self._connect_to(target, host, timeout_s))
 
     async def _connect_to(self, target: Dsn, host: Host, timeout_s: float) -> Connection:
+        """Connect to the first of a host's IP addresses that accepts, starting with the one that worked last."""
+        try:
+            addresses = await resolve(host.name, timeout_s)
+        except OSError as error:
+            raise errors.translate(error, self.name, self._settings.dsn_file != "") from None
+        if len(addresses) < 2:
+            return await self._open(target, host, None, timeout_s)
+        addresses.sort(key=lambda address: address != self._last_address)
+        self._last_address, db = await _first_to_accept(
+            addresses, lambda address: self._open(target, host, PinnedLoop(address), timeout_s)
+        )
+        return db
+
+    async def _open(self, target: Dsn, host: Host, loop: PinnedLoop | None, timeout_s: float) -> Connection:
         session_settings = {} if self.is_pooled else dict(PLANNER_SETTINGS)
         if self._detects_disconnects:
             session_settings.update([DISCONNECT_CHECK])
@@ -174,6 +172,7 @@ class Server:
                 target.driver_url(),
                 host=host.name or None,
                 port=host.port or None,
+                loop=cast("asyncio.AbstractEventLoop | None", loop),
                 timeout=timeout_s,
                 statement_cache_size=0 if self.is_pooled else STATEMENTS_COUNT,
                 max_cached_statement_lifetime=0,
@@ -252,6 +251,34 @@ class Server:
         """Wait until all discarded connections are closed."""
         if self._cancellations:
             await asyncio.wait(self._cancellations)
+
+
+async def _first_to_accept(
+    servers: Sequence[T], connect: Callable[[T], Coroutine[Any, Any, Connection]]
+) -> tuple[T, Connection]:
+    """Try the servers in order, and return the first one that accepts, with its connection.
+
+    A powered-off server neither accepts nor refuses a connection. The attempts therefore overlap: with servers db1
+    (silent) and db2, the attempt for db2 starts after `NEXT_HOST_S`, and its success cancels the attempt for db1.
+    """
+    untried = list(servers)
+    attempts: dict[asyncio.Task[Connection], T] = {}
+    winner = None
+    try:
+        while winner is None and (untried or not all(attempt.done() for attempt in attempts)):
+            if untried:
+                server = untried.pop(0)
+                attempts[asyncio.create_task(connect(server))] = server
+            pending = [attempt for attempt in attempts if not attempt.done()]
+            await asyncio.wait(pending, timeout=NEXT_HOST_S if untried else None, return_when="FIRST_COMPLETED")
+            winner = next((attempt for attempt in attempts if attempt.done() and not attempt.exception()), None)
+    finally:
+        for attempt in attempts.keys() - {winner}:
+            attempt.cancel()
+            attempt.add_done_callback(_close_unused)
+    # If all servers failed, a wrong password or the like explains more than an unreachable server does.
+    chosen = winner or max(attempts, key=lambda attempt: isinstance(attempt.exception(), WrongSettings))
+    return attempts[chosen], chosen.result()
 
 
 def _close_unused(attempt: asyncio.Task[Connection]) -> None:
