@@ -171,7 +171,7 @@ class DaemonEngine:
         rows = [row for _, row in self.require_leader().state.result_cache]
         return await anyio.to_thread.run_sync(lost_artifacts, rows, tasks) if rows and tasks else {}
 
-    async def _current_file_digests(self, row: Workflow | None, mended: Spec | None) -> dict[str, str]:
+    async def _current_file_digests(self, row: Workflow | None, updated: Spec | None) -> dict[str, str]:
         """Recompute the `cache.files` digests for a retry, because the files may have changed since submission.
 
         An unreadable file gets an empty digest, so the tasks that list it run again.
@@ -181,7 +181,7 @@ class DaemonEngine:
         digests: dict[str, str] = {}
         # Skip absolute paths, which record deleted or modified artifacts instead of `cache.files` entries.
         cache_files = [path for path in row.file_digests if not os.path.isabs(path)]
-        for path in cache_files if mended is None else cache_file_paths(mended):
+        for path in cache_files if updated is None else cache_file_paths(updated):
             try:
                 digests |= await self.file_digests(row.base_dir, [path])
             except Refusal:

@@ -1,6 +1,6 @@
 """Delete a workflow's directory, but not while another workflow uses an artifact in it.
 
-A cache hit can give workflow 9 an artifact that lies in the directory of workflow 4, such as a file in its checkpoint
+A cache hit can give workflow 9 an artifact in the directory of workflow 4, such as a file in its checkpoint
 directory. Empty marker files record the reference in both directions:
 
     <root>/4/used-by/9
