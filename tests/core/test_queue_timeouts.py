@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 
 from ffd.core import events as ev
-from ffd.core.commands import Resume, SetQuota
-from ffd.core.model import Node
+from ffd.core.commands import Resume, SetQuota, Suspend
+from ffd.core.model import AttemptId, Node
 from ffd.core.policy import Policy
-from ffd.core.spec import Spec, Timeouts
+from ffd.core.reports import QuotaAwaited
+from ffd.core.spec import Retry, Spec, Timeouts
 from ffd.core.views.why import explain
 from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
@@ -118,3 +119,33 @@ def test_queue_timeout_restarts_on_resume_if_older_release_suspended_workflow() 
     assert cluster.states()["waits"] == "open"
     cluster.run(2_000)
     assert cluster.states()["waits"] == "failed"
+
+
+@pytest.mark.parametrize("suspended_ms", [0, 60_000])
+def test_waiting_for_a_quota_of_the_runtime_gets_the_rest_of_the_queue_timeout(suspended_ms: int) -> None:
+    script = {"first": Behaviour(start_ms=0, run_ms=4_000), "waits": Behaviour(start_ms=None, run_ms=HOUR_MS)}
+    cluster = Cluster(nodes(1, gpu_count=1), script)
+    waits = task("waits", resources=gpus(1), timeouts=Timeouts(queue_ms=10_000), retry=Retry(max_count=3))
+    cluster.send(submit(spec(task("first", resources=gpus(1)))))
+    cluster.send(submit(spec(waits)))
+    report = QuotaAwaited(AttemptId(2, "waits", 0, 1), "the quota is full")
+    item = cluster.state.workflows[2].tasks["waits"].items
+
+    def state_after(wait_ms: int) -> str:
+        cluster.now_ms += wait_ms
+        cluster.send(report)
+        return item[0].state
+
+    cluster.run(5_000)
+    assert state_after(0) == "launching"
+    if suspended_ms:
+        cluster.send(Suspend(workflow=2, by="ann"))
+        assert state_after(suspended_ms) == "launching"
+        cluster.send(Resume(workflow=2, by="ann"))
+    cluster.restart()
+    item = cluster.state.workflows[2].tasks["waits"].items
+    assert [state_after(4_999), state_after(1)] == ["launching", "stopping"]
+    cluster.run()
+    (ended,) = [event for _, event in cluster.event_log if isinstance(event, ev.ItemEnded) and event.cause]
+    assert ended.state == "failed" and ended.cause and len(starts(cluster, "waits")) == 1
+    assert (ended.cause.kind, ended.cause.message) == ("queue-timeout", "not scheduled within 10s: the quota is full")
