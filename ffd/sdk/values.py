@@ -15,9 +15,9 @@ MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's
 MAX_METRICS_COUNT = 64
 SECRET_MASK = "***SECRET***"  # the daemon discards an output with this value, and records a warning
 MIN_SECRET_CHARS = 6  # shorter secrets occur in ordinary text too often to be detected
-# A short word counts as a secret in an output only as a value of its own. Must match `mask_secrets`.
+# A short word counts as a secret in an output unless it is part of a path or name. Must match `mask_secrets`.
 ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
-WORD_AS_VALUE = r"""(?:^|[:="'])\s*%s(?![\w/.-])"""
+WHOLE_WORD = r"(?:(?<![\w/.-])|(?<=\\[nt]))%s(?![\w/-]|\.\w)"
 _INT_BOUND = 1 << 63
 
 
@@ -116,7 +116,7 @@ def encode_output(value: Any, what: str) -> str:
 def mask_output(text: str) -> str:
     """Replace an encoded output by `SECRET_MASK` if it contains one of the task's secrets."""
     for secret in _secrets().values():
-        is_harmless = re.fullmatch(ORDINARY_WORD, secret) and not re.search(WORD_AS_VALUE % secret, text)
+        is_harmless = re.fullmatch(ORDINARY_WORD, secret) and not re.search(WHOLE_WORD % secret, text)
         if not is_harmless and _replace_in_strings(text, secret, SECRET_MASK) != text:
             return json.dumps(SECRET_MASK)
     return text

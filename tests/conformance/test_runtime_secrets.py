@@ -153,7 +153,9 @@ async def test_fields_of_a_json_secret_are_masked_in_the_log(world: LocalWorld) 
     [
         ("research", "/data/research/x", True),
         ("research", "research-v2", True),
-        ("research", "the research set", True),
+        ("research", "research.txt", True),
+        ("research", "login -p research", False),
+        ("research", "The password is research.", False),
         ("research", "research", False),
         ("research", "db://me:research@host", False),
         ("research", "password = research", False),

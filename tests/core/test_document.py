@@ -96,7 +96,7 @@ def test_top_level_fields() -> None:
         (
             {"gang": {"topology": {"level": "zone", "mode": "preferred"}}},
             "gang",
-            Gang(topology="zone", topology_required=False),
+            Gang(topology="zone", topology_required=False, is_single=True),
         ),
         ({"resources": {"gpus": "H100:8"}}, "resources", Resources(gpu_count=8, gpu_types=("H100",))),
         (

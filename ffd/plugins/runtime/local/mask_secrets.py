@@ -25,9 +25,9 @@ MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be ma
 LOG_MASK = b"***"
 OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Must match `outputs.SECRET_MASK`.
 # A secret that is a short word, such as `research`, also occurs in ordinary values such as `/data/research/x`. In an
-# output it counts only as a value of its own: at the start or after `:`, `=` or a quote, and not as part of a path.
+# output it counts unless it is part of a path or a longer name. In JSON, it can follow an escaped line break or tab.
 ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
-WORD_AS_VALUE = r"""(?:^|[:="'])\s*%s(?![\w/.-])"""
+WHOLE_WORD = r"(?:(?<![\w/.-])|(?<=\\[nt]))%s(?![\w/-]|\.\w)"
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
 MAX_OUTPUT_BYTES = 256 << 20  # Far above `limits.output_bytes`, beyond which the outputs are discarded anyway.
@@ -161,7 +161,7 @@ def mask_outputs(data: bytes, values: list[str]) -> bytes:
     lines = []
     for line in data.splitlines(keepends=True):
         if not line.startswith(b"FFD_ARTIFACT_"):  # A masked artifact path would no longer name its file.
-            exposed = [word for word in words if re.search((WORD_AS_VALUE % word).encode(), line)]
+            exposed = [word for word in words if re.search((WHOLE_WORD % word).encode(), line)]
             line = (Masker(values, OUTPUT_MASK) if exposed else masker).finish(line)
         lines.append(line)
     return b"".join(lines)
