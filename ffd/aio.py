@@ -15,9 +15,10 @@ import copy
 from typing import TYPE_CHECKING, Any
 
 from ffd.sdk.artifacts import verify_artifacts
+from ffd.sdk.masking import hide_secrets, mask_output, restore_secrets
 from ffd.sdk.session import current_session
 from ffd.sdk.task import current, log, pick_input, progress, should_stop, stop_reason
-from ffd.sdk.values import check_name, encode, encode_object, hide_secrets, mask_output, restore_secrets
+from ffd.sdk.values import check_name, encode, encode_object
 
 if TYPE_CHECKING:
     from ffd.sdk.aruns import Daemon, Run, Task, connect, run, runs, submit

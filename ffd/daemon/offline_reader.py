@@ -32,6 +32,10 @@ class ReadOnlyTerm(LeaderTerm):
     def degraded(self) -> str:
         return ""
 
+    @property
+    def store_problem(self) -> str:
+        return ""
+
 
 async def engine(parts: Dependencies) -> DaemonEngine:
     """Load the stored state and return a read-only engine for it."""

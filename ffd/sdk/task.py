@@ -26,8 +26,9 @@ from ffd.errors import Refusal
 from ffd.sdk.artifacts import verify_artifacts
 from ffd.sdk.context import read_env
 from ffd.sdk.lines import format_line
+from ffd.sdk.masking import hide_secrets, restore_secrets
 from ffd.sdk.session import Inputs, current_session
-from ffd.sdk.values import check_name, check_progress, encode_object, encode_output, hide_secrets, restore_secrets
+from ffd.sdk.values import check_name, check_progress, encode_object, encode_output
 
 
 class Context(NamedTuple):

@@ -4,20 +4,14 @@ from __future__ import annotations
 
 import json
 import math
-import os
-import re
 from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.sdk.lines import notice
+from ffd.sdk.masking import mask_names, mask_output
 
 MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's limits may be lower
 MAX_METRICS_COUNT = 64
-SECRET_MASK = "***SECRET***"  # the daemon discards an output with this value, and records a warning
-MIN_SECRET_CHARS = 6  # shorter secrets occur in ordinary text too often to be detected
-# A short word counts as a secret in an output unless it is part of a path or name. Must match `mask_secrets`.
-ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
-WHOLE_WORD = r"(?:(?<![\w/.-])|(?<=\\[nt]))%s(?![\w/-]|\.\w)"
 _INT_BOUND = 1 << 63
 
 
@@ -50,33 +44,6 @@ def encode(value: object, what: str) -> str:
             hint="write large data to FFD_CHECKPOINT_DIR or a shared volume, and pass its path",
         )
     return text
-
-
-def hide_secrets(text: str) -> str:
-    """Replace the task's secrets in the strings of the JSON `text` with placeholders such as `***SECRET:KEY***`."""
-    for name, value in _secrets().items():
-        text = _replace_in_strings(text, value, f"***SECRET:{name}***")
-    return text
-
-
-def restore_secrets(value: dict[str, Any] | None) -> dict[str, Any] | None:
-    """Undo `hide_secrets` in a decoded checkpoint."""
-    for name, secret in _secrets().items():
-        value = json.loads(_replace_in_strings(json.dumps(value), f"***SECRET:{name}***", secret))
-    return value
-
-
-def _secrets() -> dict[str, str]:
-    values = {name: os.environ.get(name, "").strip() for name in os.environ.get("FFD_SECRET_NAMES", "").split(",")}
-    return {name: value for name, value in values.items() if len(value) >= MIN_SECRET_CHARS}
-
-
-def _replace_in_strings(text: str, old: str, new: str) -> str:
-    def replace(match: re.Match[str]) -> str:
-        string = json.loads(match[0])
-        return json.dumps(string.replace(old, new)) if old in string else match[0]
-
-    return re.sub(r'"[^"\\]*(?:\\.[^"\\]*)*"', replace, text)
 
 
 def to_json(value: object, what: str) -> str:
@@ -113,15 +80,6 @@ def encode_output(value: Any, what: str) -> str:
     return mask_output(encode(value, what))
 
 
-def mask_output(text: str) -> str:
-    """Replace an encoded output by `SECRET_MASK` if it contains one of the task's secrets."""
-    for secret in _secrets().values():
-        is_harmless = re.fullmatch(ORDINARY_WORD, secret) and not re.search(WHOLE_WORD % secret, text)
-        if not is_harmless and _replace_in_strings(text, secret, SECRET_MASK) != text:
-            return json.dumps(SECRET_MASK)
-    return text
-
-
 def encode_object(value: object, what: str) -> str:
     """Encode a dict as JSON. Raise `Refusal` if the value is not a dict, is too large, or cannot be encoded."""
     if not isinstance(value, dict):
@@ -152,8 +110,7 @@ def check_progress(step: object, total: object, metrics: dict[str, object]) -> P
             code="limit",
             field="MAX_METRICS_COUNT",
         )
-    for secret in _secrets().values() if metrics else ():
-        metrics = {name.replace(secret, "***"): value for name, value in metrics.items()}
+    metrics = mask_names(metrics)
     numbers = {name: _to_float(value, f"metric {name}") for name, value in metrics.items()}
     values = {name: number if math.isfinite(number) else str(number) for name, number in numbers.items()}
     return Progress(_to_count(step, "step"), None if total is None else _to_count(total, "total"), values)

@@ -18,7 +18,8 @@ from ffd.core.spec import Resources, Task
 from ffd.core.workflow.outputs import SECRET_MASK, read_outputs
 from ffd.plugins.runtime.local.mask_secrets import Masker, mask_outputs
 from ffd.plugins.runtime.local.secret_files import read_secret, secret_warning
-from ffd.sdk.values import check_progress, encode_object, encode_output, hide_secrets, restore_secrets
+from ffd.sdk.masking import hide_secrets, restore_secrets
+from ffd.sdk.values import check_progress, encode_object, encode_output
 from ffd.testing.conformance.runtime import Wish, opened
 
 VALUE = 'it\'s/a "töken"\\42'

@@ -349,7 +349,8 @@ def open_error(dsn: str, directory: Path) -> PluginError | Unavailable:
     [
         "", "host=here password='s3cret", "s3cret", "mysql://u:s3cret@here/db", "postgres://u:/s3cret@here/db",
         "postgres://u:12/s3cret@here/db", "postgres://u:12#s3cret@here/db", "postgres://u:1?s3cret@here/db",
-        "postgres://u:s3cret@here:port/db", "postgres://u:[s3cret@here/db", "postgres://u:s3cret@here/db?sslmode=s3cret",
+        "postgres://u:s3cret@here:port/db", "postgres://u:[s3cret@here/db",
+        "postgres://u:s3cret@127.0.0.1:1/db?sslmode=s3cret",
     ],
 )  # fmt: skip
 def test_invalid_dsn_is_rejected_without_being_echoed(tmp_path: Path, dsn: str) -> None:
