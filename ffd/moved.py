@@ -604,6 +604,8 @@ RENAMED: dict[str, dict[str, str]] = {
         "watch_queue_again": "ffd.core.handlers.queue_timeouts:watch_ready",
     },
     "ffd.core.handlers.nodes": {
+        "Victim": "ffd.core.handlers.drain:Victim",
+        "victims": "ffd.core.handlers.drain:victims",
         "WHY_CHARS": "MAX_REASON_CHARS",
     },
     "ffd.core.handlers.queue_timeouts": {

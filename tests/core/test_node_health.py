@@ -11,7 +11,7 @@ from ffd.core import events as ev
 from ffd.core.cluster import node_health
 from ffd.core.cluster.node_health import UNMARKED, Health, NodeMark
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
-from ffd.core.handlers.nodes import victims
+from ffd.core.handlers.drain import victims
 from ffd.core.model import Attempt, AttemptId, Cause, Place
 from ffd.core.policy import Policy
 from ffd.core.scheduler.proposal import Proposal, verify

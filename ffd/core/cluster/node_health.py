@@ -7,7 +7,7 @@
 
 A single GPU goes through the same quarantine cycle while the rest of its node stays open. Each repeated quarantine
 lasts twice as long as the previous one. `cluster.failure_history` decides which failures count. Operators cordon nodes
-manually. A drain cordons a node and also stops its tasks (see `core.handlers.nodes`).
+manually. A drain cordons a node and also stops its tasks (see `core.handlers.drain`).
 
 Health records are keyed by node name, so a lost node still has its record when it rejoins. The records change only when
 the state is loaded or an event is applied.

@@ -23,8 +23,8 @@ from ffd.core.events import (
 )
 from ffd.core.handlers.approval import check_weakened_gates, refuse, standing_rejections
 from ffd.core.handlers.preconditions import key_scope, refuse_by_tenant, refuse_if_full, refuse_reuse
+from ffd.core.handlers.project_limits import cap_priority
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.handlers.tenants import cap_priority
 from ffd.core.model import Cause
 from ffd.core.quota.tenant_rules import max_priority
 from ffd.core.state.apply import State

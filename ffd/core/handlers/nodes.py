@@ -1,28 +1,23 @@
 """Handle the cordon, uncordon and drain commands, and the events about a node's health.
 
-A drain and its preview both use `victims` to select the attempts to stop, so they always agree. Stopped work returns to
-the queue and is scheduled normally. `handlers.quarantine` decides on quarantines.
+`handlers.drain` stops the work on drained nodes, and `handlers.quarantine` decides on quarantines.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-import msgspec
-
 from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.cluster.node_capacity import condition_text
 from ffd.core.cluster.node_health import UNMARKED, PlannedDrain, quarantine_timer
 from ffd.core.commands import Cordon, Drain, NodesMarked, OfNodes, Uncordon
+from ffd.core.handlers.drain import drain_now
 from ffd.core.handlers.preconditions import key_scope, refuse_reuse
 from ffd.core.handlers.quarantine import review_node, set_node_timer
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import Attempt, AttemptId, Cause
-from ffd.core.reports import TimerFired
 from ffd.core.state.apply import State
 from ffd.core.text import did_you_mean
-from ffd.core.workflow.live import LiveWorkflow
 from ffd.errors import Refusal
 
 MAX_REASON_CHARS = 500
@@ -60,55 +55,8 @@ def drain(work: StepContext, command: Drain) -> None:
                 work.emit(ev.NodeDrainScheduled(name, plan.at_ms, plan.grace_ms, plan.by, plan.why))
                 set_node_timer(work, name)
     else:
-        _drain_now(work, names, command)
+        drain_now(work, names, command)
     _done(work, command, names)
-
-
-def drain_timer_fired(work: StepContext, report: TimerFired) -> None:
-    """Begin the scheduled drains that are due. Nodes with the same plan are drained together, in one pass."""
-    node, marks = report.timer.attempt.task, work.state.health.marks
-    plan = work.state.health.mark(node).planned_drain
-    if plan is not None and plan.at_ms <= work.now_ms:
-        _drain_now(work, tuple(sorted(name for name, mark in marks.items() if mark.planned_drain == plan)), plan)
-    else:
-        set_node_timer(work, node)
-
-
-def _drain_now(work: StepContext, names: tuple[str, ...], command: Drain | PlannedDrain) -> None:
-    for name in names:
-        mark = work.state.health.mark(name)
-        if not mark.draining or mark.planned_drain or (mark.by, mark.why) != (command.by, command.why):
-            work.emit(ev.NodeCordoned(name, command.by, command.why, True))
-    by = f" by {command.by}" if command.by else ""
-    why = f": {command.why}" if command.why else ""
-    for victim in victims(work.state, names):
-        node = next(place.node for place in victim.running.places if place.node in names)
-        cause = Cause("preempted", f"{node} was drained{by}{why}", node=node)
-        grace_ms = command.grace_ms
-        if grace_ms is None:
-            grace_ms = work.stop_grace_ms(victim.live.dag.tasks[victim.attempt.task])
-        work.emit(ev.AttemptStopping(victim.attempt, cause, grace_ms))
-
-
-class Victim(msgspec.Struct, frozen=True):
-    """An attempt that a drain stops. The whole gang is stopped, including its replicas on other nodes."""
-
-    attempt: AttemptId
-    running: Attempt
-    live: LiveWorkflow
-
-
-def victims(state: State, names: Iterable[str]) -> list[Victim]:
-    """Return the attempts that draining these nodes would stop.
-
-    Attempts that are already stopping are excluded.
-    """
-    nodes = frozenset(names)
-    return [
-        Victim(attempt, running, live)
-        for attempt, running, live in state.active_attempts()
-        if running.stop_cause is None and any(place.node in nodes for place in running.places)
-    ]
 
 
 def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tuple[str, ...] | Refusal:

@@ -19,7 +19,7 @@ from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core.cluster.gpu_assignment import place_on
 from ffd.core.cluster.node_health import blamed_node, end_at_ms, gpu_error_line, proven_nodes
-from ffd.core.handlers.nodes import drain_timer_fired
+from ffd.core.handlers.drain import drain_timer_fired
 from ffd.core.handlers.quarantine import node_timer_fired, review_hardware
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (

@@ -16,8 +16,8 @@ from ffd.core.handlers.preconditions import (
     refuse_if_too_many_tenants,
     refuse_reuse,
 )
+from ffd.core.handlers.project_limits import rule_warnings
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.handlers.tenants import rule_warnings
 from ffd.core.quota.admission import permanent_quota_block
 from ffd.core.quota.tenant_rules import max_priority, nearest, user_tenant
 from ffd.core.scheduler.feasibility import infeasible_reason

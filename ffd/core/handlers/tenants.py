@@ -7,14 +7,12 @@ tenant's usage exceeds its new quota, no new work starts until the usage falls.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from typing import Any
 
 from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.core.document.scalars import PROJECT, PROJECT_CHARS
 from ffd.core.events import (
     KeyRemembered,
-    PriorityChanged,
     QuotaChanged,
     TenantChanged,
     TenantMoved,
@@ -23,14 +21,12 @@ from ffd.core.events import (
     UsageNoted,
 )
 from ffd.core.handlers.preconditions import key_scope, refuse_if_too_many_tenants, refuse_reuse
+from ffd.core.handlers.project_limits import cap_priority
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Quota
-from ffd.core.quota.tenant_rules import TENANT_RULES, max_priority, max_run_ms
-from ffd.core.quota.tenant_tree import UNDECLARED, Tenant
+from ffd.core.quota.tenant_rules import TENANT_RULES
+from ffd.core.quota.tenant_tree import UNDECLARED
 from ffd.core.resources import RESOURCES
-from ffd.core.text import duration_text, some
-from ffd.core.workflow.dag import Dag
-from ffd.core.workflow.live import LiveWorkflow
 from ffd.errors import Refusal
 
 MODEL_RESOURCE = re.compile(r"gpus/[\w.+-]{1,64}", re.ASCII)
@@ -64,23 +60,6 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
         for live in work.state.workflows.values():
             cap_priority(work, live, command.by)
     _done(work, command)
-
-
-def cap_priority(work: StepContext, live: LiveWorkflow, by: str = "") -> None:
-    """Lower an unfinished workflow's priority to its project's maximum."""
-    limit = max_priority(live.tenant)
-    if live.row.priority > limit:
-        work.emit(PriorityChanged(live.row.id, limit, by))
-
-
-def rule_warnings(tenant: Tenant, dag: Dag, priority: int) -> Iterator[str]:
-    """Yield a warning for each of the tenant's limits that overrides what a new workflow asks for."""
-    if priority > max_priority(tenant):
-        yield f"the priority was lowered from {priority} to the project's maximum of {max_priority(tenant)}"
-    limit_ms = max_run_ms(tenant)
-    longer = [name for name, task in dag.tasks.items() if task.timeouts.run_ms > limit_ms] if limit_ms else []
-    if longer:
-        yield f"the project's maximum run time of {duration_text(limit_ms)} overrides the timeout of {some(longer)}"
 
 
 def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:

@@ -15,7 +15,8 @@ from ffd.core.cluster.node_capacity import NodeCapacity, condition_text
 from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text, planned_drain_text, quarantined_gpus_text
 from ffd.core.explain.checks import brief_reason
 from ffd.core.explain.shortfall import is_reservation_intact
-from ffd.core.handlers.nodes import Victim, select, victims
+from ffd.core.handlers.drain import Victim, victims
+from ffd.core.handlers.nodes import select
 from ffd.core.model import Node
 from ffd.core.pages import DrainPage, GpuPage, HoldPage, NodeDetail, NodePage, QueuePage, StopPage
 from ffd.core.queue.groups import (
