@@ -33,7 +33,7 @@ class Submit(Command, frozen=True, kw_only=True):
         file_digests: File information for deciding whether cached results are still valid. It holds the digest of each
             accessible file in `cache.files`. It also holds the change time of each cached artifact that is out of date.
             See `Workflow.file_digests`.
-        given: The names of the params that the user set. A retry with an updated workflow file keeps their values.
+        given: The names of the params that the user set, or None if unknown. `ffd retry --with` keeps their values.
     """
 
     spec: Spec
@@ -45,7 +45,7 @@ class Submit(Command, frozen=True, kw_only=True):
     draft: Any = None  # PrebuiltWorkflow | None
     no_cache: bool = False
     file_digests: dict[str, str] = {}
-    given: tuple[str, ...] = ()
+    given: tuple[str, ...] | None = ()
 
 
 class Cancel(Command, frozen=True, kw_only=True):

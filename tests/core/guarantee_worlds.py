@@ -231,7 +231,8 @@ class Reference:
             if not is_checked or self.outranks(job, model, other, other.usage()):
                 self._add(other, -1)
                 stopped.append(other)
-        fits = self.fits(job, model)
+        # Stopping the victims can bring their tenant's pending jobs within its quota, and entitle them to reclaim.
+        fits = self.fits(job, model) and not (is_checked and self._would_be_reclaimed(job, model))
         for other in stopped:
             self._add(other, 1)
         return fits
