@@ -23,7 +23,9 @@ from ffd.testing.builders import gpus, nodes, spec, submit, task
 from ffd.testing.cluster import Behaviour, Cluster
 
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
-SEEDS = [*range(14), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(14, 300))]
+# In seed 211, a reservation passes to a gang of another project that has the same request.
+QUICK_SEEDS = (*range(14), 211)
+SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(300)]
 
 
 def exact_cluster(inventory: tuple[Node, ...], policy: Policy | None = None) -> Cluster:

@@ -430,12 +430,13 @@ class _Examination:
         state, subject = self.state, self.subject
         assert self.places is not None
         candidate = candidate_of(state, self.lane, self.entry)
-        others = [
-            other
+        # A reservation serves whichever gang with its request is first in line, not only the one it was made for.
+        reservations = [
+            other if other.victims else other._replace(entry=reserved_for(state, other, shape) or other.entry)
             for shape, other in state.reservations.items()
-            if (shape is not self.shape or not is_usable_by(other, self.lane))
-            and (other.victims or self._is_before(other, candidate))
+            if shape is not self.shape or not is_usable_by(other, self.lane)
         ]
+        others = [other for other in reservations if other.victims or self._is_before(other, candidate)]
         holds = binding_holds(state, self.lane, self.live.row.priority)
         starving = [hold.reservation for hold in holds]
         others += starving
