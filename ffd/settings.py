@@ -11,6 +11,7 @@ A plugin can declare its own table by registering a struct under the plugin's na
 group:
 
 * The struct must be a frozen `msgspec.Struct` with a default for every field.
+* A field of the type `tuple[SomeStruct, ...]` is an array of tables. Its entries may have required fields.
 * `msgspec.Meta` and `Literal` constrain the values. `msgspec.Meta` also marks secrets (see `secrets_of`).
 * For further validation, `__post_init__` can raise ValueError with one `setting: reason` line per problem.
 * The struct is imported only if the file contains its table or its settings are requested.
@@ -209,6 +210,16 @@ def secrets_of(table: Any) -> set[str]:
     }
 
 
+def redacted(value: Any) -> Any:
+    """Convert settings to built-in types, with "(set)" in place of each secret at any depth."""
+    if isinstance(value, msgspec.Struct):
+        secrets, values = secrets_of(value), msgspec.structs.asdict(value)
+        return {name: "(set)" if each and name in secrets else redacted(each) for name, each in values.items()}
+    if isinstance(value, dict):
+        return {name: redacted(each) for name, each in value.items()}
+    return [redacted(each) for each in value] if isinstance(value, tuple | list) else msgspec.to_builtins(value)
+
+
 def _load_plugin_table(name: str, entry_point: str) -> Any:
     """Import a plugin's settings class from its entry point."""
     try:
@@ -220,7 +231,7 @@ def _load_plugin_table(name: str, entry_point: str) -> Any:
 
 def _build_table(group: str, kind: type[Any], values: dict[str, Any], errors: list[str]) -> Any:
     hints = get_type_hints(kind, include_extras=True)
-    fields = {}
+    fields: dict[str, Any] = {}
     for key, value in values.items():
         name = f"{group}.{key}"
         if key not in hints:
@@ -231,11 +242,19 @@ def _build_table(group: str, kind: type[Any], values: dict[str, Any], errors: li
             fields[key] = {
                 child: _build_table(f"{name}.{child}", inner, entry, errors) for child, entry in value.items()
             }
+        elif (inner := _array_type(hints[key], value)) is not None:
+            fields[key] = tuple(_build_table(f"{name}[{n}]", inner, entry, errors) for n, entry in enumerate(value))
         else:
             try:
                 fields[key] = _convert_value(name, hints[key], value)
             except (InvalidScalar, msgspec.ValidationError) as error:
                 errors.append(f"{name}: {error}")
+    missing = [field.name for field in msgspec.structs.fields(kind) if field.required and field.name not in fields]
+    if missing:
+        errors += [f"{group}.{key}: required" for key in missing if key not in values]
+        return None
+    if any(isinstance(entries, tuple) and None in entries for entries in fields.values()):
+        return None  # an entry of an array is invalid, which has been reported
     try:
         return kind(**fields)
     except ValueError as error:  # raised by the __post_init__ of a plugin's settings class
@@ -252,6 +271,14 @@ def _subtable_type(hint: Any, value: Any) -> type[Any] | None:
     if not isinstance(kind, type) or not issubclass(kind, msgspec.Struct) or not isinstance(value, dict):
         return None
     return kind if all(isinstance(entry, dict) for entry in value.values()) else None
+
+
+def _array_type(hint: Any, value: Any) -> type[Any] | None:
+    """Return the struct type for the entries of an array of tables, such as `[[export.sinks]]`, or None."""
+    kind = get_args(hint)[0] if get_origin(hint) is tuple else None
+    if not isinstance(kind, type) or not issubclass(kind, msgspec.Struct) or not isinstance(value, list):
+        return None
+    return kind if all(isinstance(entry, dict) for entry in value) else None
 
 
 def _convert_value(name: str, hint: Any, value: Any) -> Any:

@@ -12,8 +12,11 @@ SLOW_TIMEOUT_S = 3_600
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
 def pytest_collection_modifyitems(items):
-    """Give slow tests more time than the default in pyproject.toml, unless they set their own timeout."""
+    """Mark the server tests as slow, and give slow tests more time unless they set their own timeout."""
     for item in items:
+        if item.get_closest_marker("server"):
+            item.add_marker(pytest.mark.slow)
         if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))

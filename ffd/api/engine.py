@@ -35,6 +35,7 @@ from ffd.core.pages import (
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Spec
 from ffd.plugins.ports import ListQuery, LogStore
+from ffd.plugins.records import Attachment, Records
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
 
 
@@ -61,7 +62,11 @@ class Engine(Protocol):
 
     logs: LogStore
 
-    async def ask(self, command: AnyCommand) -> Answer:
+    def records(self) -> Records:
+        """Return the records of the current leader term. Call this for each request instead of keeping the result."""
+        ...
+
+    async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         """Execute a command, such as `Submit` or `Cancel`, and return its result once the result is stored durably."""
         ...
 

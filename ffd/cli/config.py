@@ -66,8 +66,6 @@ def daemon(file: str | None, form: str) -> None:
     """
     import tomllib
 
-    import msgspec
-
     from ffd import settings
     from ffd.cli.daemon import read_settings, read_text
 
@@ -75,11 +73,11 @@ def daemon(file: str | None, form: str) -> None:
     rows = [
         {
             "setting": f"{table}.{name}",
-            "value": "(set)" if value and name in settings.secrets_of(values) else value,
+            "value": value,
             "origin": file if name in file_settings.get(table, {}) else "default",
         }
         for table, values in settings.all_tables(read_settings(file)).items()
-        for name, value in msgspec.to_builtins(values).items()
+        for name, value in settings.redacted(values).items()
         if f"{table}.{name}" not in settings.COMMAND_LINE_ONLY
     ]
     columns = [

@@ -181,6 +181,10 @@ class Poke(Report, frozen=True, gc=False):
     """An empty input that triggers a step of the state machine to continue postponed work (see `effects.Again`)."""
 
 
+class RecordsQueued(Report, frozen=True, gc=False):
+    """An empty input that only gets a response, so that the daemon can write records (see `plugins.records`)."""
+
+
 AnyReport = (
     ReplicaStarted
     | ReplicaExited
@@ -195,4 +199,5 @@ AnyReport = (
     | ArtifactsChecked
     | Recovered
     | Poke
+    | RecordsQueued
 )

@@ -61,6 +61,7 @@ HANDLE: dict[type, Stage] = {
     reports.ArtifactsChecked: cache_lookup.artifacts_checked,
     reports.Recovered: launch.recovered,
     reports.Poke: report_handlers.poked,
+    reports.RecordsQueued: report_handlers.records_queued,
 }
 
 REACT: dict[type, Stage] = {

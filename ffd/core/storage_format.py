@@ -12,6 +12,8 @@ Format versions:
 4. Adds the rows `usage/…` (GPU accounting), `failures/…` (where attempts failed), `run-time/…` and `store` (the
    database's ID), and events for tenant rules, scheduled drains and artifact checks. Workflows record their
    sub-workflow copies and which params a user set. Rows in format 3 need no migration.
+5. Adds records (rows named `~…`, see `plugins.records`) and commits without events. Workflows can have a code snapshot,
+   Python environments, inputs, stored artifacts and resources per item. Rows in format 4 need no migration.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -28,4 +30,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 4
+FORMAT = 5

@@ -33,6 +33,7 @@ from ffd.daemon.commits import Commits
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.inbox import Entry, Inbox, resolve_waiter
 from ffd.daemon.poison import CommitRejected
+from ffd.daemon.records import rows_of
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Batch
@@ -218,12 +219,17 @@ class Controller:
         self.suspects = entries
         is_typical = not self.state.deferred_work and not any(map(_is_large_retry, entries))
         decision = step(self.state, [entry.given for entry in entries], now_ms)
+        records: dict[str, bytes] = {}
+        for index, answer in decision.answers:
+            if attachment := entries[index].attachment:
+                records |= rows_of(attachment(answer))
+        decision.rows.meta.update(records)
         self.suspects = []
         step_ms = clock.monotonic_ms() - started_ms
         if is_typical and not self.state.deferred_work:  # work on a large workflow would distort the estimate
             self._batch_sizer.took(len(entries), step_ms)
         batch = None
-        if decision.events:
+        if decision.events or records:
             number = self._commits.stepped = self._commits.stepped + 1
             batch = Batch(self._epoch, number, now_ms, decision.events, decision.rows, decision.listings)
         elif not decision.effects and not decision.answers:

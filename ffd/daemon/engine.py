@@ -59,6 +59,7 @@ from ffd.daemon.stale_artifacts import lost_artifacts
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
+from ffd.plugins.records import Attachment, Records
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
 
 T = TypeVar("T")
@@ -117,12 +118,15 @@ class DaemonEngine:
 
     # ---------------------------------------------------------------------------------------- commands and reports
 
-    async def ask(self, command: AnyCommand) -> Answer:
+    def records(self) -> Records:
+        return self.require_leader().records
+
+    async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         if isinstance(command, Retry):
-            return await self._retry(command)
+            return await self._retry(command, attachment)
         term = self.require_leader()
         try:
-            answer = await term.inbox.ask(command)
+            answer = await term.inbox.ask(command, attachment)
         except Refusal as refusal:
             if isinstance(command, Approve) and refusal.code == "conflict":
                 await self._reject_late_approval(command)
@@ -144,7 +148,7 @@ class DaemonEngine:
                 command.workflow, lambda state: late_approval_error(state.workflows[command.workflow], command, now_ms)
             )
 
-    async def _retry(self, command: Retry) -> Answer:
+    async def _retry(self, command: Retry, attachment: Attachment | None) -> Answer:
         """Execute a user's request to retry a workflow.
 
         A finished workflow is no longer in memory, so its rows are loaded from the store and attached to the command.
@@ -157,7 +161,7 @@ class DaemonEngine:
                 rows = await self._read_ended(command.workflow)
                 digests = await self._current_file_digests(_row_of(command.workflow, rows), command.mended)
                 command = msgspec.structs.replace(command, rows=rows, file_digests=digests)
-            answer = await term.inbox.ask(command)
+            answer = await term.inbox.ask(command, attachment)
         assert isinstance(answer, Done)
         return answer if answer.handle else await self._with_handle(term, answer)
 

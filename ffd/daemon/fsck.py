@@ -27,18 +27,20 @@ async def check(store: Store, limits: Limits | None = None) -> list[str]:
     The store first verifies the hash chain of its event log, which reveals missing or damaged events. If that succeeds,
     the state is rebuilt from the retained events and compared with the stored state.
     """
-    problems = list((await store.verify()).faults)
-    return problems or await Replay(store, limits or Limits()).run()
+    verdict = await store.verify()
+    return list(verdict.faults) or await Replay(store, limits or Limits(), verdict.is_whole).run()
 
 
 class Replay:
     """A consistency check that rebuilds the daemon's state from the event log and compares it with the stored rows.
 
     Some data outlives the workflow that created it, such as run numbers and cached results. This data cannot be rebuilt
-    once an expired workflow's events have been deleted, so it is compared only if the event log is complete.
+    once an expired workflow's events have been deleted, so it is compared only if the event log is complete. A
+    commit without events looks like a gap in the log, unless the store reports that nothing was deleted (`is_whole`).
     """
 
-    def __init__(self, store: Store, limits: Limits) -> None:
+    def __init__(self, store: Store, limits: Limits, is_whole: bool = False) -> None:
+        self._is_whole = is_whole
         self._store = store
         self._limits = limits
         self._state = State(limits)
@@ -117,7 +119,7 @@ class Replay:
         latest = await self._store.load(None)
         stored = latest.rows.meta
         has_gaps = self._has_gaps or self._position[0] < latest.head.number  # retention can delete the last commits too
-        is_log_complete = not has_gaps and self._accepted_count == self._state.next_workflow - 1
+        is_log_complete = (self._is_whole or not has_gaps) and self._accepted_count == self._state.next_workflow - 1
         replayed = meta_of(self._state, is_log_complete)
         try:
             loaded = meta_of(State.load(Rows(meta=stored), self._limits), is_log_complete)

@@ -17,10 +17,11 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from ffd.core.commands import Answer, AnyCommand
-from ffd.core.reports import AnyReport, Poke
+from ffd.core.reports import AnyReport, Poke, RecordsQueued
 from ffd.daemon.commit_size import BATCH_BYTES, payload_bytes
 from ffd.daemon.failpoints import Failpoints
 from ffd.errors import FfdError, Unavailable, copy_of
+from ffd.plugins.records import Attachment, Changes
 
 Waiter = asyncio.Future[Answer | None]
 
@@ -31,10 +32,12 @@ class Entry(NamedTuple):
     Attributes:
         given: The command or report.
         waiter: The future that receives the response, or None if no response is expected.
+        attachment: Returns the records to write in the same commit.
     """
 
     given: AnyCommand | AnyReport
     waiter: Waiter | None
+    attachment: Attachment | None = None
 
 
 class Inbox:
@@ -56,16 +59,26 @@ class Inbox:
 
     # ---------------------------------------------------------------------------------------------- producers
 
-    async def ask(self, command: AnyCommand) -> Answer:
+    async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         """Queue a command and return its response once the result is durable.
 
-        A queued command is executed even if the caller is cancelled.
+        A queued command is executed even if the caller is cancelled. The records that `attachment` returns are written
+        in the same commit, whether the core accepts or rejects the command.
 
         Raises:
             Refusal: The core rejected the command.
             Unavailable: The inbox is full or closed.
             FfdError: Commands are disabled, and this is the error passed to `refuse_commands`.
         """
+        answer = await self._queue_command(command, attachment)
+        assert answer is not None
+        return answer
+
+    async def write(self, changes: Changes) -> None:
+        """Queue changes to records, and wait until they are durable. Raises the same errors as `ask`."""
+        await self._queue_command(RecordsQueued(), lambda answer: changes)
+
+    async def _queue_command(self, given: AnyCommand | RecordsQueued, attachment: Attachment | None) -> Answer | None:
         reason = self._closed or self._command_error
         if reason is not None:
             raise copy_of(reason)
@@ -76,12 +89,10 @@ class Inbox:
                 hint="try again in a moment",
             )
         waiter: Waiter = asyncio.get_running_loop().create_future()
-        self._commands.append(Entry(command, waiter))
+        self._commands.append(Entry(given, waiter, attachment))
         self._filled.set()
         await self._failpoints.reach("inbox.accepted")
-        answer = await waiter
-        assert answer is not None
-        return answer
+        return await waiter
 
     async def tell(self, report: AnyReport) -> None:
         """Queue data that a running task sent, such as an output or a checkpoint, and wait until it is stored durably.

@@ -35,6 +35,7 @@ from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import CommitRejected, Poison
 from ffd.daemon.publisher import Publisher
 from ffd.daemon.reads import Reads
+from ffd.daemon.records import StoredRecords
 from ffd.daemon.ref_resolver import RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.daemon.timers import Timers
@@ -66,6 +67,7 @@ class LeaderTerm:
     publisher: Publisher
     names: RefResolver
     reads: Reads
+    records: StoredRecords
     demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
 
     def __init__(
@@ -190,6 +192,7 @@ class LeaderTerm:
         self.commits = Commits(number)
         self.names = RefResolver(state, store)
         self.reads = Reads(state, self.commits, store, limits)
+        self.records = StoredRecords(store, self.inbox)
         self.publisher = Publisher(store, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics)
 
     async def _lead(self) -> None:
@@ -280,6 +283,7 @@ class LeaderTerm:
             perform[type(effect)](effect)
         self._refresh_demand()
         if batch is not None:
+            self.records.committed(batch.rows.meta)
             self.names.learn(batch.listings)
             self.reads.invalidate(batch.listings)
             self.publisher.publish(batch)

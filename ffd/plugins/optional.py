@@ -120,6 +120,14 @@ def outlives_store(runtime: Runtime) -> bool:
     return _supports(runtime, ports.DeclaresPersistentFiles) and bool(runtime.outlives_store)
 
 
+async def read_meta(store: Store, start: str, end: str, limit: int, reverse: bool) -> list[tuple[str, bytes]]:
+    """Read a range of metadata rows (see `ports.SupportsRanges`). By default, load the whole state and filter it."""
+    if _supports(store, ports.SupportsRanges):
+        return await store.read_meta(start, end, limit, reverse)
+    meta = (await store.load(None)).rows.meta
+    return sorted(((name, row) for name, row in meta.items() if row and start <= name < end), reverse=reverse)[:limit]
+
+
 def is_durable(store: Store) -> bool:
     """Return whether the store's data survives the exit of this process."""
     return not _supports(store, ports.DeclaresDurability) or bool(store.is_durable)

@@ -79,6 +79,7 @@ __all__ = [
     "SupportsOwnership",
     "SupportsProjectChecks",
     "SupportsProjectStop",
+    "SupportsRanges",
     "TellDemand",
     "Verdict",
     "Waiting",
@@ -148,6 +149,7 @@ class Batch(msgspec.Struct, frozen=True):
         number: The commit number, which is one higher than that of the previous commit.
         at_ms: The timestamp of all events in the batch, in Unix milliseconds.
         events: The events to append to the event log, in order. Consecutive events of a workflow form one entry.
+            A commit that only writes records has no events.
         rows: The encoded rows to insert or update. To delete a metadata row, set it to `REMOVED` (empty).
         listings: The searchable columns of each workflow in `rows.workflows`.
         format: The storage format version of the rows and events. The store must record the highest version that
@@ -236,11 +238,13 @@ class Verdict(msgspec.Struct, frozen=True):
         commits: The number of commits checked.
         events: The number of events checked.
         faults: A human-readable description of each problem. Empty if the store is intact.
+        is_whole: Whether the store is known to have every event that was ever committed.
     """
 
     commits: int
     events: int
     faults: tuple[str, ...]
+    is_whole: bool = False
 
 
 class Store(Protocol):
@@ -253,7 +257,7 @@ class Store(Protocol):
     `WrongSettings` with the code `newer_format` and a hint for the operator.
 
     Optional features: `CopiedStore`, `DeclaresDurability`, `DeclaresSharing`, `SupportsChecks`,
-    `SupportsFastTakeover` and `SupportsProjectChecks`.
+    `SupportsFastTakeover`, `SupportsProjectChecks` and `SupportsRanges`.
 
     Any method may raise `Unavailable` for a temporary failure that the caller should retry, or `PluginError` for a
     problem that the operator must fix.
@@ -875,6 +879,18 @@ class DeclaresSharing(Protocol):
         """True if a daemon on another machine can become the leader. Default: False.
 
         Define this as a class attribute, because `ffd doctor` reads it without creating the store."""
+        ...
+
+
+class SupportsRanges(Protocol):
+    """A store that can read metadata rows by name, so that records need not fit in memory (see `plugins.records`)."""
+
+    async def read_meta(self, start: str, end: str, limit: int, reverse: bool, /) -> list[tuple[str, bytes]]:
+        """Return up to `limit` metadata rows with `start <= name < end`, as (name, row) sorted by UTF-8 bytes.
+
+        With `reverse`, start at the highest name. A store with this method should omit the rows whose names start with
+        `~` from `load`.
+        """
         ...
 
 

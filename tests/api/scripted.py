@@ -59,11 +59,13 @@ from ffd.core.pages import (
 )
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Spec
+from ffd.daemon.records import StoredRecords, rows_of
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.auth.local import LocalAuth
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk, ListQuery, Principal, is_within
 from ffd.plugins.runtime.log_truncation import record_timestamp
+from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
@@ -131,6 +133,20 @@ class ScriptedChanges:
         self._engine.watchers_count -= 1
 
 
+class MemoryRecords(StoredRecords):
+    """Records that are written directly to a memory store."""
+
+    def __init__(self):
+        super().__init__(MemoryStore(), None)
+
+    async def write(self, changes):
+        meta, rows = self._store.database.meta, rows_of(changes)
+        meta.update(rows)
+        for name in [name for name, row in rows.items() if not row]:
+            del meta[name]
+        self.committed(rows)
+
+
 class ScriptedEngine:
     """An in-memory engine whose state is set by the test.
 
@@ -161,6 +177,7 @@ class ScriptedEngine:
             TenantPage(tenant="team/yours", parent="team"),
         ]
         self.rows = Rows()
+        self.stored_records = MemoryRecords()
         self.commands: list[AnyCommand] = []
         self.reports: list[Any] = []
         self.superseded: set[AttemptId] = set()
@@ -213,7 +230,20 @@ class ScriptedEngine:
 
     # -------------------------------------------------------------------------------------------------- Engine protocol
 
-    async def ask(self, command: AnyCommand) -> Answer:
+    def records(self):
+        self._check()
+        return self.stored_records
+
+    async def ask(self, command: AnyCommand, attachment=None) -> Answer:
+        try:
+            answer = await self._answer(command)
+        except Refusal as refusal:
+            await self.stored_records.write(attachment(refusal) if attachment else {})
+            raise
+        await self.stored_records.write(attachment(answer) if attachment else {})
+        return answer
+
+    async def _answer(self, command: AnyCommand) -> Answer:
         self._check()
         if self.hold is not None:
             self.holding.set()

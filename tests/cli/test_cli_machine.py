@@ -137,7 +137,7 @@ def test_doctor_counts_gpus_and_survives_a_broken_tool(ffd: Ffd, home: Path, mon
 
 
 def test_version(ffd: Ffd) -> None:
-    assert ffd("version").stdout == f"ffd {__version__} (storage format 4)\n"
+    assert ffd("version").stdout == f"ffd {__version__} (storage format 5)\n"
     assert json.loads(ffd("version", "-o", "json").stdout)["version"] == __version__
 
 

@@ -502,6 +502,10 @@ def poked(work: StepContext, report: reports.Poke) -> None:
     """Do nothing. A `Poke` is an empty input that only makes the state machine run and continue postponed work."""
 
 
+def records_queued(work: StepContext, report: reports.RecordsQueued) -> None:
+    work.answer(None)
+
+
 def _stale(work: StepContext, attempt: AttemptId) -> None:
     work.state.stale_count += 1
     work.effect(effects.Settled(attempt))

@@ -280,6 +280,7 @@ class Audit:
         self._events = 0
         self._problems: list[str] = []
         self._omitted_count = 0
+        self._is_whole = True
 
     def add_problem(self, text: str) -> None:
         if len(self._problems) < MAX_REPORTED_PROBLEMS:
@@ -315,6 +316,7 @@ class Audit:
             self.entry(entry)
         self._last = commit
         self._commits += 1
+        self._is_whole &= commit.number == self._commits and len(entries) == commit.entries
 
     def check_early_entry(self, entry: Entry) -> None:
         """Check an event log entry whose commit record is gone because it precedes the oldest stored commit.
@@ -358,4 +360,4 @@ class Audit:
 
     def verdict(self) -> Verdict:
         more = (f"and {self._omitted_count} more",) if self._omitted_count else ()
-        return Verdict(self._commits, self._events, (*self._problems, *more))
+        return Verdict(self._commits, self._events, (*self._problems, *more), self._is_whole)

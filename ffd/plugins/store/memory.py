@@ -18,6 +18,7 @@ from ffd.core.model import REMOVED, Listing, Rows
 from ffd.core.storage_format import FORMAT
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, StoryEntry, Verdict, is_within
+from ffd.plugins.records import ROW_PREFIX
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
@@ -193,7 +194,7 @@ class MemoryStore:
         db = self._require_open()
         if lease is not None and lease.epoch != db.lease.epoch:
             raise event_log.fenced(lease.epoch, db.lease.epoch)
-        rows = Rows(meta=dict(sorted(db.meta.items())))
+        rows = Rows(meta=dict(sorted(row for row in db.meta.items() if row[0] < ROW_PREFIX)))
         for workflow in sorted(db.listings):
             if db.listings[workflow].live:
                 workflow_rows = db.rows_of(workflow)
@@ -253,6 +254,10 @@ class MemoryStore:
         rows = self._require_open().workflows
         return {workflow: rows[workflow] for workflow in workflows if workflow in rows}
 
+    async def read_meta(self, start: str, end: str, limit: int, reverse: bool) -> list[tuple[str, bytes]]:
+        rows = self._require_open().meta.items()
+        return sorted((row for row in rows if start <= row[0] < end), reverse=reverse)[:limit]
+
     async def list_workflows(self, query: ListQuery) -> list[Listing]:
         listings = self._require_open().listings
         newest = (listings[workflow] for workflow in sorted(listings, reverse=True))
@@ -307,4 +312,5 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
 
     _store: type[ports.Store] = MemoryStore
+    _supports_ranges: type[ports.SupportsRanges] = MemoryStore
     _declares_durability: type[ports.DeclaresDurability] = MemoryStore

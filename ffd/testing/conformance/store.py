@@ -17,6 +17,7 @@ from ffd.core.events import AnyEvent, NodesChanged, QuotaChanged, SpecAdded
 from ffd.core.model import REMOVED, Quota, Rows
 from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, Unavailable, WrongSettings
+from ffd.plugins import optional
 from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery, Store, is_within
 from ffd.testing.conformance.store_setup import (
     AT_MS,
@@ -439,6 +440,19 @@ async def a_removed_row_is_gone(opener: Opener) -> None:
         assert set((await store.load(None)).rows.meta) >= {"inventory/n1", "inventory/n2"}
 
 
+async def records_are_committed_without_events_and_read_by_range(opener: Opener) -> None:
+    rows = [(name, name.encode()) for name in ("~a/B", "~a/a", "~a/a/1", "~a/é", "~b")]
+    async with leading(opener) as (store, lease):
+        await commit(store, lease, Part([], Rows(meta=dict(rows))))
+        await commit(store, lease, Part([], Rows(meta={"~a/a": REMOVED})))
+        del rows[1]
+        assert await optional.read_meta(store, "~a/", "~b", 10, False) == rows[:3]
+        assert await optional.read_meta(store, "~a/B", "~c", 2, True) == [rows[3], rows[2]]
+        assert (await store.head()).number == 2 and (await store.verify()).faults == ()
+        if hasattr(store, "read_meta"):
+            assert (await store.load(lease)).rows.meta == {}
+
+
 async def a_newer_storage_format_is_rejected(opener: Opener) -> None:
     """Check that a database cannot be opened once a commit has marked it with a newer storage format version.
 
@@ -476,5 +490,6 @@ CHECKS: tuple[Check, ...] = (
     retention_trims_the_oldest_events,
     a_full_inventory_lets_retention_trim_node_updates,
     a_removed_row_is_gone,
+    records_are_committed_without_events_and_read_by_range,
     a_newer_storage_format_is_rejected,
 )

@@ -186,7 +186,8 @@ LIVE_ITEMS = """SELECT i.workflow, i.task, i.item, i.row FROM ffd.workflows w JO
     WHERE w.live ORDER BY i.workflow, i.task, i.item"""
 LIVE_SPECS = """SELECT digest, row FROM ffd.specs WHERE digest IN (SELECT spec FROM ffd.workflows WHERE live)
     ORDER BY digest"""
-META = "SELECT name, row FROM ffd.meta ORDER BY name"
+META = "SELECT name, row FROM ffd.meta WHERE name < '~' ORDER BY name"  # omits the records
+META_RANGE = "SELECT name, row FROM ffd.meta WHERE name >= $1 AND name < $2 ORDER BY name {order} LIMIT $3"
 
 # Selects (kind, name, item, row). A single statement guarantees a consistent snapshot.
 WORKFLOW = """

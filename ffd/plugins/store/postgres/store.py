@@ -430,6 +430,10 @@ class PostgresStore:
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
         return _mapping(await self._read(schema.HEADS, list(workflows)))
 
+    async def read_meta(self, start: str, end: str, limit: int, reverse: bool) -> list[tuple[str, bytes]]:
+        sql = schema.META_RANGE.format(order="DESC" if reverse else "ASC")
+        return [(name, row) for name, row in await self._read(sql, start, end, limit)]
+
     async def list_workflows(self, query: ListQuery) -> list[Listing]:
         sql, parameters = listing_sql(schema.LISTING, query)
         for number in range(1, len(parameters) + 1):
@@ -587,4 +591,5 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _copied_store: type[ports.CopiedStore] = PostgresStore
     _declares_sharing: type[ports.DeclaresSharing] = PostgresStore
     _supports_fast_takeover: type[ports.SupportsFastTakeover] = PostgresStore
+    _supports_ranges: type[ports.SupportsRanges] = PostgresStore
     _supports_checks: type[ports.SupportsChecks] = PostgresStore

@@ -92,7 +92,8 @@ LIVE_ITEMS = """SELECT i.workflow, i.task, i.item, i.row FROM workflows w CROSS 
 LIVE_SPECS = """SELECT digest, row FROM specs
     WHERE digest IN (SELECT spec FROM workflows WHERE live = 1) ORDER BY digest"""
 REMOVE_META = "DELETE FROM meta WHERE name IN (SELECT value FROM json_each(?1))"
-META = "SELECT name, row FROM meta ORDER BY name"
+META = "SELECT name, row FROM meta WHERE name < '~' ORDER BY name"  # omits the records
+META_RANGE = "SELECT name, row FROM meta WHERE name >= ?1 AND name < ?2 ORDER BY name {order} LIMIT ?3"
 
 # Selects (kind, name, item, row). A single statement guarantees a consistent snapshot.
 WORKFLOW = """

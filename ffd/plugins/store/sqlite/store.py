@@ -241,6 +241,10 @@ class SqliteStore:
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
         return dict(await self._read(schema.HEADS, (json.dumps(list(workflows)),)))
 
+    async def read_meta(self, start: str, end: str, limit: int, reverse: bool) -> list[tuple[str, bytes]]:
+        sql = schema.META_RANGE.format(order="DESC" if reverse else "ASC")
+        return await self._read(sql, (start, end, limit))
+
     async def list_workflows(self, query: ListQuery) -> list[Listing]:
         rows = await self._read(*listing_sql(schema.LISTING, query))
         return [
@@ -350,3 +354,4 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
 
     _copied_store: type[ports.CopiedStore] = SqliteStore
+    _supports_ranges: type[ports.SupportsRanges] = SqliteStore

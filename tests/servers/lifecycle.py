@@ -1,0 +1,116 @@
+"""Install real servers into the user's cache directory, and run them on the loopback interface."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import time
+import urllib.request
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import pytest
+
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ffd-tests"
+INSTALL_S = 900
+
+
+def installed(name, proof, install):
+    """Return the cache directory `name`, calling `install(directory)` unless the file `proof` exists in it.
+
+    Skip the test, with the reason, if the installation fails. Concurrent callers wait for each other.
+    """
+    directory = CACHE / name
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with open(CACHE / f"{name}.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        unfinished = CACHE / f"{name}.unfinished"
+        if unfinished.exists() or not (directory / proof).exists():
+            unfinished.touch()
+            shutil.rmtree(directory, ignore_errors=True)
+            try:
+                install(directory)
+            except subprocess.CalledProcessError as error:
+                pytest.skip(f"cannot install {name}: {error.cmd[0]} failed: {(error.stdout or '')[-300:]}")
+            except (OSError, subprocess.TimeoutExpired) as error:
+                pytest.skip(f"cannot install {name}: {error}")
+            unfinished.unlink()
+    return directory
+
+
+def run(*command, **options):
+    """Run one step of an installation."""
+    output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    subprocess.run([*map(str, command)], check=True, timeout=INSTALL_S, **output, **options)
+
+
+def from_conda_forge(directory, *packages):
+    run("micromamba", "create", "--yes", "--quiet", "--prefix", directory, "--channel", "conda-forge", *packages)
+
+
+def free_ports(count):
+    """Return `count` distinct free ports."""
+    with ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [listener.getsockname()[1] for listener in sockets]
+
+
+def accepts_connections(port):
+    with suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1):
+        return True
+    return False
+
+
+def responds(url):
+    """Return whether a GET request for `url` succeeds."""
+    try:
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=5):
+            return True
+    except urllib.error.HTTPError as error:
+        error.close()
+        return False
+    except OSError:
+        return False
+
+
+class Server:
+    """A server that runs for the duration of a `with` block. After `kill`, `start` runs it again on the same data."""
+
+    def __init__(self, command, directory, is_ready, *, env=None, start_s=240):
+        self.command, self.directory = [*map(str, command)], Path(directory)
+        self._is_ready, self._env, self._start_s = is_ready, {**os.environ, **(env or {})}, start_s
+        self._process = None
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, *exc):
+        self.kill()
+
+    def start(self):
+        self.directory.mkdir(parents=True, exist_ok=True)
+        log_path = self.directory / "server.log"
+        with log_path.open("ab") as log:
+            self._process = subprocess.Popen(
+                self.command, cwd=self.directory, env=self._env, stdout=log, stderr=log, start_new_session=True
+            )
+        deadline_s = time.monotonic() + self._start_s
+        while not self._is_ready():
+            if self._process.poll() is not None or time.monotonic() > deadline_s:
+                self.kill()
+                pytest.fail(f"{self.command[0]} did not start: {log_path.read_text(errors='replace')[-2000:]}")
+            with suppress(subprocess.TimeoutExpired):
+                self._process.wait(0.1)
+
+    def kill(self):
+        """Send SIGKILL to the server and its children."""
+        if self._process is not None:
+            with suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+            self._process.wait()
+            self._process = None
