@@ -66,4 +66,4 @@ async def test_an_attachment_is_written_in_the_commit_of_its_command():
         assert len(world.database.commits) == count + 1
         with pytest.raises(Refusal):
             await daemon.engine.ask(Cancel(workflow=7), lambda refusal: {"n/2": refusal.code.encode()})
-        assert await daemon.engine.records().scan("n/") == [("n/1", b"a"), ("n/2", b"not_found")]
+        assert await daemon.engine.records().scan("n/") == [("n/1", b"a"), ("n/2", b"conflict")]
