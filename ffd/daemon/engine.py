@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from typing import Any, TypeVar
 
@@ -75,6 +75,8 @@ class DaemonEngine:
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
         self.logs: LogStore = parts.logs
         self.sweeping = asyncio.Lock()
+        # Each hold returns a time. Retention keeps every workflow that had not expired by then.
+        self.retention_holds: list[Callable[[LeaderTerm], Awaitable[int]]] = []
         self.term: LeaderTerm | None = None
         self.leader: LeaseInfo | None = None  # the current leader, if it is another daemon
         self.obstacle = ""  # why the lease cannot be acquired, e.g. a full disk
