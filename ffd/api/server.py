@@ -122,6 +122,7 @@ class ApiServer:
         """
         with anyio.CancelScope(shield=True):
             await self._serving.traffic.stop(grace_ms)
+            await self._serving.refusals.aclose()
             servers, self._servers = self._servers, []
             for server in servers:
                 await server.aclose()

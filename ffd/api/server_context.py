@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from weakref import WeakKeyDictionary
@@ -10,18 +11,25 @@ from weakref import WeakKeyDictionary
 import anyio
 from msgspec.structs import replace
 
+from ffd.api import roles
 from ffd.api.access import Access
 from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
 from ffd.api.engine import Engine
 from ffd.api.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
 from ffd.api.peers import REMOTE, identify
+from ffd.api.permissions import holds
+from ffd.api.refusal_log import RefusalLog
 from ffd.api.submission import Submitter
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.errors import Refusal, Unavailable, only_error
 from ffd.plugins.ports import Capabilities, Principal
 
-REAUTH_INTERVAL_S = 30.0  # how often the caller of an open stream is authenticated again
+REAUTH_INTERVAL_S = 15.0  # how often the caller of an open stream is authenticated again
+EXPIRY_MARGIN_S = 0.1  # do not authenticate again this close to the expiry, which would end the stream for good
+# Only the leader can read stored roles, but these operations also work on a standby or during an outage.
+STATUS_OPERATIONS = ("status", "leader", "metrics", "stop")  # they concern no project
+LEADERLESS_OPERATIONS = (*STATUS_OPERATIONS, "whoami", "explain", "submit")  # `submit` for dry runs
 
 
 class ServerContext:
@@ -43,6 +51,7 @@ class ServerContext:
         self.stop = stop
         self.submitter = Submitter(limits, capabilities)
         self.traffic = RequestTracker(limits)
+        self.refusals = RefusalLog(engine)
         self._gate = gate
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 
@@ -57,13 +66,51 @@ class ServerContext:
         A local task connects without a token as the daemon's user. If it also sends its `task_token`, its requests are
         recorded under the name of the user who submitted its workflow. Its permissions do not change.
         """
-        principal = ANONYMOUS
-        if REQUIRED_PERMISSIONS[verb] != "public":
+        if REQUIRED_PERMISSIONS[verb] == "public":
+            return Access(self.engine, ANONYMOUS, self.limits, verb)
+        source = await self._source(transport)
+        try:
             principal = await self._gate.principal(authorization, "" if authorization else await self._peer(transport))
+            if _seconds_left(principal) <= 0:
+                raise Refusal("your credentials have expired", code="unauthenticated", hint="log in again")
+        except Refusal as refusal:
+            self.refusals.add("", source, "authenticate", refusal.code)
+            raise
+        principal, roles_error = await self._with_stored_roles(principal, verb)
+        access = Access(self.engine, principal, self.limits, verb, source, self.refusals, roles_error)
+        try:
             permit(principal, verb)
-            if task_token and not authorization:
-                principal = await self._named_after_submitter(principal, task_token)
-        return Access(self.engine, principal, self.limits)
+        except Refusal as refusal:
+            raise access.refused(refusal) from None
+        if task_token and not authorization:
+            return replace(access, principal=await self._named_after_submitter(principal, task_token))
+        return access
+
+    async def _with_stored_roles(self, principal: Principal, verb: str) -> tuple[Principal, Unavailable | None]:
+        """Add the roles from `ffd role grant` to a user.
+
+        If they cannot be read but the request may succeed without them, return the unchanged user and the error.
+        """
+        need = REQUIRED_PERMISSIONS[verb]
+        if principal.kind != "user" or need == "task":
+            return principal, None
+        if verb in STATUS_OPERATIONS and (need == "known" or holds(principal, need)):
+            return principal, None
+        try:
+            if verb == "explain" and (outage := self.engine.outage()):
+                raise Unavailable(outage)
+            records = self.engine.records()
+            await roles.remember_groups(records, principal)
+            return await roles.with_stored_roles(records, principal), None
+        except Unavailable as error:
+            if verb in LEADERLESS_OPERATIONS or holds(principal, "admin"):
+                return principal, error
+            raise
+
+    async def _source(self, transport: asyncio.BaseTransport | None) -> str:
+        """Return where a request comes from: an IP address, or `unix:uid=N`."""
+        address = transport.get_extra_info("peername") if transport else None
+        return str(address[0]) if isinstance(address, tuple) else await self._peer(transport)
 
     async def _named_after_submitter(self, principal: Principal, task_token: str) -> Principal:
         with suppress(Refusal):  # the task may belong to another daemon
@@ -79,13 +126,21 @@ class ServerContext:
         """Track an open stream and periodically recheck its caller's credentials.
 
         If the caller has lost access, the stream fails with the error that a new call would get. If the caller's
-        permissions have only changed, the stream fails with `Unavailable`, so that the client reconnects.
+        permissions have only changed, or its credentials expire, the stream fails with `Unavailable`, so that the
+        client reconnects.
         """
 
         async def reauthorize() -> None:
+            expires_at_ms = access.principal.expires_at_ms
             while True:
-                await anyio.sleep(REAUTH_INTERVAL_S)
-                if (await self.access(verb, authorization, transport)).principal != access.principal:
+                await anyio.sleep(min(REAUTH_INTERVAL_S, max(0, _seconds_left(access.principal))))
+                if _seconds_left(access.principal) < EXPIRY_MARGIN_S:
+                    await anyio.sleep(EXPIRY_MARGIN_S)
+                    raise Unavailable(
+                        "your credentials expired while the stream was open", hint="reconnect to continue"
+                    )
+                current = (await self.access(verb, authorization, transport)).principal
+                if replace(current, name=access.principal.name, expires_at_ms=expires_at_ms) != access.principal:
                     raise Unavailable(
                         "your permissions changed while the stream was open", hint="reconnect to continue"
                     )
@@ -113,3 +168,7 @@ class ServerContext:
         if status.role != "leader":
             return f"this daemon is not the leader (its role is {status.role})"
         return "" if status.degraded.startswith(RUNTIME_DEGRADED) else status.degraded
+
+
+def _seconds_left(principal: Principal) -> float:
+    return principal.expires_at_ms / 1000 - time.time() if principal.expires_at_ms else float("inf")

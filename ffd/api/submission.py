@@ -94,7 +94,7 @@ class Submitter:
         `command` is the `Submit` command that starts the workflow, or None for a dry run.
         """
         self._check(submission)
-        compiled = await self._compile(submission, access.principal.projects)
+        compiled = await self._compile(submission, access.projects)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(_project_of(submission, compiled.spec))
         tenant_policy.check(compiled.asked, project, self._capabilities)
@@ -147,13 +147,13 @@ class Submitter:
         existing = {name: value for name, value in existing.items() if name not in submission.params_text}
         owner = await access.project_of(ref, project)
         merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
-        compiled = await self._compile(merged, access.principal.projects)
+        compiled = await self._compile(merged, access.projects)
         tenant_policy.check(compiled.asked, owner, self._capabilities)
         params = _submitted_params(compiled.spec, submission)
         return Change(compiled.spec, params, number_warnings(compiled.spec, submission.params_text))
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
-        answer = await access.engine.ask(command)
+        answer = await access.ask(command)
         assert isinstance(answer, Accepted)
         return SubmitResult(
             answer.workflow, answer.handle, answer.project, answer.duplicate, prepared.warnings + answer.warnings

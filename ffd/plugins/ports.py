@@ -50,7 +50,9 @@ __all__ = [
     "DeclaresSharing",
     "Finding",
     "Found",
+    "Grant",
     "Head",
+    "KnowsUsers",
     "Launch",
     "Lease",
     "LeaseInfo",
@@ -651,13 +653,28 @@ class LogWriter(Protocol):
 # ----------------------------------------------------------------------------------------------------------- auth
 
 
-Permission = Literal["read", "write", "operate", "admin"]
+Permission = Literal["read", "write", "operate", "admin", "exec"]
 INCLUDED: dict[Permission, tuple[Permission, ...]] = {  # Maps each permission to the permissions it implies.
     "read": ("read",),  # View workflows, logs, events, the queue and nodes.
     "write": ("read", "write"),  # Submit, cancel, suspend, resume, retry and reprioritize workflows.
     "operate": ("read", "operate"),  # Cordon, uncordon and drain nodes.
     "admin": ("read", "write", "operate", "admin"),  # Manage all projects, tenants, quotas and the daemon.
+    "exec": ("read", "exec"),  # Run commands inside running tasks. No other permission implies it.
 }
+
+
+class Grant(msgspec.Struct, frozen=True):
+    """A role in a project and its descendants.
+
+    Attributes:
+        project: The project, or "*" for all projects.
+        role: The permission. `admin` in one project covers its workflows and members, but not nodes or quotas.
+        source: Where the role is configured, for `ffd can` and `ffd whoami`.
+    """
+
+    project: str
+    role: Permission
+    source: str = ""
 
 
 class Principal(msgspec.Struct, frozen=True):
@@ -671,6 +688,9 @@ class Principal(msgspec.Struct, frozen=True):
         attempt: The attempt that the caller belongs to, if `kind` is "task".
         permissions: A user's permissions. None means read and write.
         groups: The user's groups, which workflow files can name as approvers.
+        grants: Further roles, each in its own project. For a user who has only these, set `projects` and `permissions`
+            to ().
+        expires_at_ms: When the credentials expire and open streams end, in Unix milliseconds. 0 means never.
     """
 
     name: str
@@ -680,10 +700,12 @@ class Principal(msgspec.Struct, frozen=True):
     attempt: AttemptId | None = None
     permissions: tuple[Permission, ...] | None = None
     groups: tuple[str, ...] = ()
+    grants: tuple[Grant, ...] = ()
+    expires_at_ms: int = 0
 
     @property
     def granted(self) -> tuple[Permission, ...]:
-        """The caller's explicit and implied permissions, e.g. `write` implies `read`.
+        """The caller's explicit and implied permissions in `projects`, without `grants`. `write` implies `read`.
 
         They are sorted in the order of `INCLUDED`. A caller that authenticated as a task has no permissions.
         """
@@ -714,6 +736,21 @@ class Auth(Protocol):
 
 
 # ---------------------------------------------------------------------------------------------- optional features
+
+
+class KnowsUsers(Protocol):
+    """An auth plugin that can describe its users without their credentials."""
+
+    async def lookup(self, name: str, groups: tuple[str, ...]) -> Principal | None:
+        """Return a user's current permissions, or None if the plugin does not know the user.
+
+        `groups` are the groups in the expiring credentials that the user last presented.
+        """
+        ...
+
+    def bindings(self) -> list[tuple[str, Grant]]:
+        """Return the roles that the plugin's settings grant, each with its subject: `user:NAME` or `group:NAME`."""
+        ...
 
 
 class DeclaresCapabilities(Protocol):
