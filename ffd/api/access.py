@@ -1,7 +1,7 @@
 """Project-level access control (tenant isolation) for the gRPC and HTTP APIs.
 
 A caller can see only the workflows in its own projects. Other workflows appear not to exist, even in error messages.
-The permission for each operation is checked earlier, in `authz`.
+`request_context` checks the caller's role in a project and audits changes.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ from typing import Any, TypeVar, get_args
 import anyio
 import msgspec
 
-from ffd.api.authz import permitted
-from ffd.api.engine import Engine
-from ffd.api.limits import ApiLimits, check_name, check_non_negative, limit_exceeded, page_size
+from ffd.api.limits import check_name, check_non_negative, limit_exceeded, page_size
 from ffd.api.logs import LogQuery
+from ffd.api.permissions import ALL as ALL
+from ffd.api.permissions import holds
+from ffd.api.request_context import RequestContext
 from ffd.core.commands import (
     Approve,
     Cancel,
@@ -32,7 +33,6 @@ from ffd.core.commands import (
     Uncordon,
 )
 from ffd.core.document.scalars import MAX_DURATION_MS
-from ffd.core.handlers.tenants import refuse_path
 from ffd.core.model import AttemptId, WorkflowState
 from ffd.core.pages import (
     Check,
@@ -44,6 +44,7 @@ from ffd.core.pages import (
     NodePage,
     QueuePage,
     RetryPage,
+    StopPage,
     TaskPage,
     WorkflowPage,
 )
@@ -51,10 +52,9 @@ from ffd.core.spec import Spec
 from ffd.core.text import some
 from ffd.core.views import public_events, workflows
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.ports import ListQuery, Principal, is_within
-from ffd.protocol.shapes import Caller, EventBatch, WatchPage
+from ffd.plugins.ports import ListQuery
+from ffd.protocol.shapes import EventBatch, WatchPage
 
-ALL = "*"
 OUTAGE_WAIT_S = 1.0  # how long `why` waits for a store that is known to be failing
 VERSIONS = (0, public_events.VERSION)  # event format versions: internal (0) and public
 STATES = get_args(WorkflowState)
@@ -76,77 +76,11 @@ class Change(msgspec.Struct, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-class Access(msgspec.Struct, frozen=True):
+class Access(RequestContext, frozen=True):
     """The caller's view of the daemon for one request. It limits the `Engine` operations to the caller's projects.
 
     In its methods, `ref` is a workflow reference such as `train.3`, and `project` narrows the search for that workflow.
     """
-
-    engine: Engine
-    principal: Principal
-    limits: ApiLimits
-
-    # ------------------------------------------------------------------------------------------------- permissions
-
-    @property
-    def sees_all(self) -> bool:
-        return "admin" in self.principal.granted or ALL in self.principal.projects
-
-    @property
-    def team(self) -> str:
-        """The name of the caller's team. A team is the group of callers that have access to the same projects.
-
-        The server divides its limit on open streams fairly between teams. A caller with access to all projects is a
-        team of one.
-        """
-        return self.principal.name if self.sees_all else " ".join(self.scopes)
-
-    def may_use(self, project: str) -> bool:
-        """Return whether `project` is one of the caller's projects or a subproject of one."""
-        return self.sees_all or any(is_within(project, scope) for scope in self.scopes)
-
-    @property
-    def scopes(self) -> list[str]:
-        """The caller's projects as unique path prefixes, such as `research/`.
-
-        Redundant prefixes are omitted. For example, `research/` already covers `research/llm/`.
-        """
-        prefixes = dict.fromkeys(f"{project}/" for project in self.principal.projects)
-        return [
-            scope for scope in prefixes if not any(scope != other and scope.startswith(other) for other in prefixes)
-        ]
-
-    def check_project(self, project: str) -> str:
-        """Return `project` if its name is valid and the caller can access it.
-
-        Otherwise, raise `Refusal` (`invalid` or `forbidden`).
-        """
-        if not project or refuse_path(project) is not None:  # a project name must be a valid tenant path
-            raise Refusal(
-                f"invalid project name {project[:80]!r}", field="project", hint="use a path such as team/project"
-            )
-        if not self.may_use(project):
-            projects = ", ".join(self.principal.projects)
-            hint = f"select one of your projects with --project or FFD_PROJECT: {projects}" if projects else ""
-            raise Refusal(
-                f"{self.principal.name} does not have access to project {project}",
-                code="forbidden",
-                field="project",
-                hint=hint,
-            )
-        return project
-
-    @property
-    def attempt(self) -> AttemptId:
-        """The attempt that the caller's task token identifies. Available only if the caller is a task."""
-        assert self.principal.attempt is not None
-        return self.principal.attempt
-
-    def caller(self) -> Caller:
-        """Return the caller's identity and permissions."""
-        projects = (ALL,) if self.sees_all else self.principal.projects
-        principal = self.principal
-        return Caller(principal.name, principal.granted, projects, permitted(principal), principal.groups)
 
     # --------------------------------------------------------------------------------------------------- workflows
 
@@ -160,8 +94,20 @@ class Access(msgspec.Struct, frozen=True):
                 is rejected. Otherwise, the newest match is returned.
 
         Raises:
-            Refusal: If no workflow matches (`not_found`) or the reference is ambiguous (`conflict`).
+            Refusal: If no workflow matches (`not_found`) or the reference is ambiguous (`conflict`), or if the caller
+                can see the workflow but may not perform the request's operation on it (`forbidden`).
         """
+        try:
+            workflow = await self._resolve(ref, project, to_change)
+        except Refusal as refusal:
+            # An attempt to change another team's workflow looks like this too.
+            raise (self.refused(refusal) if self.needs_more_than_read else self.roles_error or refusal) from None
+        if self.needs_more_than_read and not self.may(self.verb, ALL):
+            page = await self.engine.workflow(workflow)
+            self.require(self.verb, page.project, page.handle)
+        return workflow
+
+    async def _resolve(self, ref: str, project: str, to_change: bool) -> int:
         check_name(ref, "ref", self.limits)
         check_name(project, "project", self.limits)
         if ref.isdecimal():
@@ -267,8 +213,9 @@ class Access(msgspec.Struct, frozen=True):
         check_name(key, "key", self.limits)
         page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
         payload = msgspec.json.encode([kind.__name__, page.id, sorted(arguments.items())])
-        if kind is Retry:
-            arguments |= {"groups": self.principal.groups, "is_admin": "admin" in self.principal.granted}
+        if kind in (Retry, Approve):
+            is_admin = holds(self.principal, "project_admin", page.project)
+            arguments |= {"groups": self.principal.groups, "is_admin": is_admin}
         command = kind(
             by=self.principal.name,
             project=page.project,
@@ -277,7 +224,7 @@ class Access(msgspec.Struct, frozen=True):
             workflow=page.id,
             **arguments,
         )
-        answer = await self.engine.ask(command)
+        answer = await self.ask(command, target=page.handle)
         assert isinstance(answer, Done)
         return answer
 
@@ -333,7 +280,7 @@ class Access(msgspec.Struct, frozen=True):
             reject=reject,
             reason=reason,
             groups=self.principal.groups,
-            is_admin="admin" in self.principal.granted,
+            is_admin=holds(self.principal, "admin"),  # part of the idempotency digest; `control` sets the final value
         )
 
     async def _check_only_waiting_run(self, ref: str, project: str) -> None:
@@ -479,8 +426,11 @@ class Access(msgspec.Struct, frozen=True):
         return NodeDetail(node=page.node, holds=(*own, merged))
 
     async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
+        """Report what a drain would stop. Gangs of projects that the caller cannot access have no names."""
         self._check_selection(nodes, labels)
-        return await self.engine.preview_drain(tuple(nodes), dict(labels), _validate_grace(grace_ms))
+        page = await self.engine.preview_drain(tuple(nodes), dict(labels), _validate_grace(grace_ms))
+        stops = tuple(stop if self.may_use(stop.project) else _without_names(stop) for stop in page.stops)
+        return msgspec.structs.replace(page, stops=stops)
 
     async def mark_nodes(
         self, kind: type[NodeCommand], nodes: Sequence[str], labels: Mapping[str, str], key: str, **arguments: Any
@@ -502,7 +452,7 @@ class Access(msgspec.Struct, frozen=True):
             labels=dict(labels),
             **arguments,
         )
-        answer = await self.engine.ask(command)
+        answer = await self.ask(command)
         assert isinstance(answer, NodesMarked)
         return answer
 
@@ -517,6 +467,10 @@ class Access(msgspec.Struct, frozen=True):
     async def log_query(self, ref: str, project: str, **query: Any) -> LogQuery:
         check_name(query["task"], "task", self.limits)
         return LogQuery(workflow=await self.locate(ref, project), **query)
+
+
+def _without_names(stop: StopPage) -> StopPage:
+    return msgspec.structs.replace(stop, workflow="", project="", task="", item=-1, attempt=0)
 
 
 def _check_version(version: int) -> None:

@@ -15,6 +15,7 @@ from typing import Any, Literal
 import jwt
 import msgspec
 
+from ffd.api.permissions import SATISFIED_BY, WHOAMI_HINT, denial, holds
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.plugins.ports import TASK_AUDIENCE, Auth, Permission, Principal
@@ -23,8 +24,11 @@ from ffd.plugins.ports import TASK_AUDIENCE, Auth, Permission, Principal
 #   public: anyone who can connect
 #   known: any authenticated user
 #   task: a running attempt, identified by its task token
-#   read, write, operate, admin: a user who has that permission (see `ports.INCLUDED`), within the user's projects
-REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task"]] = {
+#   read, write: a user who has that permission (see `ports.INCLUDED`) in the project that the request concerns
+#   operate: a user who has that permission in any project, because nodes belong to no project
+#   project_admin: an admin of the project that the request concerns
+#   admin: an admin of all projects
+REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task", "project_admin"]] = {
     "health": "public",
     "ready": "public",
     "schema": "public",
@@ -77,11 +81,24 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "heartbeat": "task",
     "barrier": "task",
 }
+# Operations above `read` that write no audit entry. All others must call `Access.ask` or `Access.write`.
+UNAUDITED = {
+    "snapshot",
+}
 ANONYMOUS = Principal(name="", projects=())
 
 
+def is_audited(verb: str) -> bool:
+    """Return whether the operation `verb` is a change that the audit log must record."""
+    is_change = verb == "approve" or REQUIRED_PERMISSIONS[verb] not in ("public", "known", "task", "read")
+    return is_change and verb not in UNAUDITED
+
+
 def permit(principal: Principal, verb: str) -> None:
-    """Raise `Refusal` (`forbidden` or `unauthenticated`) unless the caller may perform the operation `verb`."""
+    """Raise `Refusal` (`forbidden` or `unauthenticated`) unless the caller may perform `verb` in some project.
+
+    The project is not known yet at this point. `Access.require` checks it later.
+    """
     permission = REQUIRED_PERMISSIONS[verb]
     if permission == "public":
         return
@@ -99,22 +116,14 @@ def permit(principal: Principal, verb: str) -> None:
             code="forbidden",
             hint="use a user token, or unset FFD_TOKEN if the daemon runs locally under your own account",
         )
-    if permission != "known" and permission not in principal.granted:
-        granted = " and ".join(principal.granted) or "none"
-        raise Refusal(
-            f"{verb} requires the {permission} permission, but {principal.name} has {granted}",
-            code="forbidden",
-            hint="run `ffd whoami` to see your permissions",
-        )
+    if permission != "known" and not holds(principal, permission):
+        raise Refusal(denial(principal, verb, permission), code="forbidden", hint=WHOAMI_HINT)
 
 
 def permitted(principal: Principal) -> tuple[str, ...]:
-    """Return the names of the API operations that the user may perform."""
-    return tuple(
-        verb
-        for verb, permission in REQUIRED_PERMISSIONS.items()
-        if permission in ("public", "known", *principal.granted)
-    )
+    """Return the names of the API operations that the user may perform in at least one project."""
+    held = {"public", "known", *(need for need in SATISFIED_BY if holds(principal, need))}
+    return tuple(verb for verb, permission in REQUIRED_PERMISSIONS.items() if permission in held)
 
 
 CLAIMS_CHARS = 8_192  # longer tokens are not decoded to find their audience

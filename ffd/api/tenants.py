@@ -49,7 +49,7 @@ async def _filter_visible(access: Access, pages: list[P]) -> list[P]:
         return pages
     parents: dict[str, str] = {page.tenant: page.parent for page in await access.engine.tenants()}
     visible: dict[str, None] = {}
-    for tenant in (*access.principal.projects, *[path for path in parents if access.may_use(path)]):
+    for tenant in (*access.projects, *[path for path in parents if access.may_use(path)]):
         while tenant not in parents:  # the project has no tenant yet, so use its nearest existing ancestor
             tenant = tenant.rpartition("/")[0] or "/"
         while tenant and tenant not in visible:
@@ -119,7 +119,7 @@ async def _send_command(
         tenant=tenant,
         **arguments,
     )
-    answer = await access.engine.ask(command)
+    answer = await access.ask(command)
     assert isinstance(answer, TenantSet)
     return TenantSet(answer.tenant or "/", answer.duplicate)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import anyio
 from grpclib.health.v1 import health_grpc, health_pb2
@@ -14,12 +15,14 @@ from ffd.api.server_context import ServerContext
 from ffd.core.commands import Cordon, Drain, NodesMarked, TenantSet, Uncordon
 from ffd.core.pages import DaemonPage, NodeDetail, UsageReport
 from ffd.core.quota.tenant_rules import TENANT_RULES
-from ffd.errors import Refusal, Unavailable
+from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.proto.ffd.v1 import cluster_grpc, logs_grpc, logs_pb2
 from ffd.proto.ffd.v1 import cluster_pb2 as pb
 from ffd.protocol.codec import decode_object, to_proto, to_protos, to_protos_within
 from ffd.protocol.shapes import Caller, LogChunk
 from ffd.protocol.snapshot import pieces
+
+STOP_AUDIT_WAIT_S = 1.0
 
 
 class Logs(logs_grpc.LogsBase):
@@ -175,6 +178,9 @@ class Cluster(cluster_grpc.ClusterBase):
 
     @unary("stop")
     async def Stop(self, access: Access, request: pb.StopRequest) -> pb.StopReply:
+        # A standby, or a leader whose store is failing, cannot write the audit entry but must still stop.
+        with suppress(FfdError), anyio.move_on_after(STOP_AUDIT_WAIT_S):
+            await access.write({})
         self.serving.stop()
         return pb.StopReply()
 

@@ -1,0 +1,87 @@
+"""The rules that decide whether a user's roles satisfy the permission that an operation requires.
+
+Suppose that a user has `admin` in `research` and `read` in `robotics`:
+
+    required        in project      allowed
+    write           research/llm    yes, because roles are inherited downwards
+    write           robotics        no
+    project_admin   research        yes
+    operate         any             no, because nodes are shared by all projects
+    admin           any             no, because quotas and the daemon need `admin` in all projects
+    exec            research        no, because only the `exec` role includes it
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from ffd.plugins.ports import INCLUDED, Grant, Permission, Principal, is_within
+
+ALL = "*"
+WHOAMI_HINT = "run `ffd whoami` to see your permissions"
+# For each required permission: the roles that satisfy it in their own project, and those that must cover all projects.
+SATISFIED_BY: Mapping[str, tuple[tuple[Permission, ...], tuple[Permission, ...]]] = {
+    "read": (("read", "write", "operate", "admin", "exec"), ()),
+    "write": (("write", "admin"), ()),
+    "operate": (("operate",), ("admin",)),
+    "project_admin": (("admin",), ()),
+    "admin": ((), ("admin",)),
+    "exec": (("exec",), ()),
+}
+DAEMON_WIDE = ("operate", "admin")  # the project of a request does not matter for these
+
+
+def grants_of(principal: Principal) -> list[Grant]:
+    """Return all of a user's roles, including those that its `projects` and `permissions` stand for."""
+    if principal.kind != "user":
+        return []
+    roles: tuple[Permission, ...] = ("write",) if principal.permissions is None else principal.permissions
+    grants = [Grant(ALL, "admin")] if principal.admin or "admin" in roles else []
+    roles = tuple(role for role in roles if role == "exec" or not grants)
+    return [*grants, *(Grant(project, role) for project in principal.projects for role in roles), *principal.grants]
+
+
+def covers(outer: str, project: str) -> bool:
+    """Return whether a role in the project `outer` applies to `project`. Either can be "*"."""
+    return outer == ALL or is_within(project, f"{outer}/")
+
+
+def grant_for(principal: Principal, need: str, project: str | None = None) -> Grant | None:
+    """Return a role that gives the user the permission `need` in `project`, or in any project if that is None."""
+    in_project, in_all = SATISFIED_BY[need]
+    is_anywhere = project is None or need in DAEMON_WIDE
+    for grant in grants_of(principal):
+        if grant.role in in_all and grant.project == ALL:
+            return grant
+        if grant.role in in_project and (is_anywhere or covers(grant.project, project or "")):
+            return grant
+    return None
+
+
+def holds(principal: Principal, need: str, project: str | None = None) -> bool:
+    """Return whether the user has the permission `need` in `project`, or in any project if that is None."""
+    if (project is None or need in DAEMON_WIDE) and need in principal.granted:
+        return True  # a token without projects can still view the cluster, or operate nodes
+    return grant_for(principal, need, project) is not None
+
+
+def permissions_of(principal: Principal, project: str | None = None) -> tuple[Permission, ...]:
+    """Return the user's permissions in `project`, or those that it has in any project if that is None."""
+    return tuple(name for name in INCLUDED if holds(principal, "project_admin" if name == "admin" else name, project))
+
+
+def denial(principal: Principal, verb: str, need: str, project: str | None = None) -> str:
+    """Explain why the user may not perform the operation `verb`, which requires the permission `need`."""
+    project = None if need in DAEMON_WIDE else project
+    held = " and ".join(permissions_of(principal, project)) or "none"
+    if need in DAEMON_WIDE and holds(principal, "project_admin"):
+        required = "the operate permission" if need == "operate" else "the admin permission in all projects"
+        return f"{verb} requires {required}, but {principal.name} is an admin of some projects only"
+    required = f"{verb} requires the {need.removeprefix('project_')} permission"
+    if project is None:
+        return f"{required}, but {principal.name} has {held}"
+    return f"{required} in {place(project)}, but {principal.name} has {held} there"
+
+
+def place(project: str) -> str:
+    return "all projects" if project == ALL else f"project {project}"
