@@ -26,7 +26,16 @@ from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.protocol.address import found_address, parse_address
 from ffd.protocol.codec import decode_object, encode_json, from_proto
 from ffd.protocol.problem import DocumentRefusal, from_detail
-from ffd.protocol.shapes import EventBatch, LogBatch, LogChunk, LogLines, Submission, SubmitResult, WatchPage
+from ffd.protocol.shapes import (
+    CodeRequest,
+    EventBatch,
+    LogBatch,
+    LogChunk,
+    LogLines,
+    Submission,
+    SubmitResult,
+    WatchPage,
+)
 
 __all__ = [
     "Client",
@@ -278,6 +287,8 @@ class Client(ClusterCalls, TenantCalls, LiveCalls):
             labels=submission.labels,
             no_cache=submission.no_cache,
             documents=submission.documents,
+            code=submission.code,
+            code_commit=submission.code_commit,
         )
 
     # -------------------------------------------------------------------------------------------------------- pages
@@ -685,4 +696,5 @@ def _is_at_or_before(token: str, other: str) -> bool:
 
 def _result(reply: pb.SubmitReply) -> SubmitResult:
     accepted = reply.accepted
-    return SubmitResult(accepted.workflow, accepted.handle, accepted.project, accepted.duplicate, tuple(reply.warnings))
+    warnings, code = tuple(reply.warnings), from_proto(CodeRequest, reply.code) if reply.HasField("code") else None
+    return SubmitResult(accepted.workflow, accepted.handle, accepted.project, accepted.duplicate, warnings, code)

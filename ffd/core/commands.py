@@ -34,6 +34,7 @@ class Submit(Command, frozen=True, kw_only=True):
             accessible file in `cache.files`. It also holds the change time of each cached artifact that is out of date.
             See `Workflow.file_digests`.
         given: The names of the params that the user set, or None if unknown. `ffd retry --with` keeps their values.
+        code, code_commit: The code snapshot, as in `Workflow`.
     """
 
     spec: Spec
@@ -46,6 +47,8 @@ class Submit(Command, frozen=True, kw_only=True):
     no_cache: bool = False
     file_digests: dict[str, str] = {}
     given: tuple[str, ...] | None = ()
+    code: str = ""
+    code_commit: str = ""
 
 
 class Cancel(Command, frozen=True, kw_only=True):
@@ -90,11 +93,13 @@ class Retry(Command, frozen=True, kw_only=True):
         mended: An updated workflow definition to use from now on.
         given: Parameter values for the updated definition.
         may_lose: Whether the updated definition may discard successful results or checkpoints by changing or removing
-            tasks, or `task` by naming a successful task. If False, such a retry is rejected.
+            tasks, or `task` by naming a successful task, and whether a new snapshot may keep those of an older one.
+            If False, such a retry is rejected.
         file_digests: The current file digests, in the same format as for `Submit`.
         task: Retry only this task and what depends on it, even if it succeeded. If empty, retry all failed tasks.
         keep_checkpoints: Whether failed tasks resume from their checkpoints although `mended` changes them.
         groups, is_admin: The sender's identity, as for `Approve`. Only an approver may weaken an approval.
+        code, code_commit: A new code snapshot, as in `Workflow`. If `code` is empty, the workflow keeps its snapshot.
     """
 
     workflow: int
@@ -107,6 +112,8 @@ class Retry(Command, frozen=True, kw_only=True):
     keep_checkpoints: bool = False
     groups: tuple[str, ...] = ()
     is_admin: bool = False
+    code: str = ""
+    code_commit: str = ""
 
 
 class SetPriority(Command, frozen=True, kw_only=True):

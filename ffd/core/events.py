@@ -61,6 +61,8 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
     file_digests: dict[str, str] = {}
     given: tuple[str, ...] | None = None
     user_tenant: str = ""
+    code: str = ""
+    code_commit: str = ""
 
 
 class WorkflowStarted(Event, frozen=True, gc=False):
@@ -138,6 +140,8 @@ class WorkflowReopened(Event, frozen=True, gc=False):
         weakened_gates: The tasks whose approval the new definition removes or weakens.
         cause: A failure that this retry leaves in place, so that the workflow fails again.
         only: The task that the user named, if the retry covers only that task.
+        code, code_commit: The new code snapshot. Empty if the workflow keeps its snapshot.
+        older_code: The tasks that get `Task.has_older_code`.
     """
 
     workflow: int
@@ -159,6 +163,9 @@ class WorkflowReopened(Event, frozen=True, gc=False):
     weakened_gates: tuple[str, ...] = ()
     cause: Cause | None = None
     only: str = ""
+    code: str = ""
+    code_commit: str = ""
+    older_code: tuple[str, ...] = ()
 
 
 class WorkflowForgotten(Event, frozen=True, gc=False):

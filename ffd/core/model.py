@@ -343,6 +343,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     has_outdated_items: bool = False  # a manual retry kept successful items although `cache.files` had changed
     has_outdated_checkpoints: bool = False  # a manual retry kept checkpoints although the task's work had changed
     was_rejected: bool = False  # the task was rejected before a manual retry, and has not been approved since
+    has_older_code: bool = False  # a manual retry kept results that an older code snapshot made or contributed to
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -394,6 +395,10 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     file_digests: dict[str, str] = {}
     given: tuple[str, ...] | None = None  # the params that a user set; None if stored before format 4
     user_tenant: str = ""  # the tenant that is charged, if the project has fair share between users
+    # The SHA-256 digest of the code snapshot, which is a blob in the project, or "". With a snapshot, `base_dir` is
+    # empty and `file_digests` describes the snapshot's files. Its entry "." covers all of them.
+    code: str = ""
+    code_commit: str = ""  # the git commit of the snapshot; ends with "-dirty" if there were uncommitted changes
 
     @property
     def handle(self) -> str:

@@ -24,6 +24,8 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
         counts: The number of items in each state. A task without items counts as one item.
         ref: In lists, a reference that is unique across projects. It is the handle (`etl.3`), or the ID if another
             workflow has the same handle.
+        code: The digest of the code snapshot, or "".
+        code_commit: The git commit of the snapshot. It ends with "-dirty" if there were uncommitted changes.
     """
 
     id: int
@@ -46,6 +48,8 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     cause: Cause | None = None
     number: int = 0  # the commit that this page reflects; start watching events from here
     ref: str = ""
+    code: str = ""
+    code_commit: str = ""
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):

@@ -259,6 +259,14 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     label: str = ""  # in a fan-out, identifies the copy by its values instead of its position
 
 
+class Code(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The files that the client sends as a snapshot. `Workflow.code` identifies the snapshot that it sent."""
+
+    path: str = "."  # a directory, relative to the workflow file
+    exclude: tuple[str, ...] = ()  # patterns for paths to leave out
+    include: tuple[str, ...] = ()  # patterns for paths to send although they would be left out
+
+
 class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A validated workflow definition. `tasks` is in file order, and `finally_tasks` run after all of them."""
 
@@ -277,6 +285,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     ttl_failure_ms: int = 0
     rules: int = 1  # version of the failure semantics (see `Dag.is_failure_allowed`); new specs use the latest
     subworkflows: tuple[SubworkflowCopy, ...] = ()  # a copy precedes the copies that are nested in it
+    code: Code | None = None
 
 
 SEMANTICS_VERSION: Final = 2

@@ -166,6 +166,8 @@ async def _compile_update(call: Call) -> Change | None:
         format=body.format,
         params=body.params,
         documents=_encoded(body.documents),
+        code=body.code,
+        code_commit=body.code_commit,
     )
     return await call.serving.submitter.compile_update(call.access, submission, call.path["id"], call.query.project)
 

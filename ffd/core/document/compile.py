@@ -13,6 +13,7 @@ import msgspec
 from msgspec import UNSET
 
 from ffd.core.document.cache import check_caches
+from ffd.core.document.code import read_code
 from ffd.core.document.cycles import check_cycles
 from ffd.core.document.decoding import read_as, read_document
 from ffd.core.document.defaults import with_defaults
@@ -345,6 +346,7 @@ class _Compiler:
             ttl_success_ms=success_ms,
             ttl_failure_ms=failure_ms,
             rules=SEMANTICS_VERSION,
+            code=None if raw.code is UNSET else read_code(raw.code, self.faults),
         )
 
     def _name(self, raw: RawDocument, default_name: str) -> str:

@@ -163,6 +163,14 @@ class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
     preemptible: bool | UnsetType = UNSET
 
 
+class RawCode(Raw, frozen=True, gc=False):
+    """A directory that is sent with the workflow. Each task starts in its own copy."""
+
+    path: str | UnsetType = UNSET
+    exclude: list[str] | UnsetType = UNSET
+    include: list[str] | UnsetType = UNSET
+
+
 class RawTtl(Raw, frozen=True, gc=False):
     success: Duration | UnsetType = UNSET
     failure: Duration | UnsetType = UNSET
@@ -190,6 +198,7 @@ class RawDocument(Raw, frozen=True, gc=False, rename={"finally_": "finally"}):
     on_exit: Tasks | UnsetType = UNSET
     finally_: Tasks | UnsetType = UNSET
     storage: RawVolume | UnsetType = UNSET
+    code: str | RawCode | UnsetType = UNSET
 
 
 class RawParam(Raw, frozen=True, gc=False):

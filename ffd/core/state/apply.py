@@ -72,6 +72,8 @@ class State(NodeState):
             file_digests=e.file_digests,
             given=e.given,
             user_tenant=e.user_tenant,
+            code=e.code,
+            code_commit=e.code_commit,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         label = f"{e.project}/{e.name}"
@@ -154,6 +156,8 @@ class State(NodeState):
         row.round, row.verdict, row.skip_finally, row.finalizing, row.suspensions = e.round, "", False, False, ()
         row.cause, row.summary, row.started_at_ms, row.ended_at_ms = e.cause, None, at_ms, 0
         row.file_digests, row.given = e.file_digests, e.given
+        if e.code:
+            row.code, row.code_commit, row.base_dir = e.code, e.code_commit, ""
         since_round = row.round if e.notes_round else 0
         if e.mended:
             self._replace_spec(live, e.mended, e.params, since_round)
@@ -163,6 +167,7 @@ class State(NodeState):
             ("has_outdated_items", e.outdated_items),
             ("has_outdated_checkpoints", e.outdated_checkpoints),
             ("was_rejected", e.rejected),
+            ("has_older_code", e.older_code),
         ):
             for name in names:
                 setattr(live.tasks[name].row, flag, True)
