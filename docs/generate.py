@@ -188,6 +188,7 @@ def document() -> str:
         "cache",
         "artifact",
         "volume",
+        "code",
         "ttl",
         "param",
     )

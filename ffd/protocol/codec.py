@@ -27,6 +27,7 @@ from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, workflows_pb2
 from ffd.protocol.shapes import (
     BarrierState,
     Caller,
+    CodeRequest,
     EventBatch,
     LogBatch,
     LogChunk,
@@ -73,6 +74,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     TaskInputs: pages_pb2.TaskInputs,
     BarrierState: pages_pb2.BarrierState,
     Accepted: pages_pb2.Accepted,
+    CodeRequest: workflows_pb2.CodeRequest,
     Done: pages_pb2.Done,
     NodesMarked: pages_pb2.NodesMarked,
     TenantSet: pages_pb2.TenantSet,

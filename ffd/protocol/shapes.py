@@ -30,6 +30,8 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
         labels: Labels to attach to the workflow.
         no_cache: If true, run every task even if it has a cached result.
         documents: The contents of the sub-workflow files, keyed by path.
+        code: The digest of the code snapshot, which must already be a blob in the project (see `client.code`).
+        code_commit: The git commit of the snapshot.
     """
 
     source: bytes
@@ -46,6 +48,20 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
     labels: dict[str, str] = {}
     no_cache: bool = False
     documents: dict[str, bytes] = {}
+    code: str = ""
+    code_commit: str = ""
+
+
+class CodeRequest(msgspec.Struct, frozen=True):
+    """What a client needs to make a code snapshot: the workflow file's `code` field and the daemon's size limit.
+
+    `path` is empty if the file has no `code`.
+    """
+
+    path: str = ""
+    exclude: tuple[str, ...] = ()
+    include: tuple[str, ...] = ()
+    max_bytes: int = 0
 
 
 class SubmitResult(msgspec.Struct, frozen=True):
@@ -57,6 +73,7 @@ class SubmitResult(msgspec.Struct, frozen=True):
         project: The project that owns the workflow.
         duplicate: Whether this repeated an earlier submission with the same idempotency key, so nothing new started.
         warnings: Problems that did not prevent the submission.
+        code: For a dry run, what the client needs to make a code snapshot.
     """
 
     workflow: int
@@ -64,6 +81,7 @@ class SubmitResult(msgspec.Struct, frozen=True):
     project: str
     duplicate: bool = False
     warnings: tuple[str, ...] = ()
+    code: CodeRequest | None = None
 
 
 class Caller(msgspec.Struct, frozen=True):

@@ -32,6 +32,7 @@ DOCUMENT: Samples = {
     "finally": ({"z": {"run": "true"}}, {"finally_tasks"}),
     "on_exit": ({"z": {"run": "true"}}, {"finally_tasks"}),
     "storage": ({"claim": "data", "mount": "/data"}, {"tasks"}),
+    "code": (".", {"code"}),
 }
 TASK: Samples = {
     "needs": (["other"], {"needs"}),

@@ -194,6 +194,8 @@ def _submission(request: pb.SubmitRequest, source: bytes) -> Submission:
         labels=dict(request.labels),
         no_cache=request.no_cache,
         documents=dict(request.documents),
+        code=request.code,
+        code_commit=request.code_commit,
     )
 
 
@@ -206,7 +208,8 @@ def _submission_or_error(request: pb.SubmitRequest) -> Submission | FfdError:
 
 def _reply(result: SubmitResult) -> pb.SubmitReply:
     accepted = Accepted(result.workflow, result.handle, result.project, result.duplicate)
-    return pb.SubmitReply(accepted=to_proto(accepted), warnings=result.warnings)
+    code = None if result.code is None else to_proto(result.code)
+    return pb.SubmitReply(accepted=to_proto(accepted), warnings=result.warnings, code=code)
 
 
 def _batch_entry(result: SubmitResult | FfdError) -> pb.SubmitBatchEntry:

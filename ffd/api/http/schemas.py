@@ -162,6 +162,8 @@ class Envelope(Body):
         project: Overrides the project in the workflow file.
         default_project: The project to use if neither `project` nor the file sets one.
         documents: The contents of the sub-workflow files, keyed by path.
+        code: The SHA-256 digest of the code snapshot, which must already be a blob in the project.
+        code_commit: The git commit of the snapshot.
     """
 
     source: str
@@ -176,6 +178,8 @@ class Envelope(Body):
     default_project: str = ""
     no_cache: bool = False
     documents: dict[str, str] = {}
+    code: str = ""
+    code_commit: str = ""
 
 
 class CancelBody(Body):
@@ -197,6 +201,7 @@ class RetryBody(Body):
         may_lose: Whether the retry may discard checkpoints, and rerun or remove tasks that already succeeded.
         task: Retry only this task and its downstream tasks, even if it succeeded.
         keep_checkpoints: Whether failed tasks resume from their checkpoints even if the updated file changes them.
+        code, code_commit: A new code snapshot to use with `source`, as for a submission.
     """
 
     source: str = ""
@@ -207,6 +212,8 @@ class RetryBody(Body):
     documents: dict[str, str] = {}
     task: str = ""
     keep_checkpoints: bool = False
+    code: str = ""
+    code_commit: str = ""
 
 
 class ApproveBody(Body):

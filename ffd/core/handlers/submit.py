@@ -67,6 +67,8 @@ def submit(work: StepContext, command: Submit) -> None:
             command.file_digests,
             command.given,
             user_tenant(state.tenancy, command.project, command.by),
+            command.code,
+            command.code_commit,
         )
     )
     state.prebuilt = None

@@ -66,6 +66,8 @@ def page_of(row: Workflow, summary: Summary, number: int = 0) -> WorkflowPage:
         ended_at_ms=row.ended_at_ms,
         cause=row.cause,
         number=number,
+        code=row.code,
+        code_commit=row.code_commit,
     )
 
 

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class SubmitRequest(_message.Message):
-    __slots__ = ("source", "filename", "format", "params_json", "params_text", "project", "priority", "key", "base_dir", "dry_run", "labels", "default_project", "no_cache", "documents")
+    __slots__ = ("source", "filename", "format", "params_json", "params_text", "project", "priority", "key", "base_dir", "dry_run", "labels", "default_project", "no_cache", "documents", "code", "code_commit")
     class ParamsTextEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -44,6 +44,8 @@ class SubmitRequest(_message.Message):
     DEFAULT_PROJECT_FIELD_NUMBER: _ClassVar[int]
     NO_CACHE_FIELD_NUMBER: _ClassVar[int]
     DOCUMENTS_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    CODE_COMMIT_FIELD_NUMBER: _ClassVar[int]
     source: bytes
     filename: str
     format: str
@@ -58,7 +60,21 @@ class SubmitRequest(_message.Message):
     default_project: str
     no_cache: bool
     documents: _containers.ScalarMap[str, bytes]
-    def __init__(self, source: _Optional[bytes] = ..., filename: _Optional[str] = ..., format: _Optional[str] = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., project: _Optional[str] = ..., priority: _Optional[int] = ..., key: _Optional[str] = ..., base_dir: _Optional[str] = ..., dry_run: bool = ..., labels: _Optional[_Mapping[str, str]] = ..., default_project: _Optional[str] = ..., no_cache: bool = ..., documents: _Optional[_Mapping[str, bytes]] = ...) -> None: ...
+    code: str
+    code_commit: str
+    def __init__(self, source: _Optional[bytes] = ..., filename: _Optional[str] = ..., format: _Optional[str] = ..., params_json: _Optional[bytes] = ..., params_text: _Optional[_Mapping[str, str]] = ..., project: _Optional[str] = ..., priority: _Optional[int] = ..., key: _Optional[str] = ..., base_dir: _Optional[str] = ..., dry_run: bool = ..., labels: _Optional[_Mapping[str, str]] = ..., default_project: _Optional[str] = ..., no_cache: bool = ..., documents: _Optional[_Mapping[str, bytes]] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ...) -> None: ...
+
+class CodeRequest(_message.Message):
+    __slots__ = ("path", "exclude", "include", "max_bytes")
+    PATH_FIELD_NUMBER: _ClassVar[int]
+    EXCLUDE_FIELD_NUMBER: _ClassVar[int]
+    INCLUDE_FIELD_NUMBER: _ClassVar[int]
+    MAX_BYTES_FIELD_NUMBER: _ClassVar[int]
+    path: str
+    exclude: _containers.RepeatedScalarFieldContainer[str]
+    include: _containers.RepeatedScalarFieldContainer[str]
+    max_bytes: int
+    def __init__(self, path: _Optional[str] = ..., exclude: _Optional[_Iterable[str]] = ..., include: _Optional[_Iterable[str]] = ..., max_bytes: _Optional[int] = ...) -> None: ...
 
 class SubmitPart(_message.Message):
     __slots__ = ("header", "source")
@@ -69,12 +85,14 @@ class SubmitPart(_message.Message):
     def __init__(self, header: _Optional[_Union[SubmitRequest, _Mapping]] = ..., source: _Optional[bytes] = ...) -> None: ...
 
 class SubmitReply(_message.Message):
-    __slots__ = ("accepted", "warnings")
+    __slots__ = ("accepted", "warnings", "code")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
     accepted: _pages_pb2.Accepted
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, accepted: _Optional[_Union[_pages_pb2.Accepted, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    code: CodeRequest
+    def __init__(self, accepted: _Optional[_Union[_pages_pb2.Accepted, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., code: _Optional[_Union[CodeRequest, _Mapping]] = ...) -> None: ...
 
 class SubmitBatchRequest(_message.Message):
     __slots__ = ("entries",)
