@@ -29,6 +29,7 @@ BENCHES = (
     "inventory",  # Time and bytes written to update one of 10,000 nodes.
     "spawn",  # Process launch overhead of the local runtime.
     "scheduling",  # Eight scheduler benchmarks. `scheduling 3 4` runs only numbers 3 and 4.
+    "item_requests",  # A sweep of 100,000 items with 4 resource requests, against 4 plain fan-outs.
     "scale",  # Scheduler speed with 10,000 nodes and up to 1,000,000 pending gangs.
     "day",  # 30,000 simulated workflows on 1,000 nodes, under three policies. `day 10` runs a tenth.
 )

@@ -128,6 +128,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.AttemptEnded: lambda e: _with_cause(f"{_attempt_label(e)} ended as {e.outcome}", e.cause) + _warning_suffix(e),
     ev.ItemBackedOff: lambda e: f"{_attempt_label(e)} will be retried",
     ev.ItemReady: lambda e: f"{_attempt_label(e)} ready again",
+    ev.RequestsComputed: lambda e: f"resource requests were computed for items of {e.task}",
     ev.ItemQueued: lambda e: f"{_attempt_label(e)} is now within the max_parallel limit and is waiting for resources",
     ev.ItemEnded: lambda e: (
         _with_cause(f"{_attempt_label(e)} {e.state}", e.cause)

@@ -17,7 +17,7 @@ from typing import Any, Literal, get_args
 import msgspec
 
 from ffd.core.model import AttemptId, Cause, Node, Outcome, Place, Quota, Result
-from ffd.core.spec import Spec
+from ffd.core.spec import Request, Spec
 
 
 class Event(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
@@ -344,6 +344,16 @@ class ItemReady(Event, frozen=True, gc=False):
     attempt: AttemptId
 
 
+class RequestsComputed(Event, frozen=True, gc=False):
+    """The resource requests of some ready items were computed. See `handlers.item_requests`."""
+
+    workflow: int
+    task: str
+    added: tuple[Request, ...]  # appended to the task's distinct requests
+    first: int  # the index of the item that `numbers` starts with
+    numbers: bytes  # each item's new request number, or 0 if it is unchanged
+
+
 class ItemQueued(Event, frozen=True, gc=False):
     """`max_parallel` now allows a task instance (item) to run, but the item must still wait for resources.
 
@@ -552,6 +562,7 @@ AnyEvent = (
     | ItemBackedOff
     | ItemReady
     | ItemQueued
+    | RequestsComputed
     | ItemEnded
     | NodesChanged
     | NodeCordoned

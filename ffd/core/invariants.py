@@ -59,8 +59,8 @@ def _check_capacity(state: State) -> Iterator[str]:
     recomputed.replace(state.nodes)
     allocated: Counter[tuple[str, str, int]] = Counter()  # allocated thousandths of each GPU and MIG slice
     for attempt, running, live in state.active_attempts():
-        recomputed.allocate(running.places, live.dag.tasks[attempt.task].resources)
-        profile = live.dag.tasks[attempt.task].resources.mig_profile
+        recomputed.allocate(running.places, live.spec_of(attempt.task, attempt.item).resources)
+        profile = live.spec_of(attempt.task, attempt.item).resources.mig_profile
         for place in running.places:
             allocated.update({(place.node, "GPU", gpu): place.gpu_millis for gpu in place.gpus})
             allocated.update({(place.node, profile, index): WHOLE_MILLIS for index in place.mig})
@@ -124,7 +124,7 @@ def _check_tenants(state: State) -> Iterator[str]:
     for live in state.workflows.values():
         recomputed.charge(recomputed.tenant(live.tenant.path), ONE_WORKFLOW)
     for attempt, running, live in state.active_attempts():
-        request = live.dag.tasks[attempt.task].resources
+        request = live.spec_of(attempt.task, attempt.item).resources
         recomputed.charge(recomputed.tenant(live.tenant.path), amounts_on(request, len(running.places), running.models))
     recomputed.declare({path: node.row for path, node in state.tenancy.nodes.items()})
     for path, node in state.tenancy.nodes.items():
@@ -261,7 +261,7 @@ def _check_ended_task(task: LiveTask, label: str) -> Iterator[str]:
 
 
 def _check_item(live: LiveWorkflow, name: str, item: Item, attempt: AttemptId) -> Iterator[str]:
-    task, label = live.dag.tasks[name], attempt.label()
+    task, label = live.spec_of(name, attempt.item), attempt.label()
     if item.state in ("admitted", "ended"):
         yield f"S9 {label} is still in the transient state {item.state} after a step"
     if (item.live is not None) != (item.state in ALLOCATED_STATES):
@@ -333,7 +333,9 @@ def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
             continue  # the items of an aborted task do not wait for slots, even if they have not ended yet
         awaiting_lookup = deferred.awaiting_cache_lookup(name) | {n for each, n in live.artifact_checks if each == name}
         ready = [n for n, item in enumerate(task.items) if item.state == "ready" and n not in awaiting_lookup]
-        waiting = [number for number in ready if (order, number) not in live.slot_holders]
+        waiting = [
+            number for number in ready if (order, number) not in live.slot_holders and not live.is_exempt(name, number)
+        ]
         if is_infeasible:
             if waiting != ready:
                 yield f"L2 {label}/{name} cannot run on this cluster, but some of items {ready} hold max_parallel slots"

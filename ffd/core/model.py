@@ -16,6 +16,8 @@ from typing import Any, Literal
 
 import msgspec
 
+from ffd.core.spec import Request
+
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
 TaskState = Literal["waiting", "unapproved", "open", "succeeded", "failed", "skipped", "cancelled"]
 ItemState = Literal[
@@ -314,6 +316,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     round: int = 0  # the workflow round in which the item became ready, if its task tracks rounds
     origin: Origin | None = None  # on a cache hit, the attempt that produced the cached result
     has_inputs: bool = False  # the program read all params and upstream outputs, so they are part of the cache key
+    oom_count: int = 0  # attempts that ran out of memory; counted only if the task has per-item requests
 
 
 class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -344,6 +347,8 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     has_outdated_checkpoints: bool = False  # a manual retry kept checkpoints although the task's work had changed
     was_rejected: bool = False  # the task was rejected before a manual retry, and has not been approved since
     has_older_code: bool = False  # a manual retry kept results that an older code snapshot made or contributed to
+    requests: tuple[Request, ...] = ()  # the distinct per-item requests computed so far
+    request_numbers: bytes = b""  # each item's position in `requests`, counted from 1; 0 if not computed yet
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -122,6 +122,13 @@ class Gang(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash
     is_single: bool = False  # the workflow file asks for a gang of one replica, which gets the rendezvous variables
 
 
+class Request(msgspec.Struct, frozen=True, array_like=True, gc=False, cache_hash=True):
+    """The resources and the gang of one item, for a task whose items can differ in them."""
+
+    resources: Resources
+    gang: Gang
+
+
 class Retry(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The policy for automatically retrying failed attempts.
 
@@ -219,6 +226,9 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     cache: Cache | None = None
     approve: tuple[str, ...] = ()  # approvers as user:NAME or group:NAME; any one suffices; empty if not required
     preemptible: bool = True  # if False, the task is not preempted as long as its project's nominal quota covers it
+    # The fields of `resources` and `gang` that are evaluated per item. See `document.item_requests`.
+    request_fields: dict[str, Text] = {}
+    resources_by_gpus: tuple[Resources, ...] = ()  # `resources` with the runtime's defaults, by per-item GPU count
 
     @property
     def is_fanout(self) -> bool:
@@ -292,7 +302,7 @@ SEMANTICS_VERSION: Final = 2
 SUBWORKFLOW_SEPARATOR: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit
 
 _EMPTY: dict[str, Any] = {}
-_DICT_FIELDS = ("bindings", "with_", "env", "files", "matrix", "outputs", "file_names", "secrets")
+_DICT_FIELDS = ("bindings", "with_", "env", "files", "matrix", "outputs", "file_names", "secrets", "request_fields")
 _INTERNED_FIELDS = ("resources", "gang", "timeouts")
 INTERN_CACHE_SIZE = 4_096  # maximum number of distinct interned values
 

@@ -15,6 +15,7 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
+from ffd.core.document.item_requests import MAX_GPUS
 from ffd.core.spec import Resources, Spec, Task
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Offer, is_within
@@ -79,6 +80,10 @@ def with_adjusted_resources(spec: Spec, project: str, capabilities: Capabilities
 
     def adjusted(task: Task) -> Task:
         ask = task.resources if task.is_workflow else adjust(task, project)
+        if "gpus" in task.request_fields:  # the runtime's defaults can depend on the number of GPUs
+            sized = (replace(task, resources=replace(task.resources, gpu_count=n)) for n in range(MAX_GPUS + 1))
+            by_gpus = (adjust(each, project) for each in sized)
+            task = replace(task, resources_by_gpus=tuple(shared.setdefault(each, each) for each in by_gpus))
         return task if ask == task.resources else replace(task, resources=shared.setdefault(ask, ask))
 
     tasks, finally_tasks = tuple(map(adjusted, spec.tasks)), tuple(map(adjusted, spec.finally_tasks))

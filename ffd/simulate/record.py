@@ -178,7 +178,7 @@ class Recorder:
                             self.running[key] = Gang(flow, attempt, since_ms, is_old=True)
 
     def _adopt_running(self, flow: TrackedWorkflow, attempt: AttemptId, running: Attempt) -> None:
-        task = flow.live.dag.tasks[attempt.task]
+        task = flow.live.spec_of(attempt.task, attempt.item)
         gang = Gang(flow, attempt, running.admitted_at_ms, running.admitted_at_ms, is_old=True)
         self.running[attempt.workflow, attempt.task, attempt.item] = gang
         flow.tenant.gang_count += 1
@@ -267,7 +267,7 @@ class Recorder:
         tenant = gang.flow.tenant
         tenant.waiting.add(at_ms, -1)
         self.total.waiting.add(at_ms, -1)
-        self._record_start(gang, gang.flow.live.dag.tasks[attempt.task], event.places, at_ms)
+        self._record_start(gang, gang.flow.live.spec_of(attempt.task, attempt.item), event.places, at_ms)
 
     def _record_start(self, gang: Gang, task: Task, places: tuple[Place, ...], at_ms: int) -> None:
         tenant, amount = gang.flow.tenant, self._amount(task, len(places))
@@ -304,7 +304,7 @@ class Recorder:
         Normally the attempt's whole run time is wasted. If it saved a checkpoint when it was asked to stop, only the
         time since the stop request is wasted.
         """
-        task = gang.flow.live.dag.tasks[gang.attempt.task]
+        task = gang.flow.live.spec_of(gang.attempt.task, gang.attempt.item)
         is_saved = task.checkpoint is not None and gang.stopping_at_ms >= 0
         lost = gang.amount * (at_ms - (gang.stopping_at_ms if is_saved else gang.admitted_at_ms))
         gang.preemption_count += kind == "preempted"

@@ -367,7 +367,7 @@ class Ledger:
         The tenant and all its ancestors must be enabled (invariant S17) and within their quotas (invariant S6).
         """
         replayed, label = self.replayed, e.attempt.label()
-        request = self._tasks(e.attempt.workflow)[e.attempt.task].resources
+        request = replayed.workflows[e.attempt.workflow].spec_of(e.attempt.task, e.attempt.item).resources
         allocation = amounts_on(request, len(e.places), replayed.models_of(e.places, request))
         for node in replayed.workflows[e.attempt.workflow].tenant.chain():
             if not node.row.enabled:

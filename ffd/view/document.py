@@ -6,7 +6,7 @@ from typing import Any
 
 from ffd.view import terminal
 
-INTERNAL_FIELDS = ("line", "rules", "file_names")  # Spec fields to hide: source line, rules version, names from `files`
+INTERNAL_FIELDS = ("line", "rules", "file_names", "resources_by_gpus")  # Spec fields that the user did not write
 
 SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options
 

@@ -149,8 +149,8 @@ def test_submitted_parameters_determine_resources() -> None:
 def test_field_with_an_unset_parameter_is_omitted_but_still_validated() -> None:
     spec = compile_source(GPUS).spec
     assert spec is not None and not spec.tasks[0].resources.has_gpus
-    (error,) = compile_source(GPUS.replace(b"params.count", b"tasks.b.state")).faults
-    assert "evaluated at submit time" in error.message and error.line == 3
+    (error,) = compile_source(GPUS.replace(b"params.count", b"params.other")).faults
+    assert "unknown parameter `other`" in error.message and error.line == 3
 
 
 def test_invalid_evaluated_value_is_reported_at_its_field() -> None:

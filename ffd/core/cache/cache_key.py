@@ -139,6 +139,8 @@ def item_cache_key(
         identity = fingerprint.identity if fingerprint.names_item else "index"
         item_values = identity_values(spec, identity, item, values.binding()) if spec.is_fanout else None
         encoded = encode((rendered, item_values))
+        if spec.request_fields and not spec.cache.key:
+            encoded += encode(program(task.vertex_of(item).spec, "")[1])  # the shape of the item's own gang
     except (ExprError, ValueError, OverflowError):
         return ""  # the item will fail at launch, or it has a value that cannot be encoded
     return blake2b(fingerprint.digest + encoded, digest_size=KEY_BYTES).hexdigest()

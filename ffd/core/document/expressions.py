@@ -8,11 +8,14 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from ffd.core.document.diagnostics import Diagnostics
 from ffd.core.document.interpolation import Site
+from ffd.core.document.item_requests import FIELD_TYPES, request_field
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.expr import ExprError, Program, Scope, compile_expr, element_type, evaluate
-from ffd.core.spec import Spec, Task
+from ffd.core.spec import Spec, Task, Template
 
 _WORD = re.compile(r"[A-Za-z0-9_./:=@%+,-]+", re.ASCII)
 _SINGLE_WORD_TYPES = ("int", "float", "bool")
@@ -37,7 +40,9 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits
             is_final = site.task in final
             scope = base.for_task_once(is_final=is_final) if site.once else base.for_task(task, is_final=is_final)
             scopes[(site.task, site.once)] = scope
+        field = request_field(site.path)
         try:
+            scope = replace(scope, is_request=True) if field else scope
             program = compile_expr(site.source, scope, expect=site.expect, limits=limits.expressions)
         except ExprError as error:
             for problem in error.problems:
@@ -51,12 +56,28 @@ def check_expressions(spec: Spec, sites: list[Site], faults: Diagnostics, limits
                     offset=max(problem.offset, 0),
                 )
             continue
+        if field:
+            _check_request(site, program, task, field, faults)
         if site.place:
             _check_quoting(site, program, task, base, enums, faults)
         _check_outputs(site, program, task, tasks, faults)
         if site.path[-1] == "when":
             _check_states(site, program, task, tasks, faults)
             _check_constant(site, program, faults)
+
+
+def _check_request(site: Site, program: Program, task: Task, field: str, faults: Diagnostics) -> None:
+    """Check the type of a per-item resource field, and warn if it depends on retries that the task does not have."""
+    text, allowed = task.request_fields.get(field), FIELD_TYPES[field]
+    is_whole = isinstance(text, Template) and len(text.parts) == 3 and not text.parts[0] and not text.parts[2]
+    kind = program.type if is_whole else "string"
+    if kind != "dyn" and kind not in allowed:
+        message = f"`{field}` needs a value of the type {' or '.join(allowed)}, but this is {kind}"
+        faults.add(site.path, message, text=site.source, template=site.template, code="expression")
+    retries_oom = task.retry.max_count and (not task.retry.causes or "oom" in task.retry.causes)
+    if "run.oom_count" in program.names and not retries_oom:
+        message = "the task is not retried after it runs out of memory, so `run.oom_count` grows only with `ffd retry`"
+        faults.add(site.path, message, hint="add retry: {max: 3, causes: [oom]}", text="run.oom_count", warning=True)
 
 
 def _check_states(site: Site, program: Program, task: Task, tasks: Mapping[str, Task], faults: Diagnostics) -> None:

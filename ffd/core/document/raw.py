@@ -75,7 +75,7 @@ class RawTopology(Raw, frozen=True, gc=False, rename={"with_": "with"}):
 class RawGang(Raw, frozen=True, gc=False):
     """A set of replicas that start together or not at all."""
 
-    replicas: Positive | UnsetType = UNSET
+    replicas: Positive | Annotated[str, Meta(pattern=r"\$\{\{")] | UnsetType = UNSET
     min: Positive | UnsetType = UNSET
     topology: Topology | RawTopology | UnsetType = UNSET
     launcher: Literal["none", "torchrun", "mpi"] | UnsetType = UNSET

@@ -85,7 +85,7 @@ class ResourceReader:
         return tuple(sorted((key, self.faults.text_of(value, (*path, key))) for key, value in raw.labels.items()))
 
     def gang(self, name: str, raw: int | RawGang, path: Path, known: Mapping[str, bool]) -> Gang:
-        replicas = raw if isinstance(raw, int) else 1 if raw.replicas is UNSET else raw.replicas
+        replicas = raw if isinstance(raw, int) else raw.replicas if isinstance(raw.replicas, int) else 1
         if replicas > self.limits.replicas_count:
             limit = f"{self.limits.replicas_count} (limit replicas_count)"
             self.faults.add(path, f"the gang has {replicas} replicas, but the maximum is {limit}", code="limit")

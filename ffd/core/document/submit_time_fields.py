@@ -7,7 +7,8 @@
 Here `gpus` becomes `H100:8`. This is the first compiler pass, so later passes see only the resulting values. If a
 required parameter has no value, as in `ffd lint`, the expression is only type-checked and the field is omitted.
 
-`interpolation.py` handles expressions that are evaluated at run time.
+`interpolation.py` handles expressions that are evaluated at run time. That includes the resource fields that use more
+than `params`, which this pass leaves as they are (see `item_requests.py`).
 """
 
 from __future__ import annotations
@@ -20,10 +21,21 @@ from msgspec import UNSET
 
 from ffd.core.document.diagnostics import Diagnostics, Nowhere, Path, TooManyErrors
 from ffd.core.document.expansion import Budget, count_heirs
+from ffd.core.document.item_requests import request_field
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, compile_params, known_values
 from ffd.core.document.raw import RawDocument
-from ffd.core.expr import ExprError, Program, Scope, compile_expr, declared_type, evaluate, parse_text, render_text
+from ffd.core.expr import (
+    ExprError,
+    Program,
+    Scope,
+    compile_expr,
+    declared_type,
+    evaluate,
+    parse_text,
+    references,
+    render_text,
+)
 from ffd.core.spec import Param
 
 DOCUMENT_FIELDS = ("description", "labels", "priority", "max_parallel", "fail_fast", "timeout", "ttl", "storage")
@@ -94,10 +106,15 @@ class SubmitTimeEvaluator:
         if isinstance(value, str):
             if "${{" not in value:
                 return value
+            if request_field(path) and self._is_per_item(value):
+                return {"replicas": value} if path[-1] == "gang" else value
             if value not in self._results:
                 result = self._evaluate_string(value, path)
                 self._results[value] = result, self._budget.size(result)
             result, size_bytes = self._results[value]
+            if _contains_expression(result) and {"resources", "gang"} & set(path[1:3]):
+                self.faults.add(path, "the value of this expression contains `${{`, which is not valid here")
+                raise UnresolvedExpression
             copies_count = self._heirs_count if path[0] in ("defaults", "storage") else 1
             self._budget.add("expanded_bytes", size_bytes * copies_count)
             return result
@@ -109,6 +126,15 @@ class SubmitTimeEvaluator:
                     self.faults.add((*path, key), "expressions are not allowed in keys", key=True)
             return dict(zip(value, self._evaluate_children(list(value.items()), path), strict=True))
         return value
+
+    def _is_per_item(self, source: str) -> bool:
+        """Return whether a string uses a variable that has no value until run time."""
+        try:
+            text = parse_text(source)
+            names = [] if isinstance(text, str) else [name for part in text.expressions for name in references(part)]
+        except ExprError:
+            return False  # the evaluation reports the error
+        return any(not name.startswith("params.") or name.removeprefix("params.") in self.given.later for name in names)
 
     def _evaluate_children(self, children: list[tuple[Any, Any]], path: Path) -> list[Any]:
         """Evaluate the expressions in every element of a list or map.

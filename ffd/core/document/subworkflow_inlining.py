@@ -391,6 +391,7 @@ def _renamed(task: Task, rename: Rename) -> Task:
         files={name: text(value) for name, value in task.files.items()},
         file_names={name: text(value) for name, value in task.file_names.items()},
         workdir=text(task.workdir),
+        request_fields={name: text(value) for name, value in task.request_fields.items()},
         foreach=text(task.foreach) if isinstance(task.foreach, Template) else task.foreach,
         checkpoint=checkpoint and replace(checkpoint, path=text(checkpoint.path)),
         cache=cache and replace(cache, key=tuple(map(text, cache.key))),

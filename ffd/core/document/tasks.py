@@ -12,11 +12,13 @@ from functools import partial
 from typing import Any
 
 from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
 
 from ffd.core.document.artifacts import read_artifacts, warn_of_shared_path
 from ffd.core.document.cache import read_cache
 from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.interpolation import Site, TextReader
+from ffd.core.document.item_requests import split_request_fields
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawCache, RawTask, Scalar
 from ffd.core.document.resources import ResourceReader
@@ -93,12 +95,8 @@ class TaskReader:
                 warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts)
         elif raw.max_parallel is not UNSET:
             self._warn_max_parallel((*path, "max_parallel"))
-        resources = (
-            _RESOURCES if raw.resources is UNSET else self._resources.resources(raw.resources, (*path, "resources"))
-        )
-        gang = _GANG if raw.gang is UNSET else self._resources.gang(name, raw.gang, (*path, "gang"), self.known)
-        if resources.has_gpus:
-            self._resources.warn_of_unusable_gpus(resources, gang, path)
+        is_plain = raw.resources is UNSET and raw.gang is UNSET
+        resources, gang, request_fields = (_RESOURCES, _GANG, _EMPTY) if is_plain else self._request(name, raw, path)
         return Task(
             name,
             kind,
@@ -133,7 +131,23 @@ class TaskReader:
             cache,
             () if raw.approve is UNSET else self._approve(name, raw.approve, (*path, "approve")),
             raw.preemptible is not False,
+            request_fields=request_fields,
         )
+
+    def _request(self, name: str, raw: RawTask, path: Path) -> tuple[Resources, Gang, dict[str, Text]]:
+        """Compile `resources` and `gang`. Return their constant parts, and the fields that are evaluated per item."""
+        raw, fields = split_request_fields(name, raw, path, self.texts)
+        resources = (
+            _RESOURCES if raw.resources is UNSET else self._resources.resources(raw.resources, (*path, "resources"))
+        )
+        gang = _GANG if raw.gang is UNSET else self._resources.gang(name, raw.gang, (*path, "gang"), self.known)
+        if resources.has_gpus:
+            self._resources.warn_of_unusable_gpus(resources, gang, path)
+        if "gpus" in fields:
+            resources = replace(resources, gpu_count=0)
+        if "gpu_type" in fields:
+            resources = replace(resources, gpu_types=())
+        return resources, gang, fields or _EMPTY
 
     # --------------------------------------------------------------------------------------- run, command, call and use
 

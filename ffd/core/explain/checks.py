@@ -29,6 +29,7 @@ from ffd.core.explain.start_forecast import UNKNOWN_START, start_forecast
 from ffd.core.model import Place
 from ffd.core.pages import Check, HolderPage
 from ffd.core.queue.groups import (
+    ENTRY_ITEM,
     ENTRY_RANK,
     ENTRY_TASK,
     ENTRY_WORKFLOW,
@@ -487,7 +488,7 @@ class _Examination:
         live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
         if live is None:
             return False
-        lane = state.lane_of(live, live.dag.names[reservation.entry[ENTRY_TASK]], False)
+        lane = state.lane_of(live, live.dag.names[reservation.entry[ENTRY_TASK]], False, reservation.entry[ENTRY_ITEM])
         return (
             item_key(reservation.entry) != item_key(candidate.entry)
             and candidate_of(state, lane, reservation.entry).urgency < candidate.urgency

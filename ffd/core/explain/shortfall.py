@@ -252,7 +252,7 @@ def _holder(state: State, attempt: AttemptId, at_ms: int) -> HolderPage:
     current = state.current(attempt)
     assert current is not None
     live, _, item, running = current
-    ask, places = live.dag.tasks[attempt.task].resources, running.places
+    ask, places = live.spec_of(attempt.task, attempt.item).resources, running.places
     return HolderPage(
         workflow=live.row.handle,
         project=live.row.project,

@@ -73,6 +73,7 @@ class Scope(msgspec.Struct, frozen=True):
         is_final: Whether the expression belongs to a `finally` task, which may read `run.state`.
         is_submitted: False if the expression is evaluated at submit time, when only `params` is available.
         fanouts: The tasks that have `foreach` or `matrix`, by name.
+        is_request: Whether the expression is part of a per-item resource request, which may read `run.oom_count`.
     """
 
     params: Mapping[str, str] = {}
@@ -83,6 +84,7 @@ class Scope(msgspec.Struct, frozen=True):
     is_final: bool = False
     is_submitted: bool = True
     fanouts: Mapping[str, Task] = {}
+    is_request: bool = False
 
     @classmethod
     def of_spec(cls, spec: Spec) -> Scope:
@@ -122,6 +124,8 @@ class Scope(msgspec.Struct, frozen=True):
             if not self.matrix:
                 return self._no_item("matrix", "matrix")
             return self.matrix.get(rest) or _unknown("matrix key", rest, self.matrix)
+        if rest == "oom_count":
+            return "int" if self.is_request else Problem("`run.oom_count` is only available in `resources` and `gang`")
         if rest == "state" and not self.is_final:
             return Problem("`run.state` is only available in tasks under `finally`")
         return _RUN_FIELDS.get(rest) or _unknown("`run` field", rest, _RUN_FIELDS)

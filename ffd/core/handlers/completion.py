@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.expr import ExprError, Meter
-from ffd.core.handlers.cache_lookup import look_up, store_result
+from ffd.core.handlers.cache_lookup import store_result
+from ffd.core.handlers.item_requests import prepare_items
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
     CANCELLATION_CAUSES,
@@ -79,7 +80,7 @@ def resume_deferred_work(work: StepContext) -> None:
             name = deferred.evaluations.popleft()
             _evaluate_task(work, live, name, live.dag.tasks[name].needs)
         while deferred.cache_lookups and work.budget > 0:
-            look_up(work, live, deferred)
+            prepare_items(work, live, deferred)
         while deferred.queue and work.budget > 0:
             work.budget -= 1 + state.queue_more(live) // ITEMS_PER_WORK_UNIT
         state.end_turn(workflow)

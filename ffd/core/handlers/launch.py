@@ -137,7 +137,7 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
     current = work.state.current(attempt)
     assert current is not None
     live, live_task, _, running = current
-    task, has_expressions = live_task.vertex.spec, live_task.vertex.has_expressions
+    task, has_expressions = live_task.vertex_of(attempt.item).spec, live_task.vertex.has_expressions
     shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
     argv, with_, env, files, workdir, checkpoint_path = render_task(live, live_task, attempt.item, shared)
     texts = [argv, with_, env, files, workdir, checkpoint_path]
@@ -188,7 +188,7 @@ def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
     current = work.state.current(attempt)
     assert current is not None
     live, _, _, running = current
-    task = live.dag.tasks[attempt.task]
+    task = live.spec_of(attempt.task, attempt.item)
     return effects.Launch(
         attempt,
         live.handle,

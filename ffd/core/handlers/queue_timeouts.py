@@ -130,7 +130,7 @@ def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
 def check_task_feasibility(work: StepContext, event: ev.TaskOpened) -> None:
     live = work.state.workflows[event.workflow]
     if live.dag.has_bounds:
-        _update_feasibility(work, live, event.task)
+        update_feasibility(work, live, event.task)
 
 
 def recheck_feasibility(work: StepContext, cause: object) -> None:
@@ -153,12 +153,19 @@ def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
 
 def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
     for name in live.dag.names if live.dag.has_bounds else ():
-        _update_feasibility(work, live, name)
+        update_feasibility(work, live, name)
 
 
-def _update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
+def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
+    """Exempt a task, or those of its items that have infeasible requests of their own, from `max_parallel`."""
     task, vertex = live.tasks[name], live.dag.vertices[name]
     if task.row.state != "open" or not (vertex.spec.max_parallel or live.dag.spec.max_parallel):
+        return
+    if vertex.spec.request_fields:
+        specs = enumerate((vertex.variant(request).spec for request in task.row.requests), 1)
+        numbers = frozenset(number for number, spec in specs if unschedulable_reason(work.state, live.tenant, spec))
+        if numbers != live.infeasible_requests.get(name, frozenset()):
+            work.state.set_infeasible_requests(live, name, numbers)
         return
     is_infeasible = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
     if is_infeasible != (vertex.order in live.infeasible):

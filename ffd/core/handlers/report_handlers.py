@@ -90,7 +90,9 @@ def _correct_place(
         reported.node == recorded.node and (reported.gpus, reported.mig) in (((), ()), (recorded.gpus, recorded.mig))
     ):
         return
-    place = place_on(work.state.capacity.nodes.get(reported.node), reported, task.vertex.spec.resources)
+    place = place_on(
+        work.state.capacity.nodes.get(reported.node), reported, task.vertex_of(attempt_id.item).spec.resources
+    )
     if place != recorded:
         work.emit(ev.ReplicaMoved(attempt_id, rank, place))
 
@@ -113,7 +115,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     warnings: dict[str, str] = {}
     may_leak = bool(task.vertex.spec.secrets) and not report.masks_secrets
     cause = _cause_of(report, attempt, work.state.limits.tail_bytes)
-    if cause is not None and cause.kind == "error" and task.vertex.spec.resources.gpu_count:
+    if cause is not None and cause.kind == "error" and task.vertex_of(report.attempt.item).spec.resources.gpu_count:
         line = gpu_error_line(cause.tail, work.state.policy)
         message = cause.message if may_leak else f"{cause.message}: {line}"
         cause = replace(cause, kind="gpu-error", message=message) if line else cause

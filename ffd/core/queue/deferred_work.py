@@ -30,7 +30,8 @@ class DeferredWork:
         retries: (task, next item index) for each retried task whose unsuccessful items must still be made ready.
         evaluations: Waiting tasks that can be evaluated because enough of their dependencies have finished.
         queue: (task, item indices) for ready items that have not been added to the ready queue yet.
-        cache_lookups: (task, item indices) for ready items that need a cache lookup before they can be queued.
+        cache_lookups: (task, item indices) for ready items that need a cache lookup or a per-item resource request
+            before they can be queued.
         finalize_from: The (task index, item index) at which to resume aborting the workflow, or None. All earlier items
             have finished or are stopping.
     """

@@ -240,6 +240,8 @@ class ReadyQueue:
         """
         keys = [(task.resources, task.gang, workflow, is_small) for task in tasks for is_small in (False, True)]
         shapes = [self.shapes[key] for key in keys if key in self.shapes]
+        if any(task.request_fields for task in tasks):  # the items have their own requests
+            shapes = [shape for shape in self.shapes.values() if shape.follows == workflow]
         if not shapes:
             return
         blocked: list[Shape | Lane] = [*shapes, *(lane for lane in self.blocked_lanes if lane.kind.shape in shapes)]

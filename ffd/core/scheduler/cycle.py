@@ -345,7 +345,7 @@ class Cycle:
         """
         state = self._state
         workflow, name = self._task_of(candidate)
-        task = workflow.dag.tasks[name]
+        task = workflow.spec_of(name, candidate.entry[ENTRY_ITEM])
         with (
             exclude_expiring_nodes(state, workflow, task, self._now_ms) as has_expiring,
             exclude_suspect(state, workflow, task, candidate.entry[ENTRY_ITEM], self._now_ms) as has_suspect,

@@ -60,7 +60,7 @@ class PendingItem(NamedTuple):
 
 def subject_of(state: State, live: LiveWorkflow, name: str, number: int) -> PendingItem:
     is_small = (live.row.id, live.dag.vertices[name].order, number) in state.ready_queue.small
-    return PendingItem(live, live.dag.tasks[name], number, is_small)
+    return PendingItem(live, live.spec_of(name, number), number, is_small)
 
 
 def entry_of(state: State, it: PendingItem, lane: Lane) -> Entry:

@@ -52,7 +52,7 @@ def verify(state: State, proposal: Proposal) -> bool:
         return False
     if proposal.victims:
         return all(_can_be_stopped(state, victim) for victim in proposal.victims)
-    vertex = task.vertex
+    vertex = task.vertex_of(attempt.item)
     request = vertex.spec.resources
     if live.tenant.has_quota:
         usage = vertex.held(len(proposal.places), state.models_of(proposal.places, request))

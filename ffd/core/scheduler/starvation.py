@@ -122,7 +122,7 @@ def _starving(state: State) -> list[Candidate]:
 
 def _task_of(state: State, candidate: Candidate) -> tuple[LiveWorkflow, Task]:
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
-    return live, live.dag.tasks[live.dag.names[candidate.entry[ENTRY_TASK]]]
+    return live, live.spec_of(live.dag.names[candidate.entry[ENTRY_TASK]], candidate.entry[ENTRY_ITEM])
 
 
 def is_outranked(state: State, lane: Lane, priority: int) -> bool:

@@ -116,7 +116,7 @@ class Entitlement:
             _, attempt, live = allocation
             running = live.tasks[attempt.task].items[attempt.item].live
             if running is not None:
-                request = live.dag.tasks[attempt.task].resources
+                request = live.spec_of(attempt.task, attempt.item).resources
                 size = request, len(running.places), running.models
                 if size not in rules:
                     rules[size] = self.rule_against(project, amounts_on(*size))
@@ -165,7 +165,7 @@ def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:
     tenant, attempts = state.tenancy.tenant(project), list[tuple[int, AttemptId, Amounts]]()
     for path in (project, *(child for child in tenant.children if project_of(child) == project)):
         for _, attempt, live in state.allocations.of(path):
-            task, running = live.dag.tasks[attempt.task], live.tasks[attempt.task].items[attempt.item].live
+            task, running = live.spec_of(attempt.task, attempt.item), live.tasks[attempt.task].items[attempt.item].live
             if running is not None and not task.preemptible:
                 usage = amounts_on(task.resources, len(running.places), running.models)
                 attempts.append((running.admitted_at_ms, attempt, usage))
@@ -197,7 +197,7 @@ def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: 
     1,000, and a fraction or a MIG slice in proportion. For an attempt without GPUs, each CPU counts as 1.
     """
     since_ms = max(0, now_ms - max(running.running_at_ms or now_ms, running.saved_at_ms))
-    request = live.dag.tasks[attempt.task].resources
+    request = live.spec_of(attempt.task, attempt.item).resources
     gpu_millis = amounts(request, 1)["gpus"] if request.mig_count else request.gpu_count * request.gpu_millis
     return since_ms * (gpu_millis or request.cpu_millis // 1_000 or 1) * len(running.places)
 

@@ -90,7 +90,7 @@ class Allocations:
         self.ends.invalidate(attempt)
         self.track_priority(live)
         self.version += 1
-        request = live.dag.tasks[attempt.task].resources
+        request = live.spec_of(attempt.task, attempt.item).resources
         if request.gpu_count or request.mig_count:
             self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = held
             self.with_gpus.add(attempt)

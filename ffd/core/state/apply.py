@@ -341,7 +341,7 @@ class State(NodeState):
         attempt, places = e.attempt, e.places
         name = attempt.task
         live, task, item = self._transition_item(attempt, "ItemAdmitted", at_ms)
-        item.number, item.queued_at_ms, vertex = attempt.attempt, -1, task.vertex
+        item.number, item.queued_at_ms, vertex = attempt.attempt, -1, task.vertex_of(attempt.item)
         request = self.resources_of(attempt, live) if self.lane_overrides else vertex.spec.resources
         models = self.models_of(places, request)
         exited = {} if len(places) > 1 else NO_EXITS
@@ -375,7 +375,7 @@ class State(NodeState):
     def _replica_moved(self, e: ev.ReplicaMoved, at_ms: TimestampMs) -> None:
         attempt, rank = self._live_attempt(e.attempt), e.rank
         live = self.workflows[e.attempt.workflow]
-        vertex = live.tasks[e.attempt.task].vertex
+        vertex = live.tasks[e.attempt.task].vertex_of(e.attempt.item)
         request, count = vertex.spec.resources, len(attempt.places)
         models = self.models_after_move(attempt, rank, e.place, request)
         self.capacity.release((attempt.places[rank],), request)
@@ -424,7 +424,7 @@ class State(NodeState):
         found = self.find(attempt_id)
         stopped_at_ms = found[2].since_at_ms if found is not None else 0
         live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
-        name, attempt, vertex = attempt_id.task, item.live, task.vertex
+        name, attempt, vertex = attempt_id.task, item.live, task.vertex_of(attempt_id.item)
         assert attempt is not None
         if e.outputs:
             attempt.outputs = {**attempt.outputs, **e.outputs}
@@ -443,6 +443,8 @@ class State(NodeState):
             self._dirty_meta.update(self.failures.observe(attempt_id, attempt, e.outcome, e.cause, at_ms))
         item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 if it never ran
         item.cause = e.cause
+        if e.cause is not None and e.cause.kind == "oom" and vertex.spec.request_fields:
+            item.oom_count += 1
         item.outputs = attempt.outputs if is_success else None
         item.warnings = e.warnings
         item.live = None
@@ -483,6 +485,11 @@ class State(NodeState):
             self._transition_item(e.attempt, "ItemReady", at_ms)
             item.retry_at_ms = 0
         self._queue(live, e.attempt.task, (e.attempt.item,))
+
+    def _requests_computed(self, e: ev.RequestsComputed, at_ms: TimestampMs) -> None:
+        task = self.workflows[e.workflow].tasks[e.task]
+        task.set_requests(e.added, e.first, e.numbers)
+        self._dirty_tasks[(e.workflow, e.task)] = task.row
 
     def _item_queued(self, e: ev.ItemQueued, at_ms: TimestampMs) -> None:
         attempt = e.attempt
@@ -597,6 +604,7 @@ _APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.AttemptEnded: State._attempt_ended,
     ev.ItemBackedOff: State._item_backed_off,
     ev.ItemReady: State._item_ready,
+    ev.RequestsComputed: State._requests_computed,
     ev.ItemQueued: State._item_queued,
     ev.ItemEnded: State._item_ended,
     ev.ResultKept: State._result_kept,

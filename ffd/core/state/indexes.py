@@ -43,7 +43,7 @@ from ffd.core.queue.ready_queue import ReadyQueue
 from ffd.core.quota.accounting import UsageLedger
 from ffd.core.quota.tenant_rules import capped_duration_ms, max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, TenantTree
-from ffd.core.spec import Resources
+from ffd.core.spec import Request, Resources
 from ffd.core.spec import Task as TaskSpec
 from ffd.core.state.allocations import Allocations
 from ffd.core.workflow.dag import Dag, dag_of, has_queue_timer
@@ -277,7 +277,7 @@ class IndexedState(EligibilitySource):
             lane = self.lane_overrides.get((attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item))
             if lane is not None:
                 return lane.kind.shape.ask
-        return live.dag.tasks[attempt.task].resources
+        return live.spec_of(attempt.task, attempt.item).resources
 
     def _set_nodes(self, nodes: tuple[Node, ...]) -> None:
         self.nodes = nodes
@@ -299,7 +299,7 @@ class IndexedState(EligibilitySource):
         self.ready_queue.recheck_preemption()
         for attempt_id, attempt, live in self.active_attempts() if changed else ():
             places = tuple(place for place in attempt.places if place.node in changed)
-            self.capacity.allocate(places, live.dag.tasks[attempt_id.task].resources)
+            self.capacity.allocate(places, live.spec_of(attempt_id.task, attempt_id.item).resources)
 
     def _sync_node_health(self, node: str) -> None:
         """Allow or forbid scheduling on a node, depending on whether it is cordoned or quarantined.
@@ -343,9 +343,9 @@ class IndexedState(EligibilitySource):
 
     # ------------------------------------------------------------------------------------- ready queue and max_parallel
 
-    def lane_of(self, live: LiveWorkflow, name: str, is_small: bool = False) -> Lane:
-        """Return the sub-queue (lane) of the ready queue in which the named task waits. See `lane_for`."""
-        return self.lane_for(live, live.dag.tasks[name], is_small)
+    def lane_of(self, live: LiveWorkflow, name: str, is_small: bool = False, number: int = 0) -> Lane:
+        """Return the sub-queue (lane) of the ready queue in which an item of the named task waits. See `lane_for`."""
+        return self.lane_for(live, live.spec_of(name, number), is_small)
 
     def lane_for(self, live: LiveWorkflow, task: TaskSpec, is_small: bool) -> Lane:
         """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
@@ -389,8 +389,10 @@ class IndexedState(EligibilitySource):
         """Enqueue task instances (items) that have become ready. `numbers` holds their indices in ascending order.
 
         If the task uses the result cache, the items first wait for a cache lookup, and only the misses are enqueued.
+        Items that have their own resource requests wait in the same list until those are computed.
         """
-        if live.tasks[name].vertex.spec.cache is None or live.row.no_cache:
+        spec = live.tasks[name].vertex.spec
+        if (spec.cache is None or live.row.no_cache) and not spec.request_fields:
             self.enter_queue(live, name, numbers)
         elif numbers:
             self.deferred_work_for(live).cache_lookups.append((name, numbers))
@@ -490,9 +492,15 @@ class IndexedState(EligibilitySource):
             deferred.queue = deque(waiting for waiting in deferred.queue if waiting[0] != name)
         self._enqueue_granted(live, live.mark_feasible(name, self._runnable_items(live, name)))
 
+    def set_infeasible_requests(self, live: LiveWorkflow, name: str, numbers: frozenset[int]) -> None:
+        """Record which per-item requests of a task are infeasible, and assign the task's `max_parallel` slots anew."""
+        self._enqueue_granted(live, live.mark_infeasible(name)[1:])  # only the items of other tasks
+        live.infeasible_requests[name] = numbers
+        self.set_infeasible(live, name, is_infeasible=False)
+
     def _push(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        for name, numbers in placed:
-            vertex = live.tasks[name].vertex
+        for name, numbers in live.split_by_request(placed) if live.dag.has_item_requests else placed:
+            vertex = live.tasks[name].vertex_of(numbers[0] if numbers else 0)
             if vertex.spec.gang.min_replicas:
                 if not vertex.spec.gang.wait_ms:
                     self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
@@ -549,7 +557,10 @@ class IndexedState(EligibilitySource):
                 name = live.dag.names[order]
                 sort_key = self.rank(live, name), workflow, -self.critical_path_ms(live, order)
                 updated: list[Entry] = [(*sort_key, *entry[3:]) for entry in entries]
-                self._enter_lane(live, self.lane_of(live, name, lane.kind.shape.is_small), updated)
+                spec, shape = live.dag.tasks[name], lane.kind.shape
+                if spec.request_fields:
+                    spec = live.dag.vertices[name].variant(Request(shape.ask, shape.gang)).spec
+                self._enter_lane(live, self.lane_for(live, spec, shape.is_small), updated)
 
     def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
         """Invalidate the predicted end times and reservations that were based on a task's old duration estimate.
@@ -587,7 +598,7 @@ class IndexedState(EligibilitySource):
             deferred is None or deferred.is_queued(name, number)
         )
         if live.holds_slot(name, number) and is_queued:
-            self._push_to(live, name, [number], self.lane_of(live, name, is_small=True))
+            self._push_to(live, name, [number], self.lane_of(live, name, True, number))
 
     def _require_full_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
         """Withdraw an elastic gang's permission to start with fewer replicas.

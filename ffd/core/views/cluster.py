@@ -258,7 +258,7 @@ def _queue_page(state: State, candidate: Candidate, position: int, reservation: 
     return QueuePage(
         position=position,
         project=live.row.project,
-        gang=gang_text(live.dag.tasks[name]),
+        gang=gang_text(live.spec_of(name, entry[ENTRY_ITEM])),
         waiting_count=lane.count,
         head=f"{live.row.handle}/{name}[{entry[ENTRY_ITEM]}]",
         reason=brief_reason(state, subject_of(state, live, name, entry[ENTRY_ITEM]), state.now_ms),
@@ -295,7 +295,7 @@ def drain_page(
             trial.close(name, "drained")
         for victim in evicted:
             freed = tuple(place for place in victim.running.places if place.node not in closed)
-            trial.release(freed, victim.live.dag.tasks[victim.attempt.task].resources)
+            trial.release(freed, victim.live.spec_of(victim.attempt.task, victim.attempt.item).resources)
         elsewhere = _new_placements(state, trial, evicted)
     stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, elsewhere))
     return DrainPage(
@@ -317,7 +317,7 @@ def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[t
     nodes: list[tuple[str, ...]] = []
     unplaceable: set[tuple[Resources, Gang]] = set()  # membership tests only
     for victim in evicted:
-        task = victim.live.dag.tasks[victim.attempt.task]
+        task = victim.live.spec_of(victim.attempt.task, victim.attempt.item)
         places = None
         if (task.resources, task.gang) not in unplaceable:
             places = find_places(state.capacity, task.resources, task.gang, task.gang.replicas)
@@ -331,7 +331,7 @@ def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[t
 
 def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, elsewhere: tuple[str, ...]) -> StopPage:
     attempt, running, live = victim.attempt, victim.running, victim.live
-    task = live.dag.tasks[attempt.task]
+    task = live.spec_of(attempt.task, attempt.item)
     began_at_ms = max(running.running_at_ms, running.saved_at_ms)
     own_ms = task.checkpoint.grace_ms if task.checkpoint else state.limits.stop_grace_ms
     default_ms = min(own_ms, state.policy.max_grace_ms)

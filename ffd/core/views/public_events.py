@@ -187,6 +187,7 @@ FORMS: Mapping[type, Form | None] = {
         ),
     ),
     ev.ItemReady: _form("item.ready", "The item is ready to run again after a backoff, preemption or manual retry."),
+    ev.RequestsComputed: None,
     ev.ItemQueued: _form("item.queued", "`max_parallel` now lets the item run, and it is waiting for resources."),
     ev.ItemBackedOff: _form(
         "item.backoff", "An attempt failed. The item will be retried after a delay.", "retry_at_ms", is_infra="infra"

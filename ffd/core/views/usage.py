@@ -23,7 +23,9 @@ def usage_report(state: State, since_at_ms: int, now_ms: int) -> UsageReport:
         accounts[account] = [a + b for a, b in zip(accounts.get(account, (0, 0, 0)), part, strict=True)]
     for attempt, running, live in state.active_attempts():
         held_ms = now_ms - max(running.admitted_at_ms, since_at_ms)
-        for model, millis in gpu_millis_by_model(live.dag.tasks[attempt.task], running).items() if held_ms > 0 else ():
+        for model, millis in (
+            gpu_millis_by_model(live.spec_of(attempt.task, attempt.item), running).items() if held_ms > 0 else ()
+        ):
             accounts.setdefault((live.row.project, live.row.by, model), [0, 0, 0])[USED] += millis * held_ms
     rows = [
         _page(account, [amount / (GPU_MILLIS * HOUR_MS) for amount in totals]) for account, totals in accounts.items()

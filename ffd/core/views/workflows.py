@@ -125,7 +125,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
         fanout=spec.is_fanout,
         counts=counts,
         needs=tuple(need.task for need in spec.needs),
-        replicas=spec.gang.replicas,
+        replicas=max((request.gang.replicas for request in task.row.requests), default=spec.gang.replicas),
         attempt=only_item.number if only_item else 0,
         nodes=nodes_of(only_item) if only_item else (),
         reason=_short_reason(state, live, name, task_state),
@@ -192,8 +192,10 @@ def _short_reason(state: State, live: LiveWorkflow, name: str, task_state: str) 
     if task_state == "ready":
         if live.row.state == "suspended":
             return "the workflow is suspended"
-        if state.lane_of(live, name).kind.shape.blocked_at == state.capacity.version:
-            return f"waiting for resources: {gang_text(live.dag.tasks[name])}"
+        items = enumerate(live.tasks[name].items if live.tasks[name].row.requests else ())
+        number = next((number for number, item in items if item.state == "ready"), 0)
+        if state.lane_of(live, name, False, number).kind.shape.blocked_at == state.capacity.version:
+            return f"waiting for resources: {gang_text(live.spec_of(name, number))}"
         return "in the queue"
     return ""
 

@@ -12,7 +12,18 @@ import msgspec
 
 from ffd.core.expr import Expect, Program, Scope, compile_expr
 from ffd.core.resources import Amounts, amounts_on
-from ffd.core.spec import INTERN_CACHE_SIZE, Gang, Need, Resources, Spec, SubworkflowCopy, Task, Template, share_parts
+from ffd.core.spec import (
+    INTERN_CACHE_SIZE,
+    Gang,
+    Need,
+    Request,
+    Resources,
+    Spec,
+    SubworkflowCopy,
+    Task,
+    Template,
+    share_parts,
+)
 from ffd.core.workflow.duration_estimates import estimate_key, estimate_ms
 from ffd.core.workflow.outcomes import SATISFYING_OUTCOMES
 
@@ -38,6 +49,7 @@ class Vertex:
         "_held",
         "_models",
         "_replicas",
+        "_variants",
         "awaits_all_needs",
         "children",
         "has_expressions",
@@ -58,6 +70,17 @@ class Vertex:
         self._held: Amounts | None = None  # cached result of the last `held` call
         self._replicas = 0
         self._models: tuple[str, ...] = ()
+        self._variants: dict[Request, Vertex] | None = None
+
+    def variant(self, request: Request) -> Vertex:
+        """Return a copy of this vertex whose task has the resources and the gang of one item."""
+        if self._variants is None or len(self._variants) > INTERN_CACHE_SIZE:
+            self._variants = {}
+        variant = self._variants.get(request)
+        if variant is None:
+            spec = msgspec.structs.replace(self.spec, resources=request.resources, gang=request.gang)
+            variant = self._variants[request] = Vertex(spec, self.order, self.children, self.is_final)
+        return variant
 
     def held(self, replicas: int, models: tuple[str, ...]) -> Amounts:
         """Return the total resources that `replicas` replicas of this task use on GPUs of the given `models`.
@@ -86,6 +109,7 @@ class Dag:
         enclosing: For each task of a sub-workflow, the sub-workflow copies that contain it, outermost first.
         followers: For each task, the tasks that must be placed in the same topology domain (`with`).
         has_bounds: Whether the workflow or any of its tasks sets `max_parallel`.
+        has_item_requests: Whether any task computes its resource request per item.
     """
 
     __slots__ = (
@@ -100,6 +124,7 @@ class Dag:
         "finally_names",
         "followers",
         "has_bounds",
+        "has_item_requests",
         "main_names",
         "names",
         "spec",
@@ -124,6 +149,7 @@ class Dag:
             for name in task.gang.topology_with:
                 self.followers.setdefault(name, []).append(task)
         self.has_bounds = bool(spec.max_parallel) or any(task.max_parallel for task in self.tasks.values())
+        self.has_item_requests = any(task.request_fields for task in self.tasks.values())
         self._after_failure: dict[str, frozenset[str]] = {}
         self._first_after_failure: dict[str, int] = {}
         self._requests: dict[tuple[Resources, Gang], list[Task]] = {}
@@ -141,7 +167,7 @@ class Dag:
         key = (task.name, source, once, expect)
         program = self._programs.get(key)
         if program is None:
-            self._scope = self._scope or Scope.of_spec(self.spec)
+            self._scope = self._scope or msgspec.structs.replace(Scope.of_spec(self.spec), is_request=True)
             is_final = self.vertices[task.name].is_final
             base = self._scope
             scope = base.for_task_once(is_final=is_final) if once else base.for_task(task, is_final=is_final)

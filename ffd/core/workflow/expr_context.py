@@ -206,6 +206,8 @@ class ExprContext(Mapping[str, Any]):
     def _run(self, field: str) -> Any:
         if field == "state":
             return run_state(self._live, self._task.name)
+        if field == "oom_count":
+            return self._live.tasks[self._task.name].items[self._index].oom_count
         row = self._live.row
         return {
             "id": str(row.id),

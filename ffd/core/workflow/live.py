@@ -14,6 +14,8 @@ from typing import Any, Final, cast
 from ffd.core.model import Item, Summary, Task, Workflow
 from ffd.core.queue.groups import NOWHERE, Lane
 from ffd.core.quota.tenant_tree import Tenant
+from ffd.core.spec import Request
+from ffd.core.spec import Task as TaskSpec
 from ffd.core.workflow.dag import Dag, Vertex
 from ffd.core.workflow.outcomes import task_outcome
 
@@ -82,6 +84,23 @@ class LiveTask:
     def highest_attempt(self) -> int:
         """The highest attempt number among all instances of the task, including those from before a manual retry."""
         return max(self.row.attempts_before, max((item.number for item in self.items), default=0))
+
+    def request_number(self, number: int) -> int:
+        """Return the position (from 1) of an item's own request in `row.requests`, or 0 if it has none."""
+        numbers = self.row.request_numbers
+        return numbers[number] if numbers and self.vertex.spec.request_fields else 0
+
+    def vertex_of(self, number: int) -> Vertex:
+        """Return the task's vertex with the resources and the gang of the item at index `number`."""
+        position = self.request_number(number) if self.row.request_numbers else 0
+        return self.vertex.variant(self.row.requests[position - 1]) if position else self.vertex
+
+    def set_requests(self, added: tuple[Request, ...], first: int, numbers: bytes) -> None:
+        """Apply the fields of a `RequestsComputed` event."""
+        old, end = self.row.request_numbers or bytes(len(self.items)), first + len(numbers)
+        merged = bytes([new or kept for new, kept in zip(numbers, old[first:end], strict=True)])
+        self.row.requests += added
+        self.row.request_numbers = old[:first] + merged + old[end:]
 
     def untouched(self) -> Item:
         """Create a task instance (item) in its initial state. Items are not written to the store until they change."""
@@ -171,6 +190,7 @@ class LiveWorkflow:
         "fingerprints",
         "handle",
         "infeasible",
+        "infeasible_requests",
         "lanes",
         "main_left",
         "row",
@@ -193,6 +213,7 @@ class LiveWorkflow:
         self.slot_holders: set[tuple[int, int]] = set()  # for membership tests only; the order is not deterministic
         self.backlogged: list[int] = []
         self.infeasible: set[int] = set()  # indices of tasks that cannot run on this cluster and need no slots
+        self.infeasible_requests: dict[str, frozenset[int]] = {}  # the same for per-item requests, by their numbers
         # The lanes in which items were queued. A task's current lane can differ once its duration estimate changes.
         self.lanes: dict[Lane, None] = {}
         self.critical_paths: list[int] = []  # lengths in milliseconds, by task index; computed on first use
@@ -217,6 +238,19 @@ class LiveWorkflow:
                     )
                 counts[item_state] = counts.get(item_state, 0) + 1
         return Summary(self.dag.spec.description, len(self.tasks), dict(sorted(counts.items())))
+
+    def spec_of(self, name: str, number: int) -> TaskSpec:
+        """Return a task's definition with the resources and the gang of the item at index `number`."""
+        return self.tasks[name].vertex_of(number).spec
+
+    def split_by_request(self, placed: SchedulableItems) -> SchedulableItems:
+        """Split each task's items into groups that have the same resource request."""
+        groups: dict[tuple[str, int], list[int]] = {}
+        for name, numbers in placed:
+            task = self.tasks[name]
+            for number in numbers:
+                groups.setdefault((name, task.request_number(number)), []).append(number)
+        return [(name, sorted(numbers)) for (name, _), numbers in groups.items()]
 
     def is_finally(self, task: str) -> bool:
         return bool(self.dag.finally_names) and self.dag.vertices[task].is_final
@@ -299,7 +333,14 @@ class LiveWorkflow:
 
     def holds_slot(self, name: str, number: int) -> bool:
         """Return whether `max_parallel` allows instance `number` of the named task to be scheduled."""
-        return not self.is_bounded(name) or (self.dag.vertices[name].order, number) in self.slot_holders
+        if not self.is_bounded(name) or (self.dag.vertices[name].order, number) in self.slot_holders:
+            return True
+        return self.is_exempt(name, number)
+
+    def is_exempt(self, name: str, number: int) -> bool:
+        """Return whether an item needs no slot, because its own request can never be met on this cluster."""
+        requests = self.infeasible_requests.get(name)
+        return requests is not None and self.tasks[name].request_number(number) in requests
 
     def is_full(self, name: str) -> bool:
         """Return whether the task has reached its own `max_parallel` limit."""
@@ -313,12 +354,15 @@ class LiveWorkflow:
         """
         if not self.is_bounded(name):
             return [(name, numbers)]
-        task = self.tasks[name]
+        task, exempt = self.tasks[name], []
+        if name in self.infeasible_requests:
+            exempt = [number for number in numbers if self.is_exempt(name, number)]
+            numbers = [number for number in numbers if not self.is_exempt(name, number)]
         if not task.backlog:
             task.backlog = deque()
             heappush(self.backlogged, self.dag.vertices[name].order)
         task.backlog.extend(numbers)
-        return self._grant_slots()
+        return [(name, exempt), *self._grant_slots()] if exempt else self._grant_slots()
 
     def take_slot(self, name: str, number: int) -> None:
         """Count a task instance toward `max_parallel` without checking the limit, e.g. because it already runs."""
@@ -370,6 +414,7 @@ class LiveWorkflow:
 
     def clear_slots(self) -> None:
         self.slot_holders, self.backlogged, self.infeasible = set(), [], set()
+        self.infeasible_requests = {}
         for task in self.tasks.values():
             task.active, task.backlog = 0, None
 

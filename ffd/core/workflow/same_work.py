@@ -23,7 +23,7 @@ import msgspec
 
 from ffd.core.document.cache import outputs_read, requires_same_result, template_sources
 from ffd.core.expr import references
-from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template, Text
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
@@ -34,7 +34,7 @@ GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix")  # decide whether t
 # These fields affect only how a task is run. The exception is the GPU count of a gang (see `program`).
 EXECUTION_FIELDS: Final = (
     "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "approve",
-    "preemptible",
+    "preemptible", "request_fields", "resources_by_gpus",
 )  # fmt: skip
 
 EDITED_FILES_WARNING: Final = "cache.files"  # the key in `Item.warnings` that marks a result of edited files
@@ -61,6 +61,13 @@ def program(task: Task, name: str) -> tuple[list[Any], tuple[Any, ...]]:
     if task.resources.gpu_count and (gang.replicas > 1 or gang.launcher != "none"):
         shape += (task.resources.gpu_count,)
     return [name if field == "name" else getattr(task, field) for field in PROGRAM_FIELDS], shape
+
+
+def gang_templates(task: Task) -> dict[str, Text]:
+    """Return the per-item fields that determine the shape of the task's gang, and are therefore part of its work."""
+    fields, gang = task.request_fields, task.gang
+    is_gang = "replicas" in fields or gang.replicas > 1 or gang.launcher != "none"
+    return {field: fields[field] for field in ("replicas", "gpus") if is_gang and field in fields}
 
 
 def declared_files(task: Task, file_digests: Mapping[str, str]) -> list[tuple[str, str]]:
@@ -195,7 +202,9 @@ def _work(name: str, inputs: Inputs, reads_params: bool) -> Any:
         late = copies[-1].late_params if copies else {}
         sdk_params = visible_params(inputs.dag, inputs.params, name), late
         sources += late.values()
-    return program(task, name), templates, sdk_params, _params_in(sources, inputs)
+    shape = gang_templates(task)
+    sources += (source for text in shape.values() if isinstance(text, Template) for source in text.expressions)
+    return program(task, name), shape, templates, sdk_params, _params_in(sources, inputs)
 
 
 def _params_in(sources: Iterable[str], inputs: Inputs) -> dict[str, Any]:

@@ -13,7 +13,7 @@ import msgspec
 
 from ffd.core import events as ev
 from ffd.core.model import REMOVED, AttemptId, Cause, Listing, Node, Origin, Outcome, Place, Quota, Result, Rows, Use
-from ffd.core.spec import Spec, Task
+from ffd.core.spec import Gang, Request, Resources, Spec, Task
 from ffd.errors import FfdError
 from ffd.plugins.ports import Batch, Head, Lease, Store, StoryEntry
 
@@ -215,6 +215,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.NumbersSkipped(1_000_000_001),
     ev.StoreIdentified("0123456789abcdef", 1),
     ev.ItemQueued(_ATTEMPT),
+    ev.RequestsComputed(_ATTEMPT.workflow, _ATTEMPT.task, (Request(Resources(gpu_count=2), Gang()),), 3, b"\x01"),
     ev.ReplicaMoved(_ATTEMPT, 1, Place("n3", (2,))),
     ev.AttemptEnded(_ATTEMPT, "succeeded", None, {"loss": 0.25}, metrics={"step": 100, "lr": 0.1}),
     ev.NodesUpdated((Node("n1", others=Use(cpu_millis=500, gpu_count=1)), Node("n3", ends_at_ms=AT_MS)), ("n2",)),
