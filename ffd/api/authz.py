@@ -73,6 +73,8 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "metrics": "known",  # metrics contain no names, and a scraper should not need any permission
     "snapshot": "admin",
     "stop": "admin",
+    "read_blob": "read",
+    "write_blob": "write",
     "inputs": "task",
     "set_output": "task",
     "save_checkpoint": "task",
@@ -85,6 +87,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
 UNAUDITED = {
     "snapshot",
 }
+ALSO_FOR_TASKS = frozenset({"read_blob", "write_blob"})  # a task may do these in its own project
 ANONYMOUS = Principal(name="", projects=())
 
 
@@ -100,7 +103,7 @@ def permit(principal: Principal, verb: str) -> None:
     The project is not known yet at this point. `Access.require` checks it later.
     """
     permission = REQUIRED_PERMISSIONS[verb]
-    if permission == "public":
+    if permission == "public" or (verb in ALSO_FOR_TASKS and principal.attempt is not None):
         return
     if permission == "task":
         if principal.attempt is None:

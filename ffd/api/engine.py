@@ -10,7 +10,7 @@ leader's address.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Mapping, Sequence
 from typing import Any, Protocol
 
 from ffd.core.commands import Answer, AnyCommand
@@ -34,6 +34,7 @@ from ffd.core.pages import (
 )
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Spec
+from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
@@ -57,13 +58,49 @@ class Changes(Protocol):
     def close(self) -> None: ...
 
 
+class ProjectBlobs(Protocol):
+    """The blobs of all projects, named by their SHA-256 digests. Callers must check access to the project."""
+
+    async def require(self, project: str, digest: str) -> int:
+        """Return a blob's size, and protect it from garbage collection for a day.
+
+        Call this before storing a reference that a user supplied. Raises `Refusal` (`not_found`) if it is missing.
+        """
+        ...
+
+    async def read(self, project: str, digest: str) -> bytes:
+        """Return a blob's verified content."""
+        ...
+
+    def stream(self, project: str, digest: str, size: int) -> AsyncIterator[bytes]:
+        """Yield a blob's content in pieces, unverified. `size` is the result of `require`."""
+        ...
+
+    async def presigned_url(self, project: str, digest: str, life_s: float) -> str:
+        """Return a temporary URL that serves the blob without credentials, or "" if the blob store has none."""
+        ...
+
+    async def write(self, project: str, digest: str, size: int, data: AsyncIterable[bytes]) -> None:
+        """Store a blob durably. Raise `Refusal` if it has another digest or size, or exceeds a limit."""
+        ...
+
+    async def mark_manifest(self, project: str, digest: str) -> None:
+        """Check that the chunks which a stored manifest lists exist, and keep them for as long as the manifest."""
+        ...
+
+
 class Engine(Protocol):
     """The daemon operations that the API exposes. Any asyncio task on the daemon's event loop may call them."""
 
     logs: LogStore
+    blobs: BlobStore
 
     def records(self) -> Records:
         """Return the records of the current leader term. Call this for each request instead of keeping the result."""
+        ...
+
+    def project_blobs(self) -> ProjectBlobs:
+        """Return the blobs of projects. Call this for each request instead of keeping the result."""
         ...
 
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
@@ -296,6 +333,10 @@ class Engine(Protocol):
 
     async def check(self, attempt: AttemptId) -> None:
         """Raise `Refusal` (`superseded`) if `attempt` is no longer current, e.g. because its task was retried."""
+        ...
+
+    async def project_of(self, attempt: AttemptId) -> str:
+        """Return the project of a current attempt, or raise the same error as `check`."""
         ...
 
     async def inputs(self, attempt: AttemptId) -> TaskInputs: ...

@@ -25,6 +25,7 @@ from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.errors import Refusal, Unavailable, only_error
 from ffd.plugins.ports import Capabilities, Principal
 
+UPLOADS_COUNT, DOWNLOADS_COUNT = 16, 32  # concurrent blob transfers; each holds a few megabytes of memory
 REAUTH_INTERVAL_S = 15.0  # how often the caller of an open stream is authenticated again
 EXPIRY_MARGIN_S = 0.1  # do not authenticate again this close to the expiry, which would end the stream for good
 # Only the leader can read stored roles, but these operations also work on a standby or during an outage.
@@ -52,6 +53,7 @@ class ServerContext:
         self.submitter = Submitter(limits, capabilities)
         self.traffic = RequestTracker(limits)
         self.refusals = RefusalLog(engine)
+        self.uploads, self.downloads = anyio.Semaphore(UPLOADS_COUNT), anyio.Semaphore(DOWNLOADS_COUNT)
         self._gate = gate
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 

@@ -42,6 +42,7 @@ from ffd.daemon.tls_ca import CaBundle
 from ffd.daemon.token_keys import token_keys
 from ffd.errors import PluginError, WrongSettings
 from ffd.plugins import optional, registry
+from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.ports import Auth, Capabilities, Head, Store
 from ffd.protocol.address import default_address, default_state_dir, state_address
 from ffd.settings import Settings
@@ -275,6 +276,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         log=log,
         authority=CaBundle(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
         accepted_loss=_loss_marker(plugin_args["state_dir"], settings.daemon.accept_loss),
+        blobs=open_blob_store(settings.of_plugin("blobs"), plugin_args["state_dir"]),
     )
     return deps, tokens
 

@@ -15,6 +15,8 @@ from ffd.core.model import AttemptId
 from ffd.daemon.clock import Clock, Entropy
 from ffd.daemon.failpoints import Failpoints
 from ffd.daemon.tls_ca import CaBundle
+from ffd.plugins.blob_store import BlobStore
+from ffd.plugins.blobs.memory import MemoryBlobStore
 from ffd.plugins.ports import LogStore, Runtime, Store
 from ffd.settings import Settings
 
@@ -45,3 +47,4 @@ class Dependencies(msgspec.Struct, frozen=True):
     log: Any
     authority: CaBundle | None = None
     accepted_loss: Path | None = None
+    blobs: BlobStore = msgspec.field(default_factory=MemoryBlobStore)

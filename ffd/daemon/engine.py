@@ -53,6 +53,7 @@ from ffd.core.workflow.spec_diff import given_params
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
 from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.project_blobs import StoredProjectBlobs
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
 from ffd.daemon.reused_keys import DELETED_WARNING, conflict_error
 from ffd.daemon.stale_artifacts import lost_artifacts
@@ -74,6 +75,7 @@ class DaemonEngine:
 
     def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
         self.logs: LogStore = parts.logs
+        self.blobs = parts.blobs
         self.sweeping = asyncio.Lock()
         # Each hold returns a time. Retention keeps every workflow that had not expired by then.
         self.retention_holds: list[Callable[[LeaderTerm], Awaitable[int]]] = []
@@ -122,6 +124,9 @@ class DaemonEngine:
 
     def records(self) -> Records:
         return self.require_leader().records
+
+    def project_blobs(self) -> StoredProjectBlobs:
+        return self.require_leader().blobs
 
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         if isinstance(command, Retry):
@@ -494,6 +499,10 @@ class DaemonEngine:
         if not term.state.is_live(attempt):
             await term.commits.wait_durable()  # do not stop a running program for a decision that is not durable yet
             raise _superseded(attempt)
+
+    async def project_of(self, attempt: AttemptId) -> str:
+        await self.check(attempt)
+        return self.require_leader().state.workflows[attempt.workflow].row.project
 
     async def inputs(self, attempt: AttemptId) -> TaskInputs:
         await self.check(attempt)

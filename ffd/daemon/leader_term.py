@@ -33,6 +33,7 @@ from ffd.daemon.inbox import Entry, Inbox
 from ffd.daemon.launcher import Launcher
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import CommitRejected, Poison
+from ffd.daemon.project_blobs import StoredProjectBlobs
 from ffd.daemon.publisher import Publisher
 from ffd.daemon.reads import Reads
 from ffd.daemon.records import StoredRecords
@@ -68,6 +69,7 @@ class LeaderTerm:
     names: RefResolver
     reads: Reads
     records: StoredRecords
+    blobs: StoredProjectBlobs
     demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
 
     def __init__(
@@ -113,6 +115,11 @@ class LeaderTerm:
     def store_problem(self) -> str:
         """The reason why reading from the store is likely to fail or hang, or ""."""
         return self.controller.outage or self._lease_guard.degraded
+
+    def check_lease(self) -> None:
+        """Raise Unavailable if another daemon may have become the leader."""
+        if self._lease_guard.has_expired():
+            raise Unavailable("this daemon's leader lease has expired", hint="try again in a moment")
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         """Return why the runtime cannot start the workflow's launched attempts yet, keyed by attempt.
@@ -193,6 +200,7 @@ class LeaderTerm:
         self.names = RefResolver(state, store)
         self.reads = Reads(state, self.commits, store, limits)
         self.records = StoredRecords(store, self.inbox)
+        self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
         self.publisher = Publisher(store, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics)
 
     async def _lead(self) -> None:

@@ -62,7 +62,7 @@ class HttpServer:
         for route in ROUTES:
             handler = self._handler(route)
             app.router.add_route(route.method, route.path, handler)
-            if route.method == "GET" and route.handler is not None:
+            if route.method == "GET" and (route.handler or route.transfer) is not None:
                 app.router.add_route("HEAD", route.path, handler)
         self._runner = web.AppRunner(app, handler_cancellation=True, shutdown_timeout=0.1)
         # Count connections as soon as they are accepted, because aiohttp registers them too late to limit a burst. The
@@ -159,6 +159,11 @@ class HttpServer:
                         return _response(await route.handler(call))
             except TimeoutError:
                 raise Unavailable("the request took longer than limits.request_ms") from None
+            if route.transfer is not None:
+                response = web.StreamResponse(headers=HEADERS)
+                with self._serving.traffic.waiting():
+                    await route.transfer(call, request, response)
+                return response
             if route.waits:
                 assert route.handler is not None
                 with self._serving.traffic.waiting():
