@@ -36,6 +36,9 @@ class ReadOnlyTerm(LeaderTerm):
     def store_problem(self) -> str:
         return ""
 
+    def check_lease(self) -> None:
+        """Allow reads of blobs without a lease."""
+
 
 async def engine(parts: Dependencies) -> DaemonEngine:
     """Load the stored state and return a read-only engine for it."""

@@ -24,6 +24,7 @@ Workflow files are YAML or JSON. States are strings, and clients must tolerate n
 since the Unix epoch. Errors are RFC 9457 problem details with a stable `code`, the affected `field` or limit, and a
 `hint`. For an invalid workflow file, `faults` lists all errors. Requests that change state accept an `Idempotency-Key`
 header. Repeating a request with the same key has no further effect."""
+BINARY = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
 PROBLEM = {
     "description": "The request failed",
     "content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}},
@@ -53,7 +54,7 @@ def _schema_types(routes: Sequence[Route]) -> list[Any]:
     types: dict[str, Any] = {str(kind): kind for kind in (Problem, Fault, Envelope)}
     for route in routes:
         for kind in (route.reply, route.body, route.event, route.newer):
-            if kind not in (None, str):
+            if kind not in (None, str, bytes):
                 types[str(kind)] = kind
     return list(types.values())
 
@@ -71,6 +72,8 @@ def _operation(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
         operation["security"] = [{"token": []}, {}]
     if route.document:
         operation["requestBody"] = {"required": True, "content": _document_content(schemas)}
+    elif route.transfer is not None and route.method == "PUT":
+        operation["requestBody"] = {"required": True, "content": BINARY}
     elif route.body is not None:
         content = {"application/json": {"schema": schemas[str(route.body)]}}
         operation["requestBody"] = {"required": _is_required(route.body), "content": content}
@@ -93,6 +96,8 @@ def _reply(route: Route, schemas: dict[str, Any]) -> dict[str, Any]:
     content: dict[str, Any] = {}
     if route.reply is str:
         content["text/plain"] = {"schema": {"type": "string"}}
+    elif route.reply is bytes:
+        content |= BINARY
     elif route.reply is not None:
         schema = schemas[str(route.reply)]
         newer = {"anyOf": [schema, schemas[str(route.newer)]]} if route.newer else schema

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
+from aiohttp import web
 
 from ffd.api.access import Access
 from ffd.api.authz import REQUIRED_PERMISSIONS
@@ -15,6 +16,7 @@ from ffd.core.pages import Page
 
 P = TypeVar("P", bound=Page)
 JSON_TYPE = "application/json"
+BINARY_TYPE = "application/octet-stream"
 PREFIX = "/api/v1"
 
 
@@ -72,6 +74,7 @@ class EventSink(Protocol):
 
 Handler = Callable[[Call], Awaitable[Any]]
 Streamer = Callable[[Call, EventSink], Awaitable[None]]
+Transfer = Callable[[Call, web.Request, web.StreamResponse], Awaitable[None]]
 
 
 class Route(NamedTuple):
@@ -86,6 +89,7 @@ class Route(NamedTuple):
         event: The type of each Server-Sent Event's data.
         newer: The type that replaces `reply` and `event` if the client requests the public event format (`version=1`).
         waits: Whether the handler may block indefinitely. If so, it has no timeout and is interrupted at shutdown.
+        transfer: The handler of a route with binary bodies, which it streams itself. It is run as if `waits` were set.
     """
 
     method: str
@@ -102,6 +106,7 @@ class Route(NamedTuple):
     newer: Any = None
     status: int = 200
     waits: bool = False
+    transfer: Transfer | None = None
 
     @property
     def permission(self) -> str:

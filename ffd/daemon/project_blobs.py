@@ -1,0 +1,246 @@
+"""The blobs of projects: code snapshots, lock files and stored artifacts.
+
+A blob is immutable and named by the SHA-256 of its content. Each project has its own copy, so knowing a digest gives no
+access to another project's data. The project `research/llm` uses these keys in the blob store:
+
+    projects/research/llm/_sha256/DIGEST      the content
+    projects/research/llm/_manifests/DIGEST   an empty marker if the blob is a manifest, which lists other blobs
+
+Every operation here counts as a use of the blob, and protects it from `blob_collector` for a day.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import re
+from collections import Counter
+from collections.abc import AsyncIterable, AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import NamedTuple
+
+import anyio
+import anyio.lowlevel
+import msgspec
+
+from ffd.daemon.dependencies import Dependencies
+from ffd.errors import PluginError, Refusal, only_error
+from ffd.plugins.blob_store import BlobInfo
+from ffd.plugins.records import Records
+
+PREFIX = "projects/"
+CONTENT, MANIFESTS = "_sha256", "_manifests"  # no project name has a segment that starts with an underscore
+UNUSED_RECORDS = "blob-unused/"  # PROJECT/DIGEST -> when the collector first found no reference to the blob
+MAX_BLOB_BYTES = 64 << 20
+PIECE_BYTES = 2 << 20  # read from the blob store at once
+CHECKS_COUNT = 32  # chunks of a manifest that are looked up at once
+RECOUNT_MS = 60_000  # an older count of a project's bytes is repeated before an upload is refused
+_DIGEST = re.compile(r"[0-9a-f]{64}")
+
+
+class BlobId(NamedTuple):
+    project: str
+    digest: str
+
+    def key(self, kind: str = CONTENT) -> str:
+        return f"{PREFIX}{self.project}/{kind}/{self.digest}"
+
+    @property
+    def unused_record(self) -> str:
+        return f"{UNUSED_RECORDS}{self.project}/{self.digest}"
+
+
+class _Manifest(msgspec.Struct):
+    """The part of a manifest that the daemon reads. `ffd.sdk.blob_manifest` defines the format."""
+
+    chunks: list[tuple[str, int]]
+
+
+class StoredProjectBlobs:
+    """The implementation of `api.engine.ProjectBlobs` for one leader term."""
+
+    def __init__(self, parts: Dependencies, records: Records, check_lease: Callable[[], None]) -> None:
+        self._deps = parts
+        self._store = parts.blobs
+        self._records = records
+        self._check_lease = check_lease
+        self._in_use: Counter[BlobId] = Counter()
+        self._used: set[BlobId] | None = None  # the blobs that were used during the current collection
+        self._deleting: dict[BlobId, asyncio.Event] = {}
+        self._stored_bytes: dict[str, tuple[int, int]] = {}  # project -> its bytes, and when they were counted
+        self._incoming_bytes: Counter[str] = Counter()
+        self._counting = asyncio.Lock()
+        self._parsing = asyncio.Lock()  # keeps only one manifest in memory
+
+    async def require(self, project: str, digest: str) -> int:
+        async with self._using(project, digest) as blob:
+            info = await self._store.head(blob.key())
+        if info is None:
+            raise Refusal(
+                f"project {project} has no blob {digest}",
+                code="not_found",
+                field="digest",
+                hint="blobs are not shared between projects, and are deleted after the last workflow that uses them",
+            )
+        return info.size
+
+    async def read(self, project: str, digest: str) -> bytes:
+        await self.require(project, digest)
+        return await self._read_verified(BlobId(project, digest))
+
+    async def stream(self, project: str, digest: str, size: int) -> AsyncIterator[bytes]:
+        for start in range(0, size, PIECE_BYTES):
+            yield await self._store.get(BlobId(project, digest).key(), start, start + PIECE_BYTES)
+
+    async def presigned_url(self, project: str, digest: str, life_s: float) -> str:
+        return await self._store.presigned_url(BlobId(project, digest).key(), life_s)
+
+    async def write(self, project: str, digest: str, size: int, data: AsyncIterable[bytes]) -> None:
+        if size > MAX_BLOB_BYTES:
+            raise Refusal(
+                f"a blob of {size:,} bytes is larger than the limit of {MAX_BLOB_BYTES >> 20} MiB",
+                code="limit",
+                field="body",
+                hint="split the data into chunks, and list them in a manifest",
+            )
+        async with self._using(project, digest) as blob, self._charged(blob, size):
+            await self._store.put(blob.key(), _verified(data, digest, size))
+
+    async def mark_manifest(self, project: str, digest: str) -> None:
+        async def require_all(pending: list[str]) -> None:
+            while pending:
+                await self.require(project, pending.pop())
+
+        async with self._using(project, digest) as blob:
+            chunks = await self.chunks_of(blob)
+            try:
+                async with anyio.create_task_group() as group:
+                    for _ in range(min(CHECKS_COUNT, len(chunks))):
+                        group.start_soon(require_all, chunks)
+            except BaseExceptionGroup as raised:
+                raise only_error(raised) from None
+            await self._store.put(blob.key(MANIFESTS), b"")
+
+    async def chunks_of(self, manifest: BlobId) -> list[str]:
+        """Return the distinct digests that a manifest lists."""
+        async with self._parsing:
+            data = await self._read_verified(manifest)
+            try:
+                return list({digest for digest, _ in msgspec.json.decode(data, type=_Manifest).chunks})
+            except (msgspec.DecodeError, RecursionError) as error:
+                raise Refusal(f"blob {manifest.digest} is not a valid manifest: {error}", field="body") from None
+
+    async def _read_verified(self, blob: BlobId) -> bytes:
+        data = await self._store.get(blob.key())
+        if await _run_hash(hashlib.sha256(), data) != blob.digest:
+            hint = "restore the object from a backup, or delete it and upload it again"
+            raise PluginError(f"the object {blob.key()} in the blob store is corrupt", hint=hint)
+        return data
+
+    # ---------------------------------------------------------------------------------------------------------- quota
+
+    @asynccontextmanager
+    async def _charged(self, blob: BlobId, size: int) -> AsyncIterator[None]:
+        """Count an upload against `blobs.project_bytes`, or raise `Refusal` (`limit`) if it does not fit."""
+        quota, project = self._deps.settings.of_plugin("blobs").project_bytes, blob.project
+        if not quota or await self._store.head(blob.key()) is not None:
+            yield
+            return
+        async with self._counting:
+            now_ms = self._deps.clock.wall_ms()
+            stored, counted_at_ms = self._stored_bytes.get(project, (quota, now_ms - RECOUNT_MS))
+            if stored + self._incoming_bytes[project] + size > quota and now_ms - counted_at_ms >= RECOUNT_MS:
+                stored = sum([info.size async for info in self._store.list(f"{PREFIX}{project}/{CONTENT}/")])
+                self._stored_bytes[project] = stored, now_ms
+            if stored + self._incoming_bytes[project] + size > quota:
+                raise Refusal(
+                    f"project {project} stores {stored:,} bytes, and {size:,} more would exceed its quota of {quota:,}",
+                    code="limit",
+                    field="blobs.project_bytes",
+                    hint="store less or give workflows a shorter ttl, or ask the operator to raise blobs.project_bytes",
+                )
+            self._incoming_bytes[project] += size
+        try:
+            yield
+            self._add_bytes(project, size)
+        finally:
+            self._incoming_bytes[project] -= size
+
+    def _add_bytes(self, project: str, size: int) -> None:
+        if project in self._stored_bytes:
+            stored, counted_at_ms = self._stored_bytes[project]
+            self._stored_bytes[project] = stored + size, counted_at_ms
+
+    # ------------------------------------------------------------------------------- coordination with the collector
+
+    @asynccontextmanager
+    async def _using(self, project: str, digest: str) -> AsyncIterator[BlobId]:
+        """Cancel any planned deletion of a blob, durably, before the block looks at the blob."""
+        if not _DIGEST.fullmatch(digest):
+            hint = "use the content's SHA-256 as 64 lowercase hexadecimal digits"
+            raise Refusal(f"{digest[:80]!r} is not a digest", field="digest", hint=hint)
+        blob = BlobId(project, digest)
+        self._in_use[blob] += 1
+        if self._used is not None:
+            self._used.add(blob)
+        try:
+            if blob in self._deleting:
+                await self._deleting[blob].wait()
+            if await self._records.get(blob.unused_record) is not None:
+                await self._records.write({blob.unused_record: None})
+            self._check_lease()  # otherwise, another leader's collector could be deleting the blob
+            yield blob
+        finally:
+            self._in_use[blob] -= 1
+            if not self._in_use[blob]:
+                del self._in_use[blob]
+
+    @asynccontextmanager
+    async def collecting(self) -> AsyncIterator[set[BlobId]]:
+        """Yield the growing set of the blobs that are in use at any time during the block."""
+        self._used = set(self._in_use)
+        try:
+            yield self._used
+        finally:
+            self._used = None
+
+    async def delete_unless_used(self, blob: BlobId, info: BlobInfo | None, is_manifest: bool) -> bool:
+        """Delete a blob unless it was used during the `collecting` block, and return whether it was deleted."""
+        self._check_lease()
+        assert self._used is not None
+        if blob in self._used:
+            return False
+        self._deleting[blob] = asyncio.Event()
+        try:
+            await self._store.delete(blob.key())
+            self._add_bytes(blob.project, -info.size if info else 0)
+            if is_manifest:
+                await self._store.delete(blob.key(MANIFESTS))
+        finally:
+            self._deleting.pop(blob).set()
+        return True
+
+
+async def _verified(data: AsyncIterable[bytes], digest: str, size: int) -> AsyncIterator[bytes]:
+    """Yield the pieces of an upload, and raise `Refusal` at the end unless they have this digest and size."""
+    hasher, received, actual = hashlib.sha256(), 0, hashlib.sha256().hexdigest()
+    async for piece in data:
+        received += len(piece)
+        if received > size:
+            break
+        actual = await _run_hash(hasher, piece)
+        yield piece
+    if received != size:
+        raise Refusal(f"the upload does not have the declared size of {size:,} bytes", field="body")
+    if actual != digest:
+        raise Refusal(f"the uploaded data has the SHA-256 {actual}, not {digest}", field="digest")
+
+
+async def _run_hash(hasher: hashlib._Hash, data: bytes) -> str:
+    """Add `data` to a hash without blocking the event loop for long, and return the digest so far."""
+    view = memoryview(data)
+    for start in range(0, len(data), PIECE_BYTES):
+        if start:
+            await anyio.lowlevel.checkpoint()
+        hasher.update(view[start : start + PIECE_BYTES])
+    return hasher.hexdigest()

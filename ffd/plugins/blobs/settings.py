@@ -1,0 +1,41 @@
+"""The `[blobs]` settings table."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Annotated
+from urllib.parse import unquote
+
+import msgspec
+
+_URL = re.compile(r"file:///.*|s3://[a-z0-9][a-z0-9._-]*(/[\w=,@-][\w.=,@-]*)*/?", re.ASCII)
+_ENDPOINT = re.compile(r"https?://[\w.:\[\]-]+(/[\w./-]*)?", re.ASCII)
+_S3_ONLY = ("endpoint", "region", "access_key_id", "secret_access_key")
+
+
+class BlobSettings(msgspec.Struct, frozen=True, kw_only=True):
+    url: str = ""  # file:///DIRECTORY or s3://BUCKET/PREFIX; "" = `blobs` in the state directory
+    endpoint: str = ""  # the URL of a server other than Amazon's
+    region: str = ""
+    access_key_id: str = ""  # "" = use the AWS_* variables or the machine's role
+    secret_access_key: Annotated[str, msgspec.Meta(extra={"secret": True})] = ""
+    project_bytes: int = 0  # the quota of each project; 0 = unlimited
+
+    def __post_init__(self) -> None:
+        errors = []  # these do not quote the values, which may contain a password
+        if self.url and not _URL.fullmatch(self.url):
+            errors.append("url: expected file:///DIRECTORY or s3://BUCKET/PREFIX")
+        elif not self.url.startswith("s3://"):
+            errors += [f"{name}: applies only to an s3:// url" for name in _S3_ONLY if getattr(self, name)]
+        if self.endpoint and not _ENDPOINT.fullmatch(self.endpoint):
+            errors.append("endpoint: expected http://HOST:PORT or https://HOST:PORT")
+        if bool(self.access_key_id) != bool(self.secret_access_key):
+            errors.append("access_key_id: must be set together with secret_access_key")
+        if errors:
+            raise ValueError("\n".join(errors))
+
+    @property
+    def directory(self) -> Path | None:
+        """The directory that a file:// URL names."""
+        return Path(unquote(self.url.removeprefix("file://"))) if self.url.startswith("file://") else None
