@@ -83,10 +83,11 @@ class LocalSettings(Group, frozen=True, kw_only=True):
 
 
 class Telemetry(Group, frozen=True, kw_only=True):
-    """The `[telemetry]` table, which configures the daemon's log on stderr."""
+    """The `[telemetry]` table, which configures the daemon's log on stderr and its metrics."""
 
     log_level: str = "info"  # debug | info | warning | error
     loop_lag_ms: int = 50  # log a warning when the event loop is blocked for longer than this
+    task_series_count: int = 200  # Prometheus series per tenant for the values that tasks report; 0 = none
 
 
 class Settings(Group, frozen=True, kw_only=True):
@@ -119,6 +120,7 @@ MAY_BE_ZERO = frozenset(
         "retention.success_ms",
         "retention.failure_ms",
         "local.slot_count",
+        "telemetry.task_series_count",
         "limits.stop_grace_ms",
         "scheduling.reservations_count",
         "scheduling.project_reservations_count",

@@ -71,6 +71,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "status": "read",
     "leader": "read",
     "metrics": "known",  # metrics contain no names, and a scraper should not need any permission
+    "tenant_metrics": "read",
     "snapshot": "admin",
     "stop": "admin",
     "read_blob": "read",

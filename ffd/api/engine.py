@@ -10,7 +10,7 @@ leader's address.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from ffd.core.commands import Answer, AnyCommand
@@ -363,6 +363,10 @@ class Engine(Protocol):
 
         Repeated calls from one replica count only once.
         """
+        ...
+
+    async def tenant_metrics(self, is_visible: Callable[[str], bool]) -> str:
+        """Return the Prometheus metrics of the projects that `is_visible` accepts. A standby returns none."""
         ...
 
     def metrics(self) -> str:

@@ -30,7 +30,7 @@ REAUTH_INTERVAL_S = 15.0  # how often the caller of an open stream is authentica
 EXPIRY_MARGIN_S = 0.1  # do not authenticate again this close to the expiry, which would end the stream for good
 # Only the leader can read stored roles, but these operations also work on a standby or during an outage.
 STATUS_OPERATIONS = ("status", "leader", "metrics", "stop")  # they concern no project
-LEADERLESS_OPERATIONS = (*STATUS_OPERATIONS, "whoami", "explain", "submit")  # `submit` for dry runs
+LEADERLESS_OPERATIONS = (*STATUS_OPERATIONS, "whoami", "explain", "tenant_metrics", "submit")  # `submit` for dry runs
 
 
 class ServerContext:

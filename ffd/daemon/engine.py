@@ -596,6 +596,12 @@ class DaemonEngine:
     def metrics(self) -> str:
         return self._metrics.text()
 
+    async def tenant_metrics(self, is_visible: Callable[[str], bool]) -> str:
+        if (term := self.term) is None:
+            return ""
+        await term.commits.wait_readable()
+        return await anyio.to_thread.run_sync(term.tenant_metrics.snapshot(is_visible).text)
+
     def _register_gauges(self) -> None:
         def node_capacities(term: LeaderTerm) -> list[NodeCapacity]:
             return term.state.capacity.order

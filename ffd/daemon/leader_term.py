@@ -39,6 +39,7 @@ from ffd.daemon.reads import Reads
 from ffd.daemon.records import StoredRecords
 from ffd.daemon.ref_resolver import RefResolver
 from ffd.daemon.telemetry import Metrics
+from ffd.daemon.tenant_metrics import TenantMetrics
 from ffd.daemon.timers import Timers
 from ffd.daemon.watcher import Watcher
 from ffd.errors import FfdError, Unavailable
@@ -68,6 +69,7 @@ class LeaderTerm:
     publisher: Publisher
     names: RefResolver
     reads: Reads
+    tenant_metrics: TenantMetrics
     records: StoredRecords
     blobs: StoredProjectBlobs
     demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
@@ -201,6 +203,8 @@ class LeaderTerm:
         self.reads = Reads(state, self.commits, store, limits)
         self.records = StoredRecords(store, self.inbox)
         self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
+        series_count = parts.settings.telemetry.task_series_count
+        self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count)
         self.publisher = Publisher(store, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics)
 
     async def _lead(self) -> None:
@@ -295,6 +299,7 @@ class LeaderTerm:
             self.names.learn(batch.listings)
             self.reads.invalidate(batch.listings)
             self.publisher.publish(batch)
+            self.tenant_metrics.committed(batch)
             for listing in batch.listings:
                 if not listing.live:
                     self._metrics.ended.labels(listing.state).inc()

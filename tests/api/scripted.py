@@ -524,6 +524,9 @@ class ScriptedEngine:
             await anyio.sleep_forever()
         return BarrierState(2, 2, True)
 
+    async def tenant_metrics(self, is_visible):
+        return ""
+
     def metrics(self) -> str:
         return "ffd_up 1\n"
 

@@ -312,6 +312,10 @@ async def prometheus(call: Call) -> Reply:
     return Reply(200, call.access.engine.metrics(), content_type=TEXT_TYPE)
 
 
+async def tenant_metrics(call: Call) -> Reply:
+    return Reply(200, await call.access.engine.tenant_metrics(call.access.may_use), content_type=TEXT_TYPE)
+
+
 async def health(call: Call) -> shapes.Health:
     return shapes.Health("ok")
 
@@ -403,6 +407,7 @@ ROUTES: tuple[Route, ...] = (
     Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),
     Route("GET", PREFIX + "/status", "status", "Get the daemon's status", status, DaemonPage),
     Route("GET", "/metrics", "metrics", "Get the daemon's Prometheus metrics", prometheus, str),
+    Route("GET", "/metrics/tenants", "tenant_metrics", "Get your projects' Prometheus metrics", tenant_metrics, str),
     Route("GET", "/healthz", "health", "Check that the daemon is running", health, shapes.Health),
     Route("GET", "/readyz", "ready", "Check that the daemon is ready to accept commands", ready, shapes.Health),
     Route("GET", "/schema/v1.json", "schema", "Get the workflow file JSON Schema", document_schema, dict[str, Any]),

@@ -1,0 +1,111 @@
+# Unit tests for alerts.yaml: each alert is silent in the first hour, and fires in the second.
+# Run them with `promtool test rules alerts-test.yaml`.
+rule_files: [alerts.yaml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_leading', values: 1+0x60 0+0x60}
+    alert_rule_test:
+      - {alertname: FfdNoLeader, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdNoLeader
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: No ffd daemon is the leader. Running tasks continue, but none start. Check the daemons and the store.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_degraded', values: 0+0x60 1+0x60}
+    alert_rule_test:
+      - {alertname: FfdDegraded, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdDegraded
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: The storage or the runtime is failing. `ffd daemon status` shows the cause.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_closed_nodes', values: 1+0x60 3+0x60}
+      - {series: 'ffd_nodes', values: 10+0x121}
+    alert_rule_test:
+      - {alertname: FfdManyClosedNodes, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdManyClosedNodes
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: More than a fifth of the nodes accept no work. `ffd nodes` shows the reasons.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_ready_items', values: 5+0x121}
+      - {series: 'ffd_gpus', values: 80+0x121}
+      - {series: 'ffd_free_gpus', values: 8+0x60 40+0x60}
+    alert_rule_test:
+      - {alertname: FfdIdleGpus, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdIdleGpus
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Tasks wait while a quarter of the GPUs are idle. `ffd queue` shows why.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_loop_lag_seconds{quantile="0.99"}', values: 0.01+0x60 0.2+0x60}
+    alert_rule_test:
+      - {alertname: FfdSlowEventLoop, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdSlowEventLoop
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {quantile: "0.99", severity: warning}
+            exp_annotations:
+              summary: The daemon responds slowly. Check the machine's CPU load and the daemon's log.
+  - interval: 1m
+    input_series:
+      - {series: 'process_open_fds', values: 100+0x60 900+0x60}
+      - {series: 'process_max_fds', values: 1000+0x121}
+      - {series: 'ffd_leading', values: 1+0x121}
+    alert_rule_test:
+      - {alertname: FfdFewFileDescriptors, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdFewFileDescriptors
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The daemon is running out of file descriptors. Raise `ulimit -n`.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_poisoned_inputs_total', values: 0+0x60 1+0x60}
+    alert_rule_test:
+      - {alertname: FfdDroppedInput, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdDroppedInput
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: An input triggered a bug in ffd. Report it with the daemon's log.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_tenant_queue_wait_seconds_bucket{tenant="lab",le="14400.0"}', values: 0+1x60 60+0x60}
+      - {series: 'ffd_tenant_queue_wait_seconds_bucket{tenant="lab",le="43200.0"}', values: 0+1x121}
+      - {series: 'ffd_tenant_queue_wait_seconds_bucket{tenant="lab",le="+Inf"}', values: 0+1x121}
+    alert_rule_test:
+      - {alertname: FfdLongQueueWait, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdLongQueueWait
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {tenant: lab, severity: warning}
+            exp_annotations:
+              summary: A tenth of the tenant's tasks waited more than four hours. `ffd share` shows its usage and quota.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_tenant_failed_attempts_total{tenant="lab",cause="gpu-error"}', values: 0+0x60 1+1x60}
+      - {series: 'ffd_tenant_failed_attempts_total{tenant="lab",cause="error"}', values: 0+9x121}
+    alert_rule_test:
+      - {alertname: FfdInfrastructureFailures, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdInfrastructureFailures
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {cause: gpu-error, severity: warning}
+            exp_annotations:
+              summary: Many attempts fail for a reason outside the users' programs. Check `ffd nodes` and the image registry.

@@ -1,0 +1,57 @@
+"""Test the values of the metrics by tenant, their limit and who can see them."""
+
+from __future__ import annotations
+
+import math
+
+import anyio
+from msgspec.structs import replace
+from prometheus_client.parser import text_string_to_metric_families
+from world import World, ended, failing, lasting, run, submit
+
+from ffd.core.model import AttemptId
+from ffd.core.spec import Resources, Retry
+from ffd.settings import Settings, Telemetry
+
+
+async def scrape(daemon, is_visible=lambda project: True):
+    """Return {(name, label values...): value}, with the labels sorted by name."""
+    families = text_string_to_metric_families(await daemon.engine.tenant_metrics(is_visible))
+    samples = [sample for family in families for sample in family.samples]
+    return {(sample.name, *(value for _, value in sorted(sample.labels.items()))): sample.value for sample in samples}
+
+
+@run
+async def test_waits_gpus_and_failures_are_counted_by_tenant():
+    async with World(gpu_count=8).daemon() as daemon:
+        await submit(daemon, lasting("a", "10m", resources=Resources(gpu_count=8)), project="x")
+        flaky = replace(failing("b"), resources=Resources(gpu_count=1), retry=Retry(max_count=1, backoff_ms=120_000))
+        second = await submit(daemon, flaky, project="y")
+        await anyio.sleep(60)
+        values = await scrape(daemon)
+        assert values["ffd_tenant_gpus", "", "x"] == 8 and values["ffd_tenant_pending_items", "y"] == 1
+        assert values["ffd_tenant_failed_attempts_total", "error", "y"] == 0
+        await ended(daemon, second.workflow)
+        values = await scrape(daemon)
+        assert values["ffd_tenant_failed_attempts_total", "error", "y"] == 2
+        assert values["ffd_tenant_ended_workflows_total", "failed", "y"] == 1
+        buckets = [values["ffd_tenant_queue_wait_seconds_bucket", bound, "y"] for bound in ("1.0", "300.0", "900.0")]
+        assert buckets == [1, 1, 2]  # the retry's backoff is not a wait in the queue
+        assert round(values["ffd_tenant_queue_wait_seconds_sum", "y"]) == 600
+
+
+@run
+async def test_reported_values_are_limited_per_tenant_and_hidden_from_other_tenants():
+    world = World()
+    async with world.daemon(
+        replace(world.deps(), settings=Settings(telemetry=Telemetry(task_series_count=3)))
+    ) as daemon:
+        for project in ("x/one", "x/two", "y"):
+            accepted = await submit(daemon, lasting("a", "10m"), project=project)
+            await anyio.sleep(1)
+            await daemon.engine.progress(AttemptId(accepted.workflow, "a", 0, 1), 0, {'a"\n': 10**400, "loss": "nan"})
+        values = await scrape(daemon)
+        assert [values["ffd_task_metrics_dropped", project] for project in ("x/one", "x/two", "y")] == [0, 1, 0]
+        assert values["ffd_task_metric", "0", 'a"\n', "a", "y", "wf.1"] == math.inf
+        assert math.isnan(values["ffd_task_metric", "0", "loss", "a", "y", "wf.1"])
+        assert "x/" not in await daemon.engine.tenant_metrics(lambda project: project == "y")
