@@ -1,0 +1,217 @@
+"""A blocking client for the daemon's blob routes, with retries and leader redirects.
+
+It transfers single blobs. `ffd.sdk.blobs` builds on it to transfer large files and directories.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import json
+import math
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import NamedTuple
+from urllib.parse import urlencode, urlsplit
+
+from ffd.contexts import add_authority
+from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
+from ffd.sdk.blob_manifest import MAX_BLOB_BYTES, check_digest
+from ffd.sdk.context import content_of, read_env
+from ffd.sdk.lines import notice
+from ffd.sdk.retry import delays_s
+from ffd.sdk.target import Target
+
+SILENCE_S = 120.0  # timeout for each read from or write to a connection
+CONNECT_S = 10.0
+SEND_BYTES = 1 << 20
+OUTAGE_NOTICE_S = 5.0
+_CONNECTION_ERRORS = (OSError, http.client.HTTPException)
+
+
+class _Response(NamedTuple):
+    status: int
+    body: bytes
+    location: str
+
+
+class BlobClient:
+    """A client for the blobs of one project. Several threads may use it at once.
+
+    Args:
+        address: `unix:PATH`, `grpc://HOST:PORT` or `grpcs://HOST:PORT`.
+        token: The bearer token, or a function that returns the current one.
+        patience_s: How long a request is retried while the daemon or its blob store is unavailable.
+
+    Attributes:
+        sent_bytes: The total size of the blobs that this client has uploaded.
+    """
+
+    def __init__(self, address: str, token: str | Callable[[], str], project: str, patience_s: float = 30.0) -> None:
+        self.project = project
+        self.sent_bytes = 0
+        self._target = Target(address if "://" in address or address.startswith("unix:") else f"grpc://{address}")
+        self._token = token
+        self._patience_s = patience_s
+        self._repair_s = 0.0  # how long to wait for the operator to fix a full or misconfigured blob store
+        self._has_connected = False
+        self._may_redirect = True
+        self._has_warned = False
+        self._lock = threading.Lock()
+
+    @classmethod
+    def for_task(cls) -> BlobClient:
+        """Create a client with the calling task's token. It waits for as long as no daemon leads."""
+        env = read_env()
+        if not env.connected:
+            raise Refusal("this task cannot transfer blobs, because it has no daemon address and token")
+        client = cls(env.address, lambda: content_of(env.token_path) or env.token, env.project, math.inf)
+        client._has_connected, client._repair_s = True, env.deadline_s
+        return client
+
+    def has(self, digest: str) -> bool:
+        """Return whether the project has a blob. The daemon then keeps it for at least a day."""
+        return self._request("HEAD", digest).status == 200
+
+    def put(self, data: bytes, *, is_manifest: bool = False) -> str:
+        """Upload a blob unless the project already has it, and return its digest."""
+        if len(data) > MAX_BLOB_BYTES:
+            message = f"a blob of {len(data):,} bytes is larger than the limit of {MAX_BLOB_BYTES >> 20} MiB"
+            raise Refusal(message, code="limit")
+        digest = hashlib.sha256(data).hexdigest()
+        if is_manifest or not self.has(digest):
+            self._request("PUT", digest, data, is_manifest)
+            with self._lock:
+                self.sent_bytes += len(data)
+        return digest
+
+    def get(self, digest: str) -> bytes:
+        """Download a blob and verify its digest."""
+        for _ in range(2):  # the first copy may have been damaged in transit
+            data = self._request("GET", digest).body
+            if hashlib.sha256(data).hexdigest() == digest:
+                return data
+        raise Refusal(
+            f"blob {digest} of project {self.project} is corrupt: its content does not match its digest",
+            code="conflict",
+            hint="ask the operator to restore or delete it, and then upload it or run the task that made it again",
+        )
+
+    def _request(self, method: str, digest: str, body: bytes | None = None, is_manifest: bool = False) -> _Response:
+        """Send a request until it succeeds, is refused, or has been retried for too long."""
+        check_digest(digest)
+        delays, failed_at_s = delays_s(), None
+        while True:
+            try:
+                return self._try(method, digest, body, is_manifest)
+            except Unavailable as error:
+                now_s, delay_s = time.monotonic(), next(delays)
+                failed_at_s = now_s if failed_at_s is None else failed_at_s
+                patience_s = self._patience_s if error.code in ("unavailable", "fenced") else self._repair_s
+                if not self._has_connected or now_s + delay_s - failed_at_s > patience_s:
+                    raise error.__cause__ or error from None
+                if not self._has_warned and now_s - failed_at_s >= OUTAGE_NOTICE_S:
+                    self._has_warned = True
+                    notice(f"{error.message}; retrying the transfer")
+                time.sleep(delay_s)
+
+    def _try(self, method: str, digest: str, body: bytes | None, is_manifest: bool) -> _Response:
+        query = {"project": self.project}
+        if is_manifest:
+            query["manifest"] = "true"
+        if method == "GET" and not self._may_redirect:
+            query["redirect"] = "false"
+        path = f"/api/v1/blobs/{digest}?{urlencode(query)}"
+        response = self._ask_daemon(method, path, body)
+        if method == "HEAD" and response.status not in (200, 404):  # only a GET response has the error's details
+            response = self._ask_daemon("GET", f"{path}&redirect=false", None)
+        if response.status == 307 and self._may_redirect:
+            with suppress(*_CONNECTION_ERRORS, ValueError):
+                url = urlsplit(response.location)  # the URL carries its own signature, so no token is sent
+                response = _exchange(f"{url.scheme}://{url.netloc}", "GET", f"{url.path}?{url.query}", None, "")
+            if response.status != 200:  # a network policy may keep tasks away from the object store
+                self._may_redirect = False
+                return self._try(method, digest, body, is_manifest)
+        if response.status < 300 or (method, response.status) == ("HEAD", 404):
+            return response
+        raise self._error_of(response)
+
+    def _ask_daemon(self, method: str, path: str, body: bytes | None) -> _Response:
+        token = self._token if isinstance(self._token, str) else self._token()
+        try:
+            response = _exchange(self._target.address, method, path, body, token)
+        except _CONNECTION_ERRORS as error:
+            raise self._target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
+        self._has_connected = True
+        return response
+
+    def _error_of(self, response: _Response) -> FfdError:
+        problem = {"code": "unavailable", "detail": f"HTTP status {response.status}", "hint": "", "field": ""}
+        with suppress(ValueError, TypeError):
+            problem.update(json.loads(response.body))
+        code, message, hint = problem["code"], problem["detail"], problem["hint"]
+        if hint == "see /openapi.json":
+            return Refusal("this daemon is too old to store blobs", code="unsupported", hint="upgrade the daemon")
+        if response.status == 413:  # also sent by proxies, without details
+            hint = hint or f"allow request bodies of {MAX_BLOB_BYTES >> 20} MiB in the proxy in front of the daemon"
+            return Refusal(message, code="limit", hint=hint, field=problem["field"])
+        error = self._target.fault(
+            response.status < 500 or code == "unsupported", code, message, hint, problem["field"]
+        )
+        if code in ("storage_full", "plugin", "internal"):  # what to report if waiting does not help
+            error.__cause__ = Refusal(message, code=code, hint=hint)
+        return error
+
+
+def _exchange(address: str, method: str, path: str, body: bytes | None, token: str) -> _Response:
+    """Send one request on a new connection, and read the response."""
+    host = "localhost" if address.startswith("unix:") else urlsplit(address).netloc
+    with closing(http.client.HTTPConnection(host)) as connection:
+        connection.sock = _connect(address)
+        connection.putrequest(method, path, skip_host=True)
+        connection.putheader("Host", host)
+        if token:
+            connection.putheader("Authorization", f"Bearer {token}")
+        if body is not None:
+            connection.putheader("Content-Type", "application/octet-stream")
+            connection.putheader("Content-Length", str(len(body)))
+        connection.endheaders()
+        with suppress(ConnectionError):  # the server may have sent an error and closed the connection
+            for start in range(0, len(body or b""), SEND_BYTES):
+                connection.send(memoryview(body or b"")[start : start + SEND_BYTES])
+        with connection.getresponse() as response:
+            if response.length is not None and response.length <= MAX_BLOB_BYTES:
+                data = response.read()  # raises if the response is cut short
+            else:
+                data = response.read(MAX_BLOB_BYTES + 1)
+            return _Response(response.status, data, response.getheader("Location", ""))
+
+
+def _connect(address: str) -> socket.socket:
+    parts = urlsplit(address)
+    is_tls = parts.scheme in ("grpcs", "https")
+    if parts.scheme == "unix":
+        connection = socket.socket(socket.AF_UNIX)
+    else:
+        connection = socket.create_connection((parts.hostname, parts.port or (443 if is_tls else 80)), CONNECT_S)
+    try:
+        connection.settimeout(SILENCE_S)
+        if parts.scheme == "unix":
+            connection.settimeout(None)  # with a timeout, connecting fails at once if the backlog is full
+            connection.connect(address.removeprefix("unix:").removeprefix("//"))
+            connection.settimeout(SILENCE_S)
+            return connection
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if not is_tls:
+            return connection
+        context = ssl.create_default_context()
+        add_authority(context)
+        context.set_alpn_protocols(["http/1.1"])
+        return context.wrap_socket(connection, server_hostname=parts.hostname)
+    except BaseException:
+        connection.close()
+        raise

@@ -1,0 +1,344 @@
+"""Upload and download files and directories as blobs.
+
+A small file is stored as one blob. Anything else is stored as chunks and a manifest (`ffd.sdk.blob_manifest`). In both
+cases, one digest identifies the whole content. Downloads verify every byte, appear at their destination only when they
+are complete, and resume after an interruption.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import hashlib
+import os
+import re
+import shutil
+import stat
+import threading
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from typing import NamedTuple, Protocol, TypeVar
+
+from ffd.errors import FfdError, Refusal
+from ffd.sdk.blob_manifest import (
+    DIRECTORY,
+    EXECUTABLE,
+    FILE,
+    LINK,
+    MAGIC,
+    MAX_DEPTH,
+    MAX_ENTRIES_COUNT,
+    Chunk,
+    Entry,
+    Manifest,
+    decode_manifest,
+)
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+CHUNK_BYTES = 8 << 20  # changing this changes the digests of large files, and therefore cache keys
+PARALLEL_COUNT = 4  # chunks in flight
+_URI = re.compile(r"ffd://([A-Za-z0-9][\w.-]*(?:/[A-Za-z0-9][\w.-]*)*)/([0-9a-f]{64})", re.ASCII)
+
+
+class Blobs(Protocol):
+    """The methods of `ffd.sdk.blob_client.BlobClient` that transfers need."""
+
+    def put(self, data: bytes, *, is_manifest: bool = False) -> str: ...
+
+    def get(self, digest: str) -> bytes: ...
+
+
+class Stored(NamedTuple):
+    """An uploaded file or directory.
+
+    Attributes:
+        digest: The digest to pass to `download`.
+        size: The total size of the files.
+        sha256: The SHA-256 of a file's content. For a directory, it equals `digest`.
+    """
+
+    digest: str
+    size: int
+    sha256: str
+
+
+class _Span(NamedTuple):
+    """The part of a file that lies in one chunk."""
+
+    path: str
+    offset: int
+    size: int
+
+
+def uri_of(project: str, digest: str) -> str:
+    return f"ffd://{project}/{digest}"
+
+
+def parse_uri(uri: str) -> tuple[str, str]:
+    """Return the project and digest of a URI of the form `ffd://PROJECT/DIGEST`."""
+    match = _URI.fullmatch(uri)
+    if match is None:
+        raise Refusal(f"{uri[:200]!r} is not the URI of a stored artifact", hint="expected ffd://PROJECT/DIGEST")
+    return match[1], match[2]
+
+
+# ---------------------------------------------------------------------------------------------------------- uploads
+
+
+def upload(client: Blobs, path: str | os.PathLike[str], progress: Callable[[int, int], None] | None = None) -> Stored:
+    """Store a file or directory, skipping the chunks that the project already has.
+
+    `progress` receives the bytes done and the total. Raises `Refusal` if the content changes during the upload, or if
+    it has a special file or a link that leaves the directory.
+    """
+    root = os.path.realpath(path)
+    with _file_errors("read", root):
+        entries = _scan(root)
+        total, hasher, is_plain = sum(entry.size for entry in entries), hashlib.sha256(), entries[0].kind == FILE
+
+        def contents() -> Iterator[bytes]:
+            nonlocal is_plain
+            for data in _read_chunks(root, entries):
+                is_plain = is_plain and len(data) == total and not data.startswith(MAGIC)
+                if entries[0].kind != DIRECTORY:
+                    hasher.update(data)
+                yield data
+
+        chunks, done = [], 0
+        for chunk in _in_parallel(lambda data: Chunk(client.put(data), len(data)), contents()):
+            chunks.append(chunk)
+            done += chunk.size
+            if progress is not None:
+                progress(done, total)
+    if is_plain:
+        digest = chunks[0].digest if chunks else client.put(b"")
+    else:
+        digest = client.put(Manifest(chunks, entries).encode(), is_manifest=True)
+    return Stored(digest, total, digest if entries[0].kind == DIRECTORY else hasher.hexdigest())
+
+
+def _scan(root: str) -> list[Entry]:
+    """List a tree in a fixed order, with each directory before its contents."""
+    entries, pending = [], [""]
+    while pending:
+        relative = pending.pop()
+        path = _join(root, relative)
+        status = os.lstat(path)
+        if stat.S_ISDIR(status.st_mode):
+            entries.append(Entry(relative, DIRECTORY))
+            pending += [os.path.join(relative, name) for name in sorted(os.listdir(path), reverse=True)]
+        elif stat.S_ISREG(status.st_mode):
+            entries.append(Entry(relative, EXECUTABLE if status.st_mode & stat.S_IXUSR else FILE, status.st_size))
+        elif stat.S_ISLNK(status.st_mode):
+            target = os.path.realpath(path)
+            if not relative or os.path.commonpath((root, target)) != root:
+                hint = "replace the link with a copy of its target, or remove it"
+                raise Refusal(f"cannot store {path}: it is a link to {target}, outside the directory", hint=hint)
+            entries.append(Entry(relative, LINK, 0, os.path.relpath(target, os.path.dirname(path))))
+        else:
+            raise Refusal(f"cannot store {path}: it is not a regular file, a directory or a link")
+        if len(entries) > MAX_ENTRIES_COUNT or relative.count("/") >= MAX_DEPTH:
+            message = f"cannot store {root}: it has more than {MAX_ENTRIES_COUNT:,} files or {MAX_DEPTH} levels"
+            raise Refusal(message, code="limit", hint="pack the directory into an archive")
+    return entries
+
+
+def _read_chunks(root: str, entries: list[Entry]) -> Iterator[bytes]:
+    """Yield the concatenated contents of the files, cut into chunks."""
+    pieces, room = [], CHUNK_BYTES
+    for entry in (entry for entry in entries if entry.size):
+        path, remaining = _join(root, entry.path), entry.size
+        with open(path, "rb") as file:
+            modified_ns = os.fstat(file.fileno()).st_mtime_ns
+            while remaining and (piece := file.read(min(remaining, room))):
+                pieces.append(piece)
+                remaining, room = remaining - len(piece), room - len(piece)
+                if not room:
+                    yield b"".join(pieces)
+                    pieces, room = [], CHUNK_BYTES
+            if remaining or file.read(1) or os.fstat(file.fileno()).st_mtime_ns != modified_ns:
+                hint = "stop the process that writes to it first"
+                raise Refusal(f"{path} changed while it was being stored", code="conflict", hint=hint)
+    if pieces:
+        yield b"".join(pieces)
+
+
+# -------------------------------------------------------------------------------------------------------- downloads
+
+
+def download(
+    client: Blobs,
+    digest: str,
+    destination: str | os.PathLike[str],
+    *,
+    overwrite: bool = False,
+    progress: Callable[[int, int], None] | None = None,
+) -> None:
+    """Create the file or directory `destination` from what `upload` stored.
+
+    The data is collected in a hidden directory next to the destination. If the download is interrupted, that directory
+    remains, and the next download keeps each chunk in it that has the right digest.
+
+    `progress` receives the bytes done and the total. Raises `Refusal` (`conflict`) if the destination exists, unless
+    `overwrite` is true.
+    """
+    path = os.path.abspath(destination)
+    _refuse_existing(path, overwrite)
+    data = client.get(digest)
+    manifest = decode_manifest(data) if data.startswith(MAGIC) else None
+    with _file_errors("write", path), partial_download(path, digest, overwrite) as root:
+        if manifest is not None:
+            _unpack(client, manifest, root, progress or (lambda done, total: None))
+        else:
+            with open(root, "wb") as file:
+                file.write(data)
+            if progress is not None:
+                progress(len(data), len(data))
+
+
+@contextmanager
+def partial_download(destination: str, digest: str, overwrite: bool) -> Iterator[str]:
+    """Yield the temporary path of a download, and move it to `destination` if the block succeeds."""
+    parent, name = os.path.split(destination)
+    directory = os.path.join(parent, f".{name[:40]}.{digest[:16]}.partial")
+    os.makedirs(parent, exist_ok=True)
+    with suppress(FileExistsError):
+        os.mkdir(directory, 0o700)
+    lock = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refusal(f"another process is downloading {destination}", code="conflict") from None
+        except OSError:
+            pass  # the file system has no locks
+        content, replaced = os.path.join(directory, "content"), os.path.join(directory, "replaced")
+        yield content
+        _refuse_existing(destination, overwrite)
+        if os.path.lexists(destination) and (os.path.isdir(content) or os.path.isdir(destination)):
+            shutil.rmtree(replaced, ignore_errors=True)
+            os.rename(destination, replaced)
+        os.rename(content, destination)
+        shutil.rmtree(directory, ignore_errors=True)
+    finally:
+        os.close(lock)
+
+
+def _refuse_existing(path: str, overwrite: bool) -> None:
+    if not overwrite and os.path.lexists(path):
+        raise Refusal(
+            f"{path} already exists",
+            code="conflict",
+            field="destination",
+            hint="choose another destination, or pass overwrite=True",
+        )
+
+
+def _unpack(client: Blobs, manifest: Manifest, root: str, progress: Callable[[int, int], None]) -> None:
+    is_resumed, total = os.path.lexists(root), manifest.size
+    created = set()
+    for entry in manifest.entries:
+        path = _join(root, entry.path)
+        if entry.kind == DIRECTORY:
+            os.makedirs(path, exist_ok=True)
+        elif entry.kind != LINK:
+            mode = 0o777 if entry.kind == EXECUTABLE else 0o666
+            os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, mode))
+            status = os.stat(path)
+            if status.st_ino and (status.st_dev, status.st_ino) in created:  # the file system ignores case
+                raise Refusal(f"cannot write {entry.path}: this file system takes it for another file of the directory")
+            created.add((status.st_dev, status.st_ino))
+
+    def fetch(work: tuple[Chunk, list[_Span]]) -> int:
+        chunk, spans = work
+        if not is_resumed or _digest_on_disk(spans) != chunk.digest:
+            data = memoryview(client.get(chunk.digest))
+            if len(data) != chunk.size:
+                raise Refusal(f"invalid manifest: the chunk {chunk.digest} has another size")
+            for span in spans:
+                with open(span.path, "r+b") as file:
+                    file.seek(span.offset)
+                    file.write(data[: span.size])
+                data = data[span.size :]
+        return chunk.size
+
+    done = 0
+    progress(done, total)
+    for size in _in_parallel(fetch, _spans_by_chunk(manifest, root)):
+        done += size
+        progress(done, total)
+    for entry in manifest.entries:
+        path = _join(root, entry.path)
+        if entry.kind == LINK and not os.path.islink(path):
+            os.symlink(entry.target, path)
+        elif is_resumed and entry.kind in (FILE, EXECUTABLE):
+            os.truncate(path, entry.size)
+
+
+def _spans_by_chunk(manifest: Manifest, root: str) -> Iterator[tuple[Chunk, list[_Span]]]:
+    files = deque(_Span(_join(root, entry.path), 0, entry.size) for entry in manifest.entries if entry.size)
+    for chunk in manifest.chunks:
+        spans, room = [], chunk.size
+        while room:
+            path, offset, size = files.popleft()
+            if size > room:
+                files.appendleft(_Span(path, offset + room, size - room))
+            spans.append(_Span(path, offset, min(size, room)))
+            room -= spans[-1].size
+        yield chunk, spans
+
+
+def _digest_on_disk(spans: list[_Span]) -> str:
+    hasher = hashlib.sha256()
+    for span in spans:
+        with open(span.path, "rb") as file:
+            file.seek(span.offset)
+            hasher.update(file.read(span.size))
+    return hasher.hexdigest()
+
+
+# ----------------------------------------------------------------------------------------------------------- shared
+
+
+def _join(root: str, relative: str) -> str:
+    return os.path.join(root, relative) if relative else root
+
+
+def _in_parallel(work: Callable[[T], R], inputs: Iterable[T]) -> Iterator[R]:
+    """Yield `work(input)` for each input in order, running a few at once.
+
+    The threads are daemon threads, so that Ctrl-C does not wait for a request that is being retried.
+    """
+
+    def run(value: T, result: Future[R]) -> None:
+        try:
+            result.set_result(work(value))
+        except (FfdError, OSError) as error:
+            result.set_exception(error)
+        finally:
+            result.cancel()  # has an effect only after an unexpected exception, which the thread prints
+
+    running: deque[Future[R]] = deque()
+    for value in inputs:
+        running.append(Future())
+        threading.Thread(target=run, args=(value, running[-1]), name="ffd-blobs", daemon=True).start()
+        if len(running) == PARALLEL_COUNT:
+            yield running.popleft().result()
+    while running:
+        yield running.popleft().result()
+
+
+@contextmanager
+def _file_errors(action: str, path: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        if error.errno in (errno.ENOSPC, errno.EDQUOT):
+            hint = "free some space and try again; the download resumes where it stopped"
+            raise Refusal(f"cannot {action} {path}: the disk is full", code="storage_full", hint=hint) from None
+        code = "not_found" if error.errno == errno.ENOENT else "invalid"
+        raise Refusal(f"cannot {action} {error.filename or path}: {error.strerror or error}", code=code) from None
