@@ -72,6 +72,7 @@ class Retention(Group, frozen=True, kw_only=True):
 
     success_ms: int = 30 * 86_400_000
     failure_ms: int = 90 * 86_400_000  # applies to failed and cancelled workflows
+    audit_ms: int = 365 * 86_400_000  # applies to the entries of the audit log
 
 
 class LocalSettings(Group, frozen=True, kw_only=True):
@@ -119,6 +120,7 @@ MAY_BE_ZERO = frozenset(
     {
         "retention.success_ms",
         "retention.failure_ms",
+        "retention.audit_ms",
         "local.slot_count",
         "telemetry.task_series_count",
         "limits.stop_grace_ms",

@@ -14,6 +14,7 @@ from ffd.api.authz import Authenticator, TokenMinter
 from ffd.api.engine import Engine
 from ffd.api.grpc.cluster import Cluster, Health, Logs
 from ffd.api.grpc.live import Live
+from ffd.api.grpc.roles import Roles
 from ffd.api.grpc.server import GrpcServer
 from ffd.api.grpc.tasks import Tasks
 from ffd.api.grpc.workflows import Workflows
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
 
 DEFAULT_CAPABILITIES = Capabilities(runs_images=True)  # used when the runtime's capabilities are not given
-SERVICES = ("ffd.v1.Workflows", "ffd.v1.Tasks", "ffd.v1.Logs", "ffd.v1.Cluster", "ffd.v1.Live")
+SERVICES = ("ffd.v1.Workflows", "ffd.v1.Tasks", "ffd.v1.Logs", "ffd.v1.Cluster", "ffd.v1.Live", "ffd.v1.Roles")
 
 
 class ApiServer:
@@ -99,6 +100,7 @@ class ApiServer:
             Tasks(serving),
             Logs(serving),
             Cluster(serving),
+            Roles(serving),
             Live(serving, self._live),
             Health(serving, SERVICES),
         )

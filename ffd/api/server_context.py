@@ -17,6 +17,7 @@ from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
 from ffd.api.engine import Engine
 from ffd.api.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
+from ffd.api.members import Members
 from ffd.api.peers import REMOTE, identify
 from ffd.api.permissions import holds
 from ffd.api.refusal_log import RefusalLog
@@ -54,6 +55,7 @@ class ServerContext:
         self.traffic = RequestTracker(limits)
         self.refusals = RefusalLog(engine)
         self.uploads, self.downloads = anyio.Semaphore(UPLOADS_COUNT), anyio.Semaphore(DOWNLOADS_COUNT)
+        self.members = Members(gate.auth)
         self._gate = gate
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 
@@ -105,7 +107,7 @@ class ServerContext:
             await roles.remember_groups(records, principal)
             return await roles.with_stored_roles(records, principal), None
         except Unavailable as error:
-            if verb in LEADERLESS_OPERATIONS or holds(principal, "admin"):
+            if verb in LEADERLESS_OPERATIONS or (holds(principal, "admin") and verb != "can"):
                 return principal, error
             raise
 

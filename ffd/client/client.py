@@ -14,6 +14,7 @@ import msgspec
 from ffd.client.cluster_client import ClusterCalls, new_key
 from ffd.client.connection import Connection
 from ffd.client.live_client import LiveCalls, LivePage
+from ffd.client.role_client import RoleCalls
 from ffd.client.tenant_client import TenantCalls
 from ffd.core.commands import Done
 from ffd.core.model import AttemptId
@@ -59,7 +60,7 @@ TIMEOUT_MS = 30_000
 P = TypeVar("P", WatchPage, EventBatch)
 
 
-class Client(ClusterCalls, TenantCalls, LiveCalls):
+class Client(ClusterCalls, TenantCalls, RoleCalls, LiveCalls):
     """An asynchronous client for the daemon's gRPC API.
 
     Create a client with `connect`, and close it with `async with` or `aclose`:

@@ -5,6 +5,7 @@
     ├─ leader          acquires and renews the lease, and runs one leader term at a time
     │  └─ leader term  runs recovery, then the controller, launcher, watcher and timers
     ├─ retention       deletes expired workflows and logs
+    ├─ audit           deletes expired audit entries
     └─ lag             samples event loop lag
 
 Event subscriptions run in the tasks of their API calls. `bootstrap` creates the plugins and handles signals.
@@ -14,12 +15,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Protocol
 
 import anyio
 
 import ffd
 from ffd.api.engine import Engine
+from ffd.daemon.audit_retention import sweep_audit_log
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.error_boundary import run_guarded
@@ -160,7 +163,13 @@ class Daemon:
         self.metrics.register_lag(lag)
         addresses = "\n".join(dict.fromkeys((self.engine.address, *self.addresses)))
         leader = LeaderElection(parts, addresses, self._new_term, self._on_standby)
-        return [("leader", leader.run), ("retention", Retention(parts, self.engine).run), ("lag", lag.run)]
+        audit = partial(sweep_audit_log, parts, self.engine)
+        return [
+            ("leader", leader.run),
+            ("audit", audit),
+            ("retention", Retention(parts, self.engine).run),
+            ("lag", lag.run),
+        ]
 
     def _new_term(self, lease_guard: LeaseGuard, poison: Poison) -> LeaderTerm:
         term = LeaderTerm(

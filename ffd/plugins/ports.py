@@ -717,6 +717,16 @@ class Principal(msgspec.Struct, frozen=True):
         }
         return tuple(permission for permission in INCLUDED if permission in implied)
 
+    @property
+    def all_grants(self) -> list[Grant]:
+        """The roles that `admin`, `projects` and `permissions` stand for, followed by `grants`."""
+        if self.kind != "user":
+            return []
+        roles: tuple[Permission, ...] = ("write",) if self.permissions is None else self.permissions
+        grants = [Grant("*", "admin")] if self.admin or "admin" in roles else []
+        roles = tuple(role for role in roles if role == "exec" or not grants)
+        return [*grants, *(Grant(project, role) for project in self.projects for role in roles), *self.grants]
+
 
 class Auth(Protocol):
     """An authentication method for API calls."""

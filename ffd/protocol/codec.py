@@ -23,7 +23,8 @@ from ffd.core import pages
 from ffd.core.commands import Accepted, Done, NodesMarked, TenantSet
 from ffd.core.model import AttemptId, Cause
 from ffd.errors import Refusal
-from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, workflows_pb2
+from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, roles_pb2, workflows_pb2
+from ffd.protocol import role_shapes
 from ffd.protocol.shapes import (
     BarrierState,
     Caller,
@@ -80,6 +81,12 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     TenantSet: pages_pb2.TenantSet,
     SnapshotHead: cluster_pb2.SnapshotHead,
     Caller: cluster_pb2.Caller,
+    role_shapes.RoleBinding: cluster_pb2.RoleBinding,
+    role_shapes.RoleList: roles_pb2.RoleList,
+    role_shapes.RoleChange: roles_pb2.RoleChange,
+    role_shapes.Verdict: roles_pb2.Verdict,
+    role_shapes.AuditEntry: roles_pb2.AuditEntry,
+    role_shapes.AuditPage: roles_pb2.AuditPage,
     LogChunk: logs_pb2.LogChunk,
     LogLines: logs_pb2.LogLines,
     LogBatch: logs_pb2.LogBatch,

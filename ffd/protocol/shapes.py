@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from ffd.core.pages import EventPage, PublicEvent
+from ffd.protocol.role_shapes import RoleBinding
 
 
 class Submission(msgspec.Struct, frozen=True, kw_only=True):
@@ -93,6 +94,8 @@ class Caller(msgspec.Struct, frozen=True):
         projects: The projects that the user can access, along with their subprojects. "*" means all projects.
         verbs: The API operations that the permissions allow, such as `submit`.
         groups: The groups that the user belongs to.
+        roles: The user's role in each project. If this is empty, all `permissions` apply to all `projects`.
+        partial: Whether the roles from `ffd role grant` are missing, because this daemon is not the leader.
     """
 
     name: str
@@ -100,6 +103,8 @@ class Caller(msgspec.Struct, frozen=True):
     projects: tuple[str, ...]
     verbs: tuple[str, ...]
     groups: tuple[str, ...] = ()
+    roles: tuple[RoleBinding, ...] = ()
+    partial: bool = False
 
 
 class SnapshotHead(msgspec.Struct, frozen=True):

@@ -19,6 +19,7 @@ from ffd.api.access import Change
 from ffd.api.http import schemas as shapes
 from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
+from ffd.api.http.role_routes import ROLE_ROUTES
 from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
 from ffd.api.http.task_routes import TASK_ROUTES
 from ffd.api.http.tenant_routes import TENANT_ROUTES
@@ -403,6 +404,7 @@ ROUTES: tuple[Route, ...] = (
     *CLUSTER_ROUTES,
     *TENANT_ROUTES,
     *BLOB_ROUTES,
+    *ROLE_ROUTES,
     *TASK_ROUTES,
     Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),
     Route("GET", PREFIX + "/status", "status", "Get the daemon's status", status, DaemonPage),

@@ -36,12 +36,16 @@ class LocalAuth:
         match = _PEER.fullmatch(peer)
         uid = int(match[2]) if match else -1
         if match and (uid == self._owner_uid or (match[1] == "unix" and uid == ROOT_UID)):
-            return Principal(name=_user_name(uid), admin=True)
+            return Principal(name=_user_name(uid), admin=True, permissions=("exec",))
         raise Refusal(
             "only the daemon's owner can connect without a token",
             code="unauthenticated",
             hint=f"connect as user {_user_name(self._owner_uid)}, or use a token if the daemon has a tokens file",
         )
+
+    async def lookup(self, name: str, groups: tuple[str, ...]) -> Principal | None:
+        uid = next((uid for uid in (self._owner_uid, ROOT_UID) if _user_name(uid) == name), None)
+        return None if uid is None else await self.authenticate("", f"unix:uid={uid}")
 
 
 @cache

@@ -9,6 +9,7 @@ The tokens file is a TOML file that only the daemon's user may read. It stores h
     permissions = ["read"]            # read, write (default), operate or admin; see ports.INCLUDED
     admin = false                     # shorthand for the admin permission
     groups = ["llm-leads"]            # groups that a workflow file can name in `approve`
+    roles = {robotics = ["read"]}     # further roles, each in its own project
 
 Tokens are long random strings, so one round of SHA-256 is sufficient. Changes to the file take effect on the next
 request.
@@ -30,10 +31,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from ffd.core.document.scalars import PROJECT
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins.ports import Auth, Permission, Principal
+from ffd.plugins.ports import Auth, Grant, Permission, Principal
 
 TOKEN_PREFIX = "ffd_"
+SOURCE = "the tokens file"
 MAX_TOKEN_CHARS = 512
 MAX_FILE_BYTES = 1 << 20
 _SHA256 = re.compile(r"[0-9a-f]{64}")
@@ -106,6 +109,7 @@ class _Entry(msgspec.Struct, forbid_unknown_fields=True):
     admin: bool = False
     permissions: tuple[Permission, ...] | None = None
     groups: tuple[str, ...] = ()
+    roles: dict[str, Permission | tuple[Permission, ...]] = {}
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
@@ -140,14 +144,8 @@ class TokenAuth:
     async def authenticate(self, token: str, peer: str) -> Principal:
         if not token and self._fallback is not None:
             return await self._fallback.authenticate(token, peer)
-        try:
-            self._refresh()
-        except PluginError as error:
-            logging.getLogger(__name__).error("rejecting all tokens: %s", error.message)
-            raise Unavailable(
-                "the daemon cannot check tokens at the moment", hint="see the daemon's log for the cause"
-            ) from None
-        principal = self._principals.get(digest(token)) if 0 < len(token) <= MAX_TOKEN_CHARS else None
+        principals = self._current()
+        principal = principals.get(digest(token)) if 0 < len(token) <= MAX_TOKEN_CHARS else None
         if principal is None:
             raise Refusal(
                 "the daemon does not recognize this token" if token else "a token is required",
@@ -155,6 +153,34 @@ class TokenAuth:
                 hint="log in with a token that is listed in the daemon's tokens file",
             )
         return principal
+
+    async def lookup(self, name: str, groups: tuple[str, ...]) -> Principal | None:
+        """Return the combined permissions of all tokens with this name, and of the fallback's user of that name."""
+        found = [principal for principal in self._current().values() if principal.name == name]
+        if (lookup := getattr(self._fallback, "lookup", None)) and (other := await lookup(name, groups)):
+            found.append(other)
+        if not found:
+            return None
+        groups = tuple(dict.fromkeys(group for principal in found for group in principal.groups))
+        grants = tuple(dict.fromkeys(grant for principal in found for grant in principal.all_grants))
+        return Principal(name, projects=(), permissions=(), groups=groups, grants=grants)
+
+    def bindings(self) -> list[tuple[str, Grant]]:
+        return [
+            (f"user:{principal.name}", Grant(grant.project, grant.role, SOURCE))
+            for principal in self._current().values()
+            for grant in principal.all_grants
+        ]
+
+    def _current(self) -> dict[str, Principal]:
+        try:
+            self._refresh()
+        except PluginError as error:
+            logging.getLogger(__name__).error("rejecting all tokens: %s", error.message)
+            raise Unavailable(
+                "the daemon cannot check tokens at the moment", hint="see the daemon's log for the cause"
+            ) from None
+        return self._principals
 
     def _refresh(self) -> None:
         try:
@@ -187,12 +213,20 @@ class TokenAuth:
         for entry in entries:
             if not _SHA256.fullmatch(entry.sha256):
                 raise WrongSettings(f"{self._path}: the sha256 of {entry.name!r} is not 64 lower-case hex digits")
+            grants = tuple(
+                Grant(project_name(project), role, SOURCE)
+                for project, roles in entry.roles.items()
+                for role in ((roles,) if isinstance(roles, str) else roles)
+            )
+            if any(grant.project != "*" and not PROJECT.fullmatch(grant.project) for grant in grants):
+                raise WrongSettings(f"{self._path}: the roles of {entry.name!r} name an invalid project")
             principals[entry.sha256] = Principal(
                 name=entry.name,
                 admin=entry.admin,
                 projects=tuple(filter(None, map(project_name, entry.projects))),
                 permissions=entry.permissions,
                 groups=entry.groups,
+                grants=grants,
             )
         return principals
 
@@ -201,3 +235,4 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
 
     _auth: type[ports.Auth] = TokenAuth
+    _users: type[ports.KnowsUsers] = TokenAuth
