@@ -35,8 +35,8 @@ TEXT_CHARS = 1_000  # longer text in an entry is truncated
 SCAN_COUNT = 1_000  # records per read when a search has to skip entries
 MAX_SCANS = 50  # rounds of reads per request; the client continues from the returned position
 MAX_TIME_MS = (1 << 64) // 1_000_000 - 1  # the latest time that fits in an ID
-ID = re.compile(r"[0-9a-f]{20}")
-_TOKEN = re.compile(r"ffd_[\w-]{43}|eyJ[\w-]{8,}\.[\w.-]*")  # a user token or a JWT, pasted in place of a name
+POSITION = re.compile(r"[0-9a-f]{20}")  # an entry's ID
+TOKEN = re.compile(r"ffd_[\w-]{43}|eyJ[\w-]{8,}\.[\w.-]*")  # a user token or a JWT, pasted in place of a name
 _serial = itertools.count(secrets.randbelow(1 << 16))  # keeps IDs distinct if the clock is coarse
 
 # The action of each command, and the fields that its entry shows. Parameter values, labels, reasons and idempotency
@@ -90,7 +90,7 @@ def new_entry(
         user=_storable(user),
         source=source,
         action=action,
-        project=project if refuse_path(project) is None and not _TOKEN.search(project) else "",
+        project=project if refuse_path(project) is None and not TOKEN.search(project) else "",
         target=_storable(target),
         detail=_storable(detail),
         outcome=outcome,
@@ -100,7 +100,7 @@ def new_entry(
 
 def _storable(text: str) -> str:
     """Mask tokens, replace what is not valid Unicode, and truncate."""
-    text = _TOKEN.sub("***", text[: 2 * TEXT_CHARS]).encode(errors="replace").decode()
+    text = TOKEN.sub("***", text[: 2 * TEXT_CHARS]).encode(errors="replace").decode()
     return text if len(text) <= TEXT_CHARS else f"{text[: TEXT_CHARS - 3]}..."
 
 

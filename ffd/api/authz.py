@@ -67,6 +67,11 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "set_tenant": "admin",
     "set_quota": "admin",
     "remove_tenant": "admin",
+    "grant_role": "project_admin",
+    "revoke_role": "project_admin",
+    "roles": "project_admin",
+    "audit": "project_admin",
+    "can": "known",
     "whoami": "known",
     "status": "read",
     "leader": "read",
@@ -86,7 +91,10 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
 }
 # Operations above `read` that write no audit entry. All others must call `Access.ask` or `Access.write`.
 UNAUDITED = {
+    "audit",
+    "roles",
     "snapshot",
+    "write_blob",  # a blob has no effect until a submission refers to it
 }
 ALSO_FOR_TASKS = frozenset({"read_blob", "write_blob"})  # a task may do these in its own project
 ANONYMOUS = Principal(name="", projects=())
@@ -267,7 +275,7 @@ class Authenticator:
     def __init__(
         self, auth: Auth, tokens: TokenMinter, identify: Callable[[str], Awaitable[AttemptId]] | None = None
     ) -> None:
-        self._auth = auth
+        self.auth = auth
         self._tokens = tokens
         self._identify = identify
 
@@ -297,7 +305,7 @@ class Authenticator:
         elif audience == [TASK_AUDIENCE] and self._identify is not None:
             attempt = await self._identify(token)
         else:
-            return await self._auth.authenticate(token, peer)
+            return await self.auth.authenticate(token, peer)
         return Principal(name=f"task {attempt.label()}", kind="task", projects=(), attempt=attempt)
 
 

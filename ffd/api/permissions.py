@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from ffd.plugins.ports import INCLUDED, Grant, Permission, Principal, is_within
 
 ALL = "*"
+SETTINGS = "the daemon's settings"  # the source of a role that names no other
 WHOAMI_HINT = "run `ffd whoami` to see your permissions"
 # For each required permission: the roles that satisfy it in their own project, and those that must cover all projects.
 SATISFIED_BY: Mapping[str, tuple[tuple[Permission, ...], tuple[Permission, ...]]] = {
@@ -31,16 +32,6 @@ SATISFIED_BY: Mapping[str, tuple[tuple[Permission, ...], tuple[Permission, ...]]
 DAEMON_WIDE = ("operate", "admin")  # the project of a request does not matter for these
 
 
-def grants_of(principal: Principal) -> list[Grant]:
-    """Return all of a user's roles, including those that its `projects` and `permissions` stand for."""
-    if principal.kind != "user":
-        return []
-    roles: tuple[Permission, ...] = ("write",) if principal.permissions is None else principal.permissions
-    grants = [Grant(ALL, "admin")] if principal.admin or "admin" in roles else []
-    roles = tuple(role for role in roles if role == "exec" or not grants)
-    return [*grants, *(Grant(project, role) for project in principal.projects for role in roles), *principal.grants]
-
-
 def covers(outer: str, project: str) -> bool:
     """Return whether a role in the project `outer` applies to `project`. Either can be "*"."""
     return outer == ALL or is_within(project, f"{outer}/")
@@ -50,7 +41,7 @@ def grant_for(principal: Principal, need: str, project: str | None = None) -> Gr
     """Return a role that gives the user the permission `need` in `project`, or in any project if that is None."""
     in_project, in_all = SATISFIED_BY[need]
     is_anywhere = project is None or need in DAEMON_WIDE
-    for grant in grants_of(principal):
+    for grant in principal.all_grants:
         if grant.role in in_all and grant.project == ALL:
             return grant
         if grant.role in in_project and (is_anywhere or covers(grant.project, project or "")):

@@ -10,7 +10,7 @@ from ffd.api import audit
 from ffd.api.authz import REQUIRED_PERMISSIONS, permitted
 from ffd.api.engine import Engine
 from ffd.api.limits import ApiLimits
-from ffd.api.permissions import ALL, SATISFIED_BY, WHOAMI_HINT, denial, grants_of, holds, permissions_of
+from ffd.api.permissions import ALL, SATISFIED_BY, SETTINGS, WHOAMI_HINT, denial, holds, permissions_of
 from ffd.api.refusal_log import RefusalLog
 from ffd.core.commands import Accepted, Answer, AnyCommand
 from ffd.core.handlers.tenants import refuse_path
@@ -18,6 +18,7 @@ from ffd.core.model import AttemptId
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Principal, is_within
 from ffd.plugins.records import Attachment, Changes
+from ffd.protocol.role_shapes import RoleBinding
 from ffd.protocol.shapes import Caller
 
 
@@ -46,7 +47,7 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def projects(self) -> tuple[str, ...]:
         """The projects in which the caller has a role. Every role includes `read`."""
-        return tuple(dict.fromkeys(grant.project for grant in grants_of(self.principal)))
+        return tuple(dict.fromkeys(grant.project for grant in self.principal.all_grants))
 
     @property
     def sees_all(self) -> bool:
@@ -88,7 +89,20 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         """Return the caller's identity and permissions."""
         principal = self.principal
         projects = (ALL,) if self.sees_all else self.projects or principal.projects
-        return Caller(principal.name, permissions_of(principal), projects, permitted(principal), principal.groups)
+        roles = tuple(
+            RoleBinding(f"user:{principal.name}", grant.project, grant.role, grant.source or SETTINGS)
+            for grant in (principal.all_grants if principal.grants else ())
+        )
+        is_partial = self.roles_error is not None
+        return Caller(
+            principal.name,
+            permissions_of(principal),
+            projects,
+            permitted(principal),
+            principal.groups,
+            roles,
+            is_partial,
+        )
 
     # -------------------------------------------------------------------------------------- what the caller can do
 

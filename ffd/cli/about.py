@@ -40,15 +40,16 @@ def whoami(session: Session, form: str) -> None:
     """Show your user name, permissions, projects and groups."""
     caller = session.call(lambda client: client.whoami())
     projects = ["all projects" if project == "*" else f"{project} and below" for project in caller.projects]
-    rows = [
-        ("Name", caller.name),
-        ("Permissions", ", ".join(caller.permissions) or "none"),
-        ("Projects", ", ".join(projects) or "none"),
-        ("Groups", ", ".join(caller.groups)),
-    ]
+    access = [
+        ("Role", f"{role.role} in {'all projects' if role.project == '*' else role.project}, from {role.source}")
+        for role in caller.roles
+    ] or [("Permissions", ", ".join(caller.permissions) or "none"), ("Projects", ", ".join(projects) or "none")]
+    rows = [("Name", caller.name), *access, ("Groups", ", ".join(caller.groups))]
     width = max(len(key) for key, value in rows if value) + 2
     text = "".join(f"{key + ':':<{width}}{terminal.cell(value)}\n" for key, value in rows if value)
     output.emit_object(caller, form, lambda: text, caller.name)
+    if caller.partial:
+        terminal.say("note: this daemon is not the leader, so roles from `ffd role grant` are not shown")
 
 
 @click.command()

@@ -238,7 +238,7 @@ def drain(
 
 def _format_drain_preview(page: DrainPage) -> str:
     columns = [
-        Column("ATTEMPT", formatting.attempt),
+        Column("ATTEMPT", lambda stop: formatting.attempt(stop) if stop.workflow else OTHERS),
         Column("PROJECT", lambda stop: stop.project),
         Column("REPLICAS", lambda stop: str(stop.replica_count), right=True),
         Column("GPUS", lambda stop: formatting.cpus(stop.gpu_millis), right=True),

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ffd.plugins.ports import Permission
     from ffd.settings import Settings
 
-PERMISSIONS = ("read", "write", "operate", "admin")
+PERMISSIONS = ("read", "write", "operate", "admin", "exec")
 
 
 @click.group()
@@ -188,7 +188,7 @@ def stop(session: Session) -> None:
     multiple=True,
     type=click.Choice(PERMISSIONS),
     help="Grant a permission: read (view workflows), write (manage workflows, the default), "
-    "operate (manage nodes) or admin (full access). Can be repeated.",
+    "operate (manage nodes), admin (manage everything) or exec (run commands in tasks). Can be repeated.",
 )
 @click.option("--admin", is_flag=True, help="Short for --permission admin.")
 @click.option(

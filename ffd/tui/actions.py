@@ -133,7 +133,8 @@ def _drain_preview_lines(page: DrainPage) -> Iterator[Text]:
             if stop.elsewhere
             else "would wait for capacity"
         )
-        yield state_styles.line(f"stops {formatting.attempt(stop)}: {lost}; {destination}")
+        name = formatting.attempt(stop) if stop.workflow else "another project's task"
+        yield state_styles.line(f"stops {name}: {lost}; {destination}")
     if len(page.stops) > STOPS_SHOWN:
         yield state_styles.line(f"and {len(page.stops) - STOPS_SHOWN} more")
 

@@ -14,7 +14,7 @@ import jwt
 import pytest
 
 from ffd.api import peers
-from ffd.api.authz import REQUIRED_PERMISSIONS, Authenticator, TokenMinter, permit, permitted
+from ffd.api.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, Authenticator, TokenMinter, permit, permitted
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.auth.local import LocalAuth
@@ -50,12 +50,12 @@ def test_each_method_allows_only_principals_with_its_permission(method: str) -> 
     users = {USER, ADMIN, READER, OPERATOR, NO_PERMISSIONS}
     admitted = {
         "public": {*users, TASK}, "known": users, "read": users - {NO_PERMISSIONS}, "write": {USER, ADMIN},
-        "operate": {OPERATOR, ADMIN}, "admin": {ADMIN}, "task": {TASK},
+        "operate": {OPERATOR, ADMIN}, "project_admin": {ADMIN}, "admin": {ADMIN}, "task": {TASK},
     }  # fmt: skip
     for principal in users:
         assert (method in permitted(principal)) == (principal in admitted[REQUIRED_PERMISSIONS[method]])
     for principal in (*users, TASK):
-        if principal in admitted[REQUIRED_PERMISSIONS[method]]:
+        if principal in admitted[REQUIRED_PERMISSIONS[method]] or (principal == TASK and method in ALSO_FOR_TASKS):
             permit(principal, method)
         else:
             with pytest.raises(Refusal):

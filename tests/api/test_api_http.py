@@ -326,6 +326,7 @@ async def test_every_non_public_route_requires_authentication(tmp_path: Path) ->
     async with http(tmp_path, auth=auth) as api:
         for route in ROUTES:
             path = route.path.replace("{id:.+}", "a.1/t").replace("{id}", "a.1").replace("{task}", "t")
+            path = path.replace("{", "").replace("}", "")
             status = 200 if REQUIRED_PERMISSIONS[route.verb] == "public" else 401
             await api.request(route.method, path, status)
             if status == 401:
@@ -466,4 +467,4 @@ async def test_responses_match_the_openapi_schema(tmp_path: Path) -> None:
 
 
 def _required_query(path: str) -> str:
-    return "?task=t" if path.endswith("/logs") else ""
+    return {"logs": "?task=t", "can": "?verb=submit"}.get(path.rpartition("/")[2], "")

@@ -227,18 +227,34 @@ class WhoAmIRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class Caller(_message.Message):
-    __slots__ = ("name", "permissions", "projects", "verbs", "groups")
+    __slots__ = ("name", "permissions", "projects", "verbs", "groups", "roles", "partial")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PERMISSIONS_FIELD_NUMBER: _ClassVar[int]
     PROJECTS_FIELD_NUMBER: _ClassVar[int]
     VERBS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
+    ROLES_FIELD_NUMBER: _ClassVar[int]
+    PARTIAL_FIELD_NUMBER: _ClassVar[int]
     name: str
     permissions: _containers.RepeatedScalarFieldContainer[str]
     projects: _containers.RepeatedScalarFieldContainer[str]
     verbs: _containers.RepeatedScalarFieldContainer[str]
     groups: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., permissions: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., verbs: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ...) -> None: ...
+    roles: _containers.RepeatedCompositeFieldContainer[RoleBinding]
+    partial: bool
+    def __init__(self, name: _Optional[str] = ..., permissions: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., verbs: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., roles: _Optional[_Iterable[_Union[RoleBinding, _Mapping]]] = ..., partial: bool = ...) -> None: ...
+
+class RoleBinding(_message.Message):
+    __slots__ = ("subject", "project", "role", "source")
+    SUBJECT_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    subject: str
+    project: str
+    role: str
+    source: str
+    def __init__(self, subject: _Optional[str] = ..., project: _Optional[str] = ..., role: _Optional[str] = ..., source: _Optional[str] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ()

@@ -1,0 +1,93 @@
+"""How the permission matrix calls each operation. Every entry of `authz.REQUIRED_PERMISSIONS` needs one line here.
+
+The matrix fills in each request field or path parameter that has a standard name, such as `ref`, `project` or `task`
+(see `test_api_permission_matrix.standard_fields`). An entry only adds the other fields that a valid request needs.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+WORKFLOW = "workflow"  # acts on one workflow; in a project that the caller cannot see, it does not exist
+PROJECT = "project"  # acts on the project that the request names
+FILTER = "filter"  # lists objects; for a project that the caller cannot see, the list is empty or forbidden
+DAEMON = "daemon"  # concerns no project
+
+SOURCE = "tasks: {t: {run: echo}}"
+
+
+class Case(NamedTuple):
+    """The requests for one operation.
+
+    Attributes:
+        scope: What the operation acts on.
+        fields: Values for request fields, query parameters and path parameters, by name.
+        fails: The error code that the request gets after it has passed the permission check, if it cannot succeed.
+    """
+
+    scope: str
+    fields: dict[str, Any] = {}
+    fails: str = ""
+
+
+CASES = {
+    "health": Case(DAEMON, fails="unsupported"),
+    "ready": Case(DAEMON),
+    "schema": Case(DAEMON),
+    "openapi": Case(DAEMON),
+    "submit": Case(PROJECT, {"source": SOURCE}),
+    "get": Case(WORKFLOW),
+    "list": Case(FILTER),
+    "tasks": Case(WORKFLOW),
+    "items": Case(WORKFLOW),
+    "attempts": Case(WORKFLOW),
+    "spec": Case(WORKFLOW),
+    "explain": Case(WORKFLOW),
+    "watch": Case(FILTER, {"ref": "", "token": "0.0", "until_now": True}),
+    "live": Case(FILTER, {"ref": "", "list": "workflows"}),
+    "story": Case(WORKFLOW),
+    "read_log": Case(WORKFLOW),
+    "follow_log": Case(WORKFLOW),
+    "cancel": Case(WORKFLOW),
+    "suspend": Case(WORKFLOW),
+    "resume": Case(WORKFLOW),
+    "retry": Case(WORKFLOW),
+    "preview_retry": Case(WORKFLOW),
+    "set_priority": Case(WORKFLOW, {"priority": 5}),
+    "approve": Case(WORKFLOW),
+    "nodes": Case(DAEMON),
+    "node": Case(DAEMON, {"id": "n1", "name": "n1"}),
+    "gpus": Case(DAEMON),
+    "cordon": Case(DAEMON, {"id": "n1", "nodes": ["n1"]}),
+    "uncordon": Case(DAEMON, {"id": "n1", "nodes": ["n1"]}),
+    "drain": Case(DAEMON, {"id": "n1", "nodes": ["n1"]}),
+    "queue": Case(FILTER),
+    "tenants": Case(DAEMON),
+    "quotas": Case(DAEMON, {"id": "-", "tenant": "/"}),
+    "shares": Case(DAEMON),
+    "usage": Case(PROJECT),
+    "set_tenant": Case(DAEMON, {"id": "team", "weight": 9}),
+    "set_quota": Case(DAEMON, {"id": "team", "quotas": {"gpus": 9}}),
+    "remove_tenant": Case(DAEMON, {"id": "team"}),
+    "grant_role": Case(PROJECT, {"subject": "user:new", "role": "read"}),
+    "revoke_role": Case(PROJECT, {"subject": "user:old", "role": "read"}),
+    "roles": Case(PROJECT),
+    "audit": Case(PROJECT, {"limit": 1}),
+    "can": Case(DAEMON, {"verb": "submit"}),
+    "whoami": Case(DAEMON),
+    "status": Case(DAEMON),
+    "leader": Case(DAEMON),
+    "metrics": Case(DAEMON),
+    "tenant_metrics": Case(DAEMON),
+    "read_blob": Case(PROJECT, {"sha256": "0" * 64}, fails="unsupported"),
+    "write_blob": Case(PROJECT, {"sha256": "0" * 64}, fails="unsupported"),
+    "snapshot": Case(DAEMON),
+    "stop": Case(DAEMON),
+    "inputs": Case(DAEMON),
+    "set_output": Case(DAEMON, fails="invalid"),
+    "save_checkpoint": Case(DAEMON, fails="invalid"),
+    "get_checkpoint": Case(DAEMON),
+    "progress": Case(DAEMON, fails="invalid"),
+    "heartbeat": Case(DAEMON),
+    "barrier": Case(DAEMON, {"name": "b"}),
+}

@@ -1,0 +1,211 @@
+"""Call every gRPC method and HTTP route with every role, in every kind of project.
+
+The routes come from the server, and the required permissions from `authz.REQUIRED_PERMISSIONS`. Each call must be
+allowed or refused as `ALLOWED` says, must not reveal a hidden workflow, and must write an audit entry for a change.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import msgspec
+import pytest
+from grpclib.client import Channel
+from grpclib.exceptions import GRPCError
+from permission_table import CASES, DAEMON, FILTER, WORKFLOW
+from scripted import ScriptedEngine, Served, channel, served
+
+from ffd.api import audit
+from ffd.api.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
+from ffd.api.http.route import Route
+from ffd.api.http.routes import ROUTES
+from ffd.core.model import AttemptId
+from ffd.errors import Refusal
+from ffd.plugins.ports import INCLUDED, Grant, Principal
+from ffd.protocol.problem import from_grpc
+
+pytestmark = pytest.mark.anyio
+
+# A caller such as "write" has that role in `team` and can read `seen`. "write*" has the role in all projects.
+USERS = {
+    **{role: (Grant("team", role), Grant("seen", "read")) for role in INCLUDED},
+    **{f"{role}*": (Grant("*", role),) for role in INCLUDED},
+    "nobody": (),
+}
+PROJECTS = ("team", "team/sub", "seen", "team2")
+READERS = set(USERS) - {"nobody"}
+ALLOWED = {  # who has each permission in `team`
+    "public": {*USERS, "task", "stranger"},
+    "known": set(USERS),
+    "task": {"task"},
+    "read": READERS,
+    "write": {"write", "admin", "write*", "admin*"},
+    "operate": {"operate", "operate*", "admin*"},
+    "project_admin": {"admin", "admin*"},
+    "admin": {"admin*"},
+    "exec": {"exec", "exec*"},
+}
+
+
+def expected(verb: str, caller: str, project: str) -> set[str]:
+    """Return the acceptable outcomes of a call."""
+    case, need = CASES[verb], REQUIRED_PERMISSIONS[verb]
+    success = {"ok", case.fails}
+    if caller == "task" and verb in ALSO_FOR_TASKS:
+        return success if project == "team" else {"forbidden"}
+    if caller not in ALLOWED[need]:
+        return {"unauthenticated" if caller == "stranger" or need == "task" else "forbidden"}
+    if case.scope == DAEMON or caller.endswith("*") or project in ("team", "team/sub"):
+        return success
+    if project == "seen":
+        return success if need == "read" else {"forbidden"}
+    return {WORKFLOW: {"not_found"}, FILTER: {"ok", "forbidden"}}.get(case.scope, {"forbidden"})
+
+
+def calls(verb: str) -> Iterator[tuple[str, str]]:
+    """Yield the callers and projects to try. The project matters only once a caller has the permission somewhere."""
+    allowed = ALLOWED[REQUIRED_PERMISSIONS[verb]] | ({"task"} if verb in ALSO_FOR_TASKS else set())
+    for caller in sorted(ALLOWED["public"]):
+        varies = CASES[verb].scope != DAEMON and caller in allowed and "*" not in caller
+        yield from ((caller, project) for project in (PROJECTS if varies else ("team2",)))
+
+
+def standard_fields(verb: str, project: str) -> dict[str, Any]:
+    ref = str(PROJECTS.index(project) + 1)
+    fields = {"ref": ref, "id": ref, "scope": project, "tenant": "team", "task": "t", "follow": False}
+    # A workflow's ID is enough to find it, so the check cannot rely on a project in the request.
+    return fields | ({} if CASES[verb].scope == WORKFLOW else {"project": project}) | CASES[verb].fields
+
+
+class NamedAuth:
+    """An auth plugin whose tokens are the names in `USERS`."""
+
+    async def authenticate(self, token: str, peer: str) -> Principal:
+        if token not in USERS:
+            raise Refusal("unknown token", code="unauthenticated")
+        return Principal(token, projects=(), permissions=(), grants=USERS[token])
+
+
+class MatrixEngine(ScriptedEngine):
+    """An engine with the features that the scripted one lacks, as far as the permission checks need them."""
+
+    async def project_of(self, attempt: AttemptId) -> str:
+        return self.pages[attempt.workflow].project
+
+    def project_blobs(self) -> None:
+        raise Refusal("there is no blob store", code="unsupported")
+
+
+def grpc_methods(daemon: Served) -> dict[str, tuple[str, Any]]:
+    """Return the operation and the handler of each gRPC method that the server offers."""
+    mapping = daemon.server._servers[0]._mapping
+    return {path: (inspect.getclosurevars(each.func).nonlocals["verb"], each) for path, each in mapping.items()}
+
+
+def message(kind: Any, fields: dict[str, Any]) -> Any:
+    values = {name: value for name, value in fields.items() if name in kind.DESCRIPTOR.fields_by_name}
+    return kind(**{name: value.encode() if name == "source" else value for name, value in values.items()})
+
+
+async def call_grpc(connection: Channel, path: str, handler: Any, token: str, fields: dict) -> tuple[str, bytes]:
+    kind = handler.request_type
+    requests = [message(kind, fields)]
+    if path.endswith("/SubmitStream"):
+        requests.insert(0, kind(header={"project": fields["project"]}))
+    elif path.endswith("/SubmitBatch"):
+        requests = [kind(entries=[{"project": fields["project"], "source": fields["source"].encode()}])]
+    metadata = {"authorization": f"Bearer {token}"}
+    try:
+        async with connection.request(path, handler.cardinality, kind, handler.reply_type, metadata=metadata) as stream:
+            for request in requests:
+                await stream.send_message(request, end=request is requests[-1])
+            reply = await stream.recv_message()
+            if reply is not None and handler.cardinality.server_streaming:
+                await stream.cancel()
+    except GRPCError as error:
+        return from_grpc(error).code, str(error).encode()
+    if path.endswith("/SubmitBatch") and reply.entries[0].HasField("error"):
+        return reply.entries[0].error.code, b""
+    return "ok", reply.SerializeToString() if reply is not None else b""
+
+
+async def call_http(
+    session: aiohttp.ClientSession, route: Route, as_stream: bool, token: str, fields: dict
+) -> tuple[str, bytes]:
+    def only(kind: Any) -> dict[str, Any]:
+        return {name: value for name, value in fields.items() if name in kind.__struct_fields__}
+
+    in_path = fields | ({"id": f"{fields['id']}/t"} if route.verb == "follow_log" else {})
+    path = re.sub(r"{(\w+)(:[^/]*?)?}(?=[/:]|$)", lambda match: in_path[match[1]], route.path)
+    query = {name: str(value) for name, value in only(route.query).items()}
+    body = fields["source"] if route.document else route.body and msgspec.json.encode(only(route.body))
+    headers = {
+        "Authorization": f"Bearer {token}",
+        "Content-Type": "application/yaml" if route.document else "application/json",
+        "Accept": "text/event-stream" if as_stream else "*/*",
+    }
+    async with session.request(route.method, path, params=query, data=body, headers=headers) as reply:
+        data = await reply.read()
+        return "ok" if reply.status < 400 else msgspec.json.decode(data)["code"], data
+
+
+async def test_every_operation_has_a_case_and_a_route(tmp_path: Path) -> None:
+    assert CASES.keys() == REQUIRED_PERMISSIONS.keys(), "add one line for each operation to permission_table.py"
+    async with served(tmp_path) as daemon:
+        served_verbs = {verb for verb, _ in grpc_methods(daemon).values()} | {route.verb for route in ROUTES}
+    assert served_verbs == CASES.keys()
+
+
+@pytest.mark.parametrize("verb", CASES)
+async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, verb: str) -> None:
+    async with (
+        served(tmp_path, engine=MatrixEngine(tmp_path / "logs"), auth=NamedAuth()) as daemon,
+        channel(daemon) as connection,
+        aiohttp.ClientSession(daemon.http) as session,
+    ):
+        engine, records = daemon.engine, daemon.engine.stored_records
+        for project in PROJECTS:
+            workflow = engine.add("hidden-name" if project == "team2" else "plain", project).id
+            engine.add_task(workflow, "t")
+            engine.attempt_event("AttemptStarted", AttemptId(workflow, "t", 0, 1))
+        members = {"role/user:old": msgspec.json.encode([(project, "read") for project in PROJECTS])}
+        task_token = daemon.task_token(AttemptId(1, "t", 0, 1))
+        routes = [
+            (path, lambda *args, path=path, handler=handler: call_grpc(connection, path, handler, *args))
+            for path, (name, handler) in grpc_methods(daemon).items()
+            if name == verb
+        ] + [
+            (f"{route.method} {route.path}", lambda *args, r=route, s=as_stream: call_http(session, r, s, *args))
+            for route in ROUTES
+            if route.verb == verb
+            for as_stream, handler in ((False, route.handler or route.transfer), (True, route.stream))
+            if handler is not None
+        ]
+        for name, call in routes:
+            for caller, project in calls(verb):
+                old_entries = dict.fromkeys(key for key, _ in await records.scan("audit/"))
+                await records.write({**old_entries, **members, "role/user:new": None})
+                engine.commands.clear()
+                outcome, data = await call(task_token if caller == "task" else caller, standard_fields(verb, project))
+                where = f"{name} as {caller} in {project}: {data[:300]!r}"
+                assert outcome in expected(verb, caller, project), where
+                assert "*" in caller or b"hidden-name" not in data, where
+                changes = [entry for entry in (await audit.search(records)).entries if entry.outcome == "ok"]
+                if outcome == "ok" and is_audited(verb):
+                    assert [(entry.user, entry.action) for entry in changes] == [(caller, verb)], where
+                    assert changes[0].source and (CASES[verb].scope == DAEMON or changes[0].project == project), where
+                else:
+                    assert not changes and not engine.commands, where
+
+
+def test_handlers_make_changes_only_through_the_audited_methods() -> None:
+    """Use `Access.ask` and `Access.write`, which add the audit entry to the commit."""
+    api = Path(audit.__file__).parent
+    direct = re.compile(r"engine\.ask\(|records(\(\))?\.write\(")
+    found = {str(path.relative_to(api)) for path in api.rglob("*.py") if direct.search(path.read_text())}
+    assert found == {"request_context.py", "audit.py", "refusal_log.py", "roles.py"}
