@@ -88,6 +88,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "progress": "task",
     "heartbeat": "task",
     "barrier": "task",
+    "report_phase": "task",
 }
 # Operations above `read` that write no audit entry. All others must call `Access.ask` or `Access.write`.
 UNAUDITED = {

@@ -37,7 +37,7 @@ from ffd.core.spec import Spec
 from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
-from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
+from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 
 class Changes(Protocol):
@@ -356,6 +356,10 @@ class Engine(Protocol):
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         """Record a heartbeat. Return the reason why the attempt should stop, or "" if it should continue."""
+        ...
+
+    async def report_phase(self, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str]) -> StagingState:
+        """Record what a replica's task wrapper is doing, and return whether it may proceed (see `daemon.staging`)."""
         ...
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:

@@ -27,8 +27,8 @@ from ffd.plugins.ports import Auth, Capabilities
 if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
 
-DEFAULT_CAPABILITIES = Capabilities(runs_images=True)  # used when the runtime's capabilities are not given
 SERVICES = ("ffd.v1.Workflows", "ffd.v1.Tasks", "ffd.v1.Logs", "ffd.v1.Cluster", "ffd.v1.Live", "ffd.v1.Roles")
+DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True)  # used when the runtime's are not given
 
 
 class ApiServer:

@@ -46,6 +46,20 @@ class Artifact(msgspec.Struct, frozen=True, gc=False):
     is_literal: bool = False  # the task names the path literally, so it is verified only if it is a regular file
 
 
+class Staging(msgspec.Struct, frozen=True, gc=False):
+    """What the task wrapper sets up before the program starts, and stores after it succeeds."""
+
+    code: str = ""  # digest of the code snapshot
+    inputs: dict[str, str | list[str]] = {}  # path in the working directory -> URI, or URIs for PATH/0, PATH/1, ...
+    stored: dict[str, str] = {}  # artifact name -> its `to` URI, or "" for the blob store
+    python: dict[str, Any] | None = None  # the Python environment
+
+    @property
+    def is_private(self) -> bool:
+        """Whether each replica gets a working directory of its own."""
+        return bool(self.code or self.inputs)
+
+
 class Effect(msgspec.Struct, frozen=True, tag=True, gc=False):
     """The base class of all effects."""
 
@@ -95,6 +109,7 @@ class Launch(Effect, frozen=True, gc=False):
     env_pieces: dict[str, tuple[str, ...]] = {}  # for `split_variables`: the values with both `$` and an expression
     upstream_artifacts: tuple[str, ...] = ()  # TASK.NAME of each file artifact that `ffd.get_input` can return
     queue_until_ms: int = 0  # the earliest time at which `timeout.queue` expires, or 0; see `QuotaAwaited`
+    staging: Staging | None = None  # set if the program must run in the task wrapper (`Capabilities.stages_tasks`)
 
     @property
     def is_gang(self) -> bool:

@@ -22,12 +22,25 @@ class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
 
 
 class ReplicaStarted(Report, frozen=True, gc=False):
-    """A replica's process or container has started."""
+    """A replica's process or container has started.
+
+    Attributes:
+        precedes_setup: Whether the runtime uses the task wrapper. If the task has a `Launch.staging`, the replica then
+            counts as started only after `ReplicaSetUp`.
+    """
 
     attempt: AttemptId
     rank: int
     at_ms: int = 0
     place: Place | None = None
+    precedes_setup: bool = False
+
+
+class ReplicaSetUp(Report, frozen=True, gc=False):
+    """The task wrapper has set up a replica, and is ready to start its program."""
+
+    attempt: AttemptId
+    rank: int
 
 
 class ReplicaExited(Report, frozen=True, gc=False):
@@ -130,6 +143,7 @@ class OutputsReported(Report, frozen=True, gc=False):
 
     attempt: AttemptId
     outputs: dict[str, Any]
+    is_text: bool = False  # the values are raw text from $FFD_OUTPUT, to be parsed as their declared types
 
 
 class CheckpointReported(Report, frozen=True, gc=False):
@@ -187,6 +201,7 @@ class RecordsQueued(Report, frozen=True, gc=False):
 
 AnyReport = (
     ReplicaStarted
+    | ReplicaSetUp
     | ReplicaExited
     | LaunchFailed
     | InventoryReported

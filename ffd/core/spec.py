@@ -21,6 +21,11 @@ TaskKind = Literal["run", "command", "call"]
 OutputType = Literal["string", "int", "float", "bool", "json", "uri"]
 ParamType = Literal["string", "int", "float", "bool", "json", "list", "map", "secret"]
 ARTIFACT: Final = "FFD_ARTIFACT_"  # prefix of the environment variable that holds an artifact's location
+# Prefixes of the entries of `Task.env` that describe staging. They never become environment variables.
+INPUT: Final = "FFD_INPUT:"  # followed by an input's path; the value is a URI or a JSON list of URIs
+STORE: Final = "FFD_STORE:"  # followed by an artifact's name; the value is its `to`, or "" for the blob store
+STORED_SCHEME: Final = "ffd://"
+S3_SCHEME: Final = "s3://"
 SCHEME: Final = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")  # distinguishes an external URI from a path
 
 
@@ -243,6 +248,19 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         """Return whether the artifact is declared as an external URI. Such an artifact has no size or checksum."""
         location = self.env[f"{ARTIFACT}{artifact}"]
         return SCHEME.match(location.parts[0] if isinstance(location, Template) else location) is not None
+
+    def is_stored_artifact(self, artifact: str) -> bool:
+        """Return whether the artifact is copied to the blob store."""
+        return self.env.get(f"{STORE}{artifact}") == ""
+
+    def is_file_artifact(self, output: str) -> bool:
+        """Return whether the output is an artifact that stays at its path, so that its `uri` is that path."""
+        return self.is_artifact(output) and f"{STORE}{output}" not in self.env and not self.is_external_artifact(output)
+
+    @property
+    def is_staged(self) -> bool:
+        """Whether the task's own definition needs the task wrapper. See `core.workflow.staging`."""
+        return bool(self.env) and any(name.startswith((INPUT, STORE)) for name in self.env)
 
     def types_of(self, artifact: str) -> dict[str, OutputType]:
         """Return the type of each artifact field that expressions can read, e.g. `{"model.size": "int", ...}`."""

@@ -49,6 +49,7 @@ HANDLE: dict[type, Stage] = {
     commands.SetQuota: set_quota,
     commands.RemoveTenant: remove_tenant,
     reports.ReplicaStarted: report_handlers.replica_started,
+    reports.ReplicaSetUp: report_handlers.replica_set_up,
     reports.ReplicaExited: report_handlers.replica_exited,
     reports.LaunchFailed: report_handlers.launch_failed,
     reports.InventoryReported: report_handlers.inventory_reported,

@@ -56,12 +56,13 @@ from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.project_blobs import StoredProjectBlobs
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
 from ffd.daemon.reused_keys import DELETED_WARNING, conflict_error
+from ffd.daemon.staging import report_phase
 from ffd.daemon.stale_artifacts import lost_artifacts
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
-from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
+from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 T = TypeVar("T")
 MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has more rows than this
@@ -542,6 +543,10 @@ class DaemonEngine:
             return ""
         await term.commits.wait_durable()
         return cause.kind
+
+    async def report_phase(self, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str]) -> StagingState:
+        await self.check(attempt)
+        return await report_phase(self.require_leader(), attempt, rank, phase, parts, self._deps.clock.wall_ms())
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
         await self.check(attempt)

@@ -128,7 +128,12 @@ class LeaderTerm:
 
         Attempts for which the runtime reports no obstacle are omitted.
         """
-        return optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {}
+        phases = {
+            attempt: phase
+            for attempt, phase in self.ephemeral.phases(workflow).items()
+            if (current := self.state.current(attempt)) is not None and current[2].state == "launching"
+        }
+        return phases | (optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {})
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         return await optional.secret_warnings(self._runtime, names)

@@ -450,6 +450,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
         spans_mpi: Tasks with `launcher: mpi` can run on more than one node.
         adjust_resources: A function that ffd calls at submission with each task and the workflow's project. Its result
             replaces the task's resource request, e.g. to add defaults or `Resources.claims`.
+        stages_tasks: The runtime implements `Launch.staging`. If False, a workflow that needs it is rejected.
     """
 
     runs_images: bool = False
@@ -466,6 +467,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     shares_gpus: bool = True
     spans_mpi: bool = True
     adjust_resources: Callable[[Task, str], Resources] | None = None
+    stages_tasks: bool = False
 
 
 TASK_AUDIENCE = "ffd.task"  # The audience (`aud` claim) of task tokens.

@@ -218,6 +218,13 @@ class TaskInputs(msgspec.Struct, frozen=True):
     checkpoint: dict[str, Any] | None
 
 
+class StagingState(msgspec.Struct, frozen=True):
+    """Whether a replica may enter its next phase. For rank 0, `parts` has what each other replica has stored."""
+
+    proceed: bool
+    parts: list[dict[str, str]] = []
+
+
 class BarrierState(msgspec.Struct, frozen=True):
     arrived_count: int
     replicas: int

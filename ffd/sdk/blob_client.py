@@ -132,7 +132,7 @@ class BlobClient:
         if response.status == 307 and self._may_redirect:
             with suppress(*_CONNECTION_ERRORS, ValueError):
                 url = urlsplit(response.location)  # the URL carries its own signature, so no token is sent
-                response = _exchange(f"{url.scheme}://{url.netloc}", "GET", f"{url.path}?{url.query}", None, "")
+                response = exchange(f"{url.scheme}://{url.netloc}", "GET", f"{url.path}?{url.query}", None, "")
             if response.status != 200:  # a network policy may keep tasks away from the object store
                 self._may_redirect = False
                 return self._try(method, digest, body, is_manifest)
@@ -143,7 +143,7 @@ class BlobClient:
     def _ask_daemon(self, method: str, path: str, body: bytes | None) -> _Response:
         token = self._token if isinstance(self._token, str) else self._token()
         try:
-            response = _exchange(self._target.address, method, path, body, token)
+            response = exchange(self._target.address, method, path, body, token)
         except _CONNECTION_ERRORS as error:
             raise self._target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
         self._has_connected = True
@@ -167,7 +167,9 @@ class BlobClient:
         return error
 
 
-def _exchange(address: str, method: str, path: str, body: bytes | None, token: str) -> _Response:
+def exchange(
+    address: str, method: str, path: str, body: bytes | None, token: str, content_type: str = "application/octet-stream"
+) -> _Response:
     """Send one request on a new connection, and read the response."""
     host = "localhost" if address.startswith("unix:") else urlsplit(address).netloc
     with closing(http.client.HTTPConnection(host)) as connection:
@@ -177,7 +179,7 @@ def _exchange(address: str, method: str, path: str, body: bytes | None, token: s
         if token:
             connection.putheader("Authorization", f"Bearer {token}")
         if body is not None:
-            connection.putheader("Content-Type", "application/octet-stream")
+            connection.putheader("Content-Type", content_type)
             connection.putheader("Content-Length", str(len(body)))
         connection.endheaders()
         with suppress(ConnectionError):  # the server may have sent an error and closed the connection

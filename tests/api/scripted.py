@@ -68,7 +68,7 @@ from ffd.plugins.runtime.log_truncation import record_timestamp
 from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import DetailsCodec
-from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, TaskInputs, WatchPage
+from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 KEY = bytes(range(32))
 HELLO = b"name: hello\ntasks: {hi: {run: echo hi}}\n"
@@ -516,6 +516,10 @@ class ScriptedEngine:
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         await self.check(attempt)
         return "preempted"
+
+    async def report_phase(self, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str]) -> StagingState:
+        await self.check(attempt)
+        return StagingState(True)
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
         await self.check(attempt)

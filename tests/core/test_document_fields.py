@@ -54,6 +54,7 @@ TASK: Samples = {
     "outputs": ({"o": "int"}, {"outputs"}),
     "checkpoint": (True, {"checkpoint"}),
     "allow_failure": (True, {"allow_failure"}),
+    "inputs": ({"data": "s3://bucket/data"}, {"env"}),
     "preemptible": (False, {"preemptible"}),
     "volumes": ([{"claim": "data", "mount": "/data"}], {"volumes"}),
     "template": ("rdma", {"template"}),

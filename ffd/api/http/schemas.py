@@ -291,9 +291,10 @@ class MetricsBody(Body):
 
 
 class OutputsBody(Body):
-    """A task's output values, keyed by their declared names."""
+    """A task's output values, keyed by their declared names. With `is_text`, strings are parsed as in $FFD_OUTPUT."""
 
     outputs: dict[str, Any]
+    is_text: bool = False
 
 
 class CheckpointBody(Body):
@@ -304,6 +305,13 @@ class RankBody(Body):
     """A request that identifies the calling replica by its rank."""
 
     rank: Int = 0
+
+
+class PhaseBody(RankBody, kw_only=True):
+    """What a replica's task wrapper is doing, and the digest of its part of each stored artifact."""
+
+    phase: str
+    parts: dict[str, str] = {}
 
 
 class BarrierBody(RankBody, kw_only=True):

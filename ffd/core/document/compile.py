@@ -34,6 +34,7 @@ from ffd.core.document.scalars import (
     check_name,
     duration_ms,
 )
+from ffd.core.document.staging import check_staging
 from ffd.core.document.submit_time_fields import SubmitTimeEvaluator
 from ffd.core.document.subworkflow import SubworkflowReader
 from ffd.core.document.subworkflow_counting import count_subworkflows
@@ -191,6 +192,7 @@ class _Compiler:
         check_joins(tasks, ("tasks",), self.faults)
         check_joins(final_tasks, self._final_path(raw), self.faults)
         check_caches(tasks, ("tasks",), self.faults)
+        check_staging(tasks, final_tasks, self._final_path(raw), self.faults)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
         subworkflow_reader = self._subworkflow_reader(raw, finals, params)
         subworkflows: dict[str, Subworkflow] = {}

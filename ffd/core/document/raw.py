@@ -118,6 +118,7 @@ class RawArtifact(Raw, frozen=True, gc=False):
 
     path: str | UnsetType = UNSET
     uri: str | UnsetType = UNSET
+    store: bool | UnsetType = UNSET
 
 
 class RawVolume(Raw, frozen=True, gc=False):
@@ -161,6 +162,7 @@ class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
     artifacts: dict[str, RawArtifact] | UnsetType = UNSET
     use: str | dict[str, Any] | UnsetType = UNSET
     preemptible: bool | UnsetType = UNSET
+    inputs: dict[str, str | list[str]] | UnsetType = UNSET
 
 
 class RawCode(Raw, frozen=True, gc=False):

@@ -23,6 +23,7 @@ from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.raw import RawCache, RawTask, Scalar
 from ffd.core.document.resources import ResourceReader
 from ffd.core.document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
+from ffd.core.document.staging import read_inputs
 from ffd.core.document.volumes import read_volumes
 from ffd.core.expr import nearest, references
 from ffd.core.spec import (
@@ -84,6 +85,7 @@ class TaskReader:
         if raw.artifacts is not UNSET:
             artifacts = read_artifacts(name, raw.artifacts, (*path, "artifacts"), self.texts)
             env, outputs = {**env, **artifacts}, self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
+        env = env if raw.inputs is UNSET else {**env, **read_inputs(name, raw, path, self.texts)}
         files = _EMPTY if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
         file_names = _EMPTY if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
         workdir = "" if raw.workdir is UNSET else self.texts.text(name, raw.workdir, (*path, "workdir"))
@@ -91,7 +93,7 @@ class TaskReader:
         cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
         if foreach is not None or matrix:
             self._check_fanout(foreach, matrix, path)
-            if raw.artifacts is not UNSET:
+            if raw.artifacts is not UNSET and raw.inputs is UNSET:
                 warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts)
         elif raw.max_parallel is not UNSET:
             self._warn_max_parallel((*path, "max_parallel"))

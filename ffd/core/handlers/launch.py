@@ -28,6 +28,7 @@ from ffd.core.workflow.input_artifacts import input_artifacts, upstream_artifact
 from ffd.core.workflow.literal_inputs import literal_inputs
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.path_claims import claims_of, secret_path_error
+from ffd.core.workflow.staging import needs_staging, stage
 from ffd.core.workflow.subworkflows import run_subdir
 
 SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
@@ -174,6 +175,8 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
         queue_until_ms=queue_until_ms(task, running),
     )
+    if needs_staging(live, live_task):
+        request = stage(live, live_task, request)
     if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):
         return replace(request, inputs=(*request.inputs, *literal))
     return request

@@ -43,6 +43,7 @@ from ffd.core.text import duration_text, some
 from ffd.core.workflow.live import LiveWorkflow
 from ffd.core.workflow.outputs import OutputError, missing_output_warnings, read_outputs, size_bytes
 from ffd.core.workflow.same_work import EDITED_FILES_WARNING
+from ffd.core.workflow.staging import needs_staging
 from ffd.errors import Refusal
 
 FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
@@ -60,16 +61,32 @@ def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
         work.state.stale_count += 1
         work.effect(effects.Stop(report.attempt, report.rank + 1, 0, "cancelled"))
         return
-    _, _, item, attempt = current
+    live, task, item, attempt = current
     if not _is_active_rank(attempt, report.rank):
         return
     _correct_place(work, report.attempt, current, report.rank, report.place)
-    if item.state != "launching" or report.rank in attempt.started:
+    if not (report.precedes_setup and needs_staging(live, task)):
+        _count_start(work, report.attempt, item, attempt, report.rank)
+
+
+def replica_set_up(work: StepContext, report: reports.ReplicaSetUp) -> None:
+    current = work.state.current(report.attempt)
+    if current is None:
+        _refuse_stale(work)
         return
-    if len(attempt.places) > 1 and len(_started_ranks(attempt) | {report.rank}) < len(attempt.places):
-        work.emit(ev.ReplicaStarted(report.attempt, report.rank))
+    _, _, item, attempt = current
+    if _is_active_rank(attempt, report.rank):
+        _count_start(work, report.attempt, item, attempt, report.rank)
+    work.answer(None)
+
+
+def _count_start(work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int) -> None:
+    if item.state != "launching" or rank in attempt.started:
+        return
+    if len(attempt.places) > 1 and len(_started_ranks(attempt) | {rank}) < len(attempt.places):
+        work.emit(ev.ReplicaStarted(attempt_id, rank))
     else:
-        work.emit(ev.AttemptRunning(report.attempt))
+        work.emit(ev.AttemptRunning(attempt_id))
 
 
 def _is_active_rank(attempt: Attempt, rank: int) -> bool:
@@ -292,8 +309,8 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
         _refuse_stale(work)
         return
     live, _, _, attempt = current
-    pairs = report.outputs.items()
-    outputs, errors = read_outputs(live.dag.tasks[report.attempt.task], pairs, attempt.outputs, work.state.limits)
+    spec, pairs = live.dag.tasks[report.attempt.task], report.outputs.items()
+    outputs, errors = read_outputs(spec, pairs, attempt.outputs, work.state.limits, is_text=report.is_text)
     fatal = next((error for error in errors.values() if not error.is_warning), None)
     if fatal is not None:
         work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
@@ -397,9 +414,10 @@ def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
     current = work.state.current(report.timer.attempt)
     if current is None:
         return
-    live, _, item, _ = current
+    live, task, item, _ = current
     if item.state == "launching":
-        _time_out(work, report.timer.attempt, live, Cause("launch", "not all replicas started in time"))
+        verb = "were set up" if needs_staging(live, task) else "started"
+        _time_out(work, report.timer.attempt, live, Cause("launch", f"not all replicas {verb} in time"))
 
 
 def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
