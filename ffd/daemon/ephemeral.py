@@ -74,13 +74,15 @@ class Barrier:
 class AttemptLiveness:
     """The last activity time, progress metrics and barriers of one attempt."""
 
-    __slots__ = ("active_at_ms", "barriers", "exit_codes", "progress", "resumed")
+    __slots__ = ("active_at_ms", "barriers", "exit_codes", "parts", "phases", "progress", "resumed")
 
     def __init__(self) -> None:
         self.active_at_ms = 0
         self.progress: dict[int, dict[str, Any]] = {}  # rank -> latest metrics
         self.barriers: dict[str, Barrier] = {}
         self.exit_codes: dict[int, int] = {}  # rank -> exit code, for replicas that have exited
+        self.phases: dict[int, str] = {}  # rank -> what the task wrapper is doing
+        self.parts: dict[int, dict[str, str]] = {}  # rank -> artifact name -> digest, for replicas that have finished
         self.resumed: tuple[int, dict[str, Any] | None] = (0, None)  # the latest restart and its checkpoint
 
 
@@ -97,7 +99,7 @@ class Ephemeral:
     def __len__(self) -> int:
         return sum(len(attempts) for attempts in self._workflows.values())
 
-    def _get_or_create(self, attempt: AttemptId) -> AttemptLiveness:
+    def liveness(self, attempt: AttemptId) -> AttemptLiveness:
         attempts = self._workflows.setdefault(attempt.workflow, {})
         liveness = attempts.get(attempt)
         if liveness is None:
@@ -105,10 +107,10 @@ class Ephemeral:
         return liveness
 
     def record_activity(self, attempt: AttemptId, at_ms: int) -> None:
-        self._get_or_create(attempt).active_at_ms = at_ms
+        self.liveness(attempt).active_at_ms = at_ms
 
     def progressed(self, attempt: AttemptId, rank: int, values: dict[str, Any], at_ms: int) -> None:
-        liveness = self._get_or_create(attempt)
+        liveness = self.liveness(attempt)
         liveness.active_at_ms = at_ms
         merged = {**liveness.progress.get(rank, {}), **values}
         liveness.progress[rank] = merged if len(merged) <= MAX_PROGRESS_METRICS else values
@@ -130,6 +132,11 @@ class Ephemeral:
             if liveness.progress
         }
 
+    def phases(self, workflow: int) -> dict[AttemptId, str]:
+        """Return what the task wrapper of each attempt is doing. In a gang, the lowest busy rank is used."""
+        attempts = self._workflows.get(workflow, {})
+        return {attempt: each.phases[min(each.phases)] for attempt, each in attempts.items() if each.phases}
+
     def metrics(self, attempt: AttemptId) -> dict[str, Any]:
         """Return the attempt's latest progress metrics, or {} if it has reported none.
 
@@ -149,7 +156,7 @@ class Ephemeral:
         Returns the barrier and whether this is the replica's first arrival. Raises Refusal (limit) if the attempt has
         too many incomplete barriers.
         """
-        liveness = self._get_or_create(attempt)
+        liveness = self.liveness(attempt)
         barriers = liveness.barriers
         barrier = barriers.get(name)
         if barrier is None:
@@ -178,7 +185,7 @@ class Ephemeral:
         All processes get the checkpoint that was the latest when the first process asked after this restart. Otherwise,
         a fast process could save a new checkpoint before a slow one asks, and they would resume from different points.
         """
-        liveness = self._get_or_create(attempt)
+        liveness = self.liveness(attempt)
         latest, checkpoint = liveness.resumed
         if restart > latest:
             liveness.resumed = (restart, saved)

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from ffd.core.effects import Launch
-from ffd.core.spec import SCHEME
+from ffd.core.spec import SCHEME, STORED_SCHEME
 
 _BEHAVIOR_VARIABLES = frozenset({"VIRTUAL_DURATION", "VIRTUAL_EXIT", "VIRTUAL_OUTPUTS"})
 _EMPTY_FILE = {"size": 0, "sha256": sha256().hexdigest()}
@@ -64,6 +64,11 @@ def behavior_from_env(order: Launch, rank: int) -> Behaviour:
     artifacts = {
         name: {"uri": uri, **({} if SCHEME.match(uri) else _EMPTY_FILE)} for name, uri in order.artifacts().items()
     }
+    for name, destination in order.staging.stored.items() if order.staging else ():
+        artifacts[name] = {
+            "uri": destination or f"{STORED_SCHEME}{order.project}/{_EMPTY_FILE['sha256']}",
+            **_EMPTY_FILE,
+        }
     if not artifacts and not _BEHAVIOR_VARIABLES.intersection(env):
         return NOOP
     duration, code = env.get("VIRTUAL_DURATION", "0"), env.get("VIRTUAL_EXIT", "0")

@@ -23,7 +23,7 @@ def readable(value: Any) -> Any:
     parts = value.get("parts") if set(value) <= {"type", "parts"} else value.get("$cel")
     if isinstance(parts, list | tuple):
         return "".join(f"${{{{ {part} }}}}" if index % 2 else str(part) for index, part in enumerate(parts))
-    if isinstance(value.get("env"), dict) and isinstance(value.get("outputs"), dict):
+    if isinstance(value.get("env"), dict) and "kind" in value:
         value = _with_artifacts(value)
     value = {key: True if entry == {} and key in SWITCHES else entry for key, entry in value.items()}
     shown = {key: entry for key, entry in value.items() if entry != {} and key not in INTERNAL_FIELDS}
@@ -35,22 +35,26 @@ def _with_artifacts(task: dict[str, Any]) -> dict[str, Any]:
 
     The compiler merges that section into the task's `env` and `outputs`. This function moves the entries back.
     """
-    from ffd.core.spec import ARTIFACT, SCHEME
+    from ffd.core.spec import ARTIFACT, INPUT, SCHEME, STORE
 
     locations = {
         key.removeprefix(ARTIFACT): readable(location)
         for key, location in task["env"].items()
         if key.startswith(ARTIFACT)
     }
-    if not locations:
+    inputs = {key.removeprefix(INPUT): uri for key, uri in task["env"].items() if key.startswith(INPUT)}
+    if not locations and not inputs:
         return task
+    artifacts: dict[str, dict[str, Any]] = {}
+    for name, location in locations.items():
+        artifacts[name] = {"uri" if SCHEME.match(location) else "path": location}
+        if (destination := task["env"].get(f"{STORE}{name}")) is not None:
+            artifacts[name] |= {"to": destination} if destination else {"store": True}
     return {
         **task,
-        "env": {key: entry for key, entry in task["env"].items() if not key.startswith(ARTIFACT)},
-        "outputs": {key: entry for key, entry in task["outputs"].items() if key not in locations},
-        "artifacts": {
-            name: {"uri" if SCHEME.match(location) else "path": location} for name, location in locations.items()
-        },
+        "env": {key: entry for key, entry in task["env"].items() if not key.startswith((ARTIFACT, INPUT, STORE))},
+        "outputs": {key: entry for key, entry in task.get("outputs", {}).items() if key not in locations},
+        **{field: value for field, value in (("inputs", inputs), ("artifacts", artifacts)) if value},
     }
 
 

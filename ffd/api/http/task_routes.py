@@ -10,7 +10,9 @@ from ffd.api.http.route import PREFIX, Call, Reply, Route
 from ffd.api.limits import check_metrics, check_name, check_non_negative
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.errors import Refusal
-from ffd.protocol.shapes import BarrierState, TaskInputs
+from ffd.protocol.shapes import BarrierState, StagingState, TaskInputs
+
+MAX_PARTS = 1_000  # more than a task can have artifacts
 
 
 async def inputs(call: Call) -> TaskInputs:
@@ -20,7 +22,7 @@ async def inputs(call: Call) -> TaskInputs:
 async def set_outputs(call: Call) -> Reply:
     if not call.body.outputs:
         raise Refusal("the request must contain at least one output", field="outputs")
-    await call.access.engine.tell(OutputsReported(call.access.attempt, call.body.outputs))
+    await call.access.engine.tell(OutputsReported(call.access.attempt, call.body.outputs, call.body.is_text))
     return Reply(204)
 
 
@@ -54,6 +56,15 @@ async def barrier(call: Call) -> BarrierState:
     return await call.access.engine.barrier(call.access.attempt, check_non_negative(call.body.rank, "rank"), name)
 
 
+async def report_phase(call: Call) -> StagingState:
+    body, limits = call.body, call.access.limits
+    if len(body.parts) > MAX_PARTS:
+        raise Refusal(f"the request has more than {MAX_PARTS} parts", code="limit", field="parts")
+    parts = {check_name(key, "parts", limits): check_name(value, "parts", limits) for key, value in body.parts.items()}
+    rank, phase = check_non_negative(body.rank, "rank"), check_name(body.phase, "phase", limits)
+    return await call.access.engine.report_phase(call.access.attempt, rank, phase, parts)
+
+
 T = f"{PREFIX}/task"
 TASK_ROUTES: tuple[Route, ...] = (
     Route("GET", T + "/inputs", "inputs", "Get the calling task's inputs", inputs, TaskInputs),
@@ -76,6 +87,10 @@ TASK_ROUTES: tuple[Route, ...] = (
     Route(
         "POST", T + "/barrier", "barrier", "Wait for all replicas to reach a barrier", barrier, BarrierState,
         body=shapes.BarrierBody, waits=True,
+    ),
+    Route(
+        "POST", T + "/phase", "report_phase", "Report the phase of the task wrapper", report_phase, StagingState,
+        body=shapes.PhaseBody,
     ),
     Route(
         "POST", "/v1/metrics", "progress", "Report progress and metrics of a task", report_metrics, None,

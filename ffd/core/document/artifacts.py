@@ -14,7 +14,7 @@ from msgspec import UNSET
 from ffd.core.document.diagnostics import Path, quote
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawArtifact
-from ffd.core.spec import ARTIFACT, SCHEME, Template, Text
+from ffd.core.spec import ARTIFACT, SCHEME, STORE, Template, Text
 
 PATH_CHARS = 1_000  # The records of all artifacts of a pod must fit in 4 KiB.
 
@@ -41,6 +41,11 @@ def read_artifacts(name: str, raws: dict[str, RawArtifact], path: Path, texts: T
         message, hint = _location_error(field, value, text)
         if message:
             texts.faults.add((*artifact_path, field), message, hint=hint)
+        if raw.store is True and field == "uri":
+            hint = "use `path` for a file or directory that the task writes"
+            texts.faults.add((*artifact_path, "store"), "an artifact with a `uri` cannot be stored", hint=hint)
+        elif raw.store is True:
+            locations[f"{STORE}{artifact}"] = ""
     return locations
 
 
@@ -50,11 +55,13 @@ def warn_of_shared_path(places: dict[str, Text], workdir: Text, path: Path, text
     `places` is the result of `read_artifacts`, which maps environment variables to artifact paths and URIs.
     """
     for variable, location in places.items():
+        name = variable.removeprefix(ARTIFACT)
+        if variable.startswith(STORE) or f"{STORE}{name}" in places:  # With `code`, each item has its own directory.
+            continue
         is_fixed = (
             isinstance(location, str) and "$" not in location.replace("$FFD_RUN_DIR", "") and not SCHEME.match(location)
         )
         if is_fixed and isinstance(workdir, str):
-            name = variable.removeprefix(ARTIFACT)
             message = f"all items of this fan-out task write to the same path, {quote(location)}"
             hint = "make the path unique to each item, e.g. model-${{ item }}.bin"
             texts.faults.add((*path, name, "path"), message, hint=hint, warning=True)

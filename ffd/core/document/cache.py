@@ -86,8 +86,8 @@ def tasks_with_files(spec: Spec) -> tuple[str, ...]:
 
 
 def has_file_artifacts(task: Task) -> bool:
-    """Return whether the task declares an artifact with a `path`."""
-    return any(task.is_artifact(name) and not task.is_external_artifact(name) for name in task.outputs)
+    """Return whether the task declares an artifact that stays at its `path`."""
+    return any(map(task.is_file_artifact, task.outputs))
 
 
 # ----------------------------------------------------------------------------------------------------- Cache key inputs

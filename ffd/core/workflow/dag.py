@@ -54,6 +54,7 @@ class Vertex:
         "children",
         "has_expressions",
         "is_final",
+        "is_staged",
         "is_timed",
         "order",
         "spec",
@@ -65,6 +66,7 @@ class Vertex:
         self.children = children
         self.is_final = is_final
         self.is_timed = is_timed(spec)
+        self.is_staged = spec.is_staged
         self.has_expressions = not is_literal(spec)
         self.awaits_all_needs = False
         self._held: Amounts | None = None  # cached result of the last `held` call

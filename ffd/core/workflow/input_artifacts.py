@@ -83,12 +83,7 @@ def input_artifacts(live: LiveWorkflow, task: LiveTask, fields: list[Any]) -> tu
 def upstream_artifact_names(live: LiveWorkflow, task: Task) -> tuple[str, ...]:
     """Return TASK.NAME for the file artifacts of the task's dependencies, which it may read through the SDK."""
     parents = (live.dag.tasks[need.task] for need in task.needs[:MAX_SDK_NAMES])
-    names = [
-        f"{parent.name}.{name}"
-        for parent in parents
-        for name in parent.outputs
-        if parent.is_artifact(name) and not parent.is_external_artifact(name)
-    ]
+    names = [f"{parent.name}.{name}" for parent in parents for name in parent.outputs if parent.is_file_artifact(name)]
     return tuple(names[:MAX_SDK_NAMES])
 
 

@@ -49,6 +49,8 @@ INPUT_ERROR_MESSAGES = {
         "and give each run its own path, e.g. with ${{{{ run.id }}}}"
     ),
 }
+# The task wrapper's line for a failure of its own: the failure category, and a message.
+_FAILURE_LINE = re.compile(rb"^FFD_FAILURE=(error|input) (.+)\n?", re.MULTILINE)
 _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encode(), re.MULTILINE)
 
 
@@ -78,19 +80,25 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
         fault: The reason why an artifact could not be verified or registered. This error fails the task.
         warning: A message about a doubtful artifact, such as one whose checksum could not be computed.
         rest: The file's contents without the artifact lines.
+        kind: The failure category that the task wrapper gave for `fault`, if it did.
     """
 
     values: dict[str, dict[str, Any]]
     fault: str
     warning: str
     rest: bytes
+    kind: str = ""
 
 
 def declared_places(launch: Launch) -> dict[str, str | list[str]]:
-    """Return the URI of each artifact that the task produces, or its path as split by `Launch.split_variables`."""
+    """Return the URI of each artifact that the task produces, or its path as split by `Launch.split_variables`.
+
+    Stored artifacts are left out, because the task wrapper registers them.
+    """
     return {
         name: location if SCHEME.match(location) else launch.split_variables(f"{ARTIFACT}{name}")
         for name, location in launch.artifacts().items()
+        if launch.staging is None or name not in launch.staging.stored
     }
 
 
@@ -213,6 +221,8 @@ def _export_lines(name: str, value: str | list[str]) -> list[str]:
 
 def parse_artifacts(data: bytes) -> ParsedArtifacts:
     """Parse the artifact lines in an output file. `data` may be the whole file or only its end."""
+    if b"FFD_FAILURE=" in data and (failure := _FAILURE_LINE.search(data)):
+        return ParsedArtifacts({}, failure[2].decode(errors="replace"), "", b"", failure[1].decode())
     values: dict[str, dict[str, Any]] = {}
     error = warning = ""
     for fields in _LINE.findall(data) if ARTIFACT.encode() in data else ():

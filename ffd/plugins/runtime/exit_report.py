@@ -40,17 +40,19 @@ class Outputs(msgspec.Struct, frozen=True):
         fault: A description of any unreadable content or missing artifact metadata.
         are_json: Whether the values were parsed from JSON. Otherwise they are raw strings.
         lacks: The reason why an artifact could not be verified or registered. This error fails the task.
+        kind: The failure category that the task wrapper gave for `lacks`, if it did.
     """
 
     pairs: tuple[tuple[str, Any], ...] = ()
     fault: str = ""
     are_json: bool = False
     lacks: str = ""
+    kind: str = ""
 
     @property
     def failure_kind(self) -> str:
         """The failure category of `lacks`."""
-        return "input" if self.lacks.startswith(INPUT_PREFIX) else "error"
+        return self.kind or ("input" if self.lacks.startswith(INPUT_PREFIX) else "error")
 
 
 class Exit(msgspec.Struct, frozen=True):
@@ -156,7 +158,7 @@ def parse_outputs(data: bytes, fault: str = "") -> Outputs:
         return outputs
     others = [pair for pair in outputs.pairs if pair[0] not in artifacts.values]
     message = "; ".join(filter(None, (outputs.fault, artifacts.warning)))
-    return Outputs((*artifacts.values.items(), *others), message, outputs.are_json, artifacts.fault)
+    return Outputs((*artifacts.values.items(), *others), message, outputs.are_json, artifacts.fault, artifacts.kind)
 
 
 def _parse(data: bytes) -> Outputs:

@@ -8,6 +8,7 @@ offers further options with `settings.PodTemplate`. A template overrides the def
     $FFD_CHECKPOINT_DIR  /ffd/checkpoint      stored in kubernetes.checkpoint_claim, or else deleted with the pod
     $FFD_TOKEN_FILE      /ffd/identity/token  the task's credential, if kubernetes.pod_tokens is set
     $FFD_RUN_DIR         /ffd/run             stored in kubernetes.run_claim, if that is set
+    private directory    /ffd/home/work       the working directory of a task with `code` or `inputs`
     SDK                  /ffd/sdk             appended to the image's PYTHONPATH (see `sdk_volume`)
 
 The kubelet reads up to 4 KiB of the termination message, which works with any image. If a program fails without writing
@@ -50,6 +51,7 @@ from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER, OUTPUT_BYTES, T
 from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
+from ffd.plugins.runtime.staging import wrap
 
 OWNER, WORKFLOW, REPLICA, RUN = "ffd/owner", "ffd/workflow", "ffd/replica", "ffd/run"
 GATE, FINALIZER = "ffd/gang", "ffd/exit"
@@ -60,6 +62,7 @@ NODE_PORTS = range(15_000, 29_000)  # With host networking, each attempt hashes 
 GRACE_S = 30  # Kubernetes' default
 NO_TEMPLATE = PodTemplate()
 HOME, OUTPUT, CHECKPOINTS = "/ffd/home", "/ffd/output", "/ffd/checkpoint"
+WORK_DIR = f"{HOME}/work"
 RUN_DIR, IDENTITY, SHM = "/ffd/run", "/ffd/identity", "/dev/shm"
 TOKEN, TOKEN_S = "token", 3_600  # The token's file name and lifetime. The kubelet renews the token before it expires.
 ARTIFACT_BYTES = 100  # Bytes of $FFD_OUTPUT reserved for each artifact's size, checksum and delimiters.
@@ -161,20 +164,23 @@ def pod_of(
     pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
     order = _with_default_env(settings.env | template.env, order)
     volumes, mounts = _volumes(settings, order)
+    command, plan = _command(settings, order), dict[str, str]()
+    if order.staging:
+        command, plan = _stage(settings, order, command, credentials)
     container = {
         "name": CONTAINER,
         "image": image,
-        "args" if use_entrypoint else "command": _command(settings, order),
-        "env": _env(settings, order, rank, credentials),
+        "args" if use_entrypoint else "command": command,
+        "env": _env(settings, order, rank, credentials | plan),
         "resources": container_resources(settings, order.resources, node_labels or {}, template),
         "terminationMessagePath": OUTPUT,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "volumeMounts": mounts,
         "securityContext": container_security_context(user_id, template.capabilities),
     }
-    if order.workdir:
+    if order.workdir and not _starts_in_private_dir(order):
         container["workingDir"] = f"/{order.workdir.lstrip('/')}"
-    if order.script or order.artifacts():
+    if _has_stop_hook(order):
         container["lifecycle"] = {"preStop": {"exec": {"command": ["/bin/sh", "-c", SIGNAL_TASK]}}}
     pod["spec"] = {
         "restartPolicy": "Never",
@@ -296,7 +302,7 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
         )
     shared_dirs = _persistent_dirs(settings, launch)
     setup = _setup_script(launch, shared_dirs)
-    options = _wrapper_options(settings, launch, has_shell=bool(setup or launch.artifacts() or argv[0] in SHELLS))
+    options = _wrapper_options(settings, launch, has_shell=bool(setup or declared_places(launch) or argv[0] in SHELLS))
     argv = wrap_with_artifacts(argv, declared_places(launch), launch.idle_ms, shared_dirs, options)
     if setup or argv[0] in SHELLS:
         argv = ("/bin/sh", "-euc", f'{setup}{SDK_BY_SHELL}exec "$@"', "sh", *argv)
@@ -307,6 +313,41 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
     if max(map(len, argv)) > MAX_ARG_BYTES:
         raise Unstartable("the script exceeds Linux's 128 KiB limit for an argument; put the script in the image")
     return [_escape(arg) for arg in argv]
+
+
+def _stage(
+    settings: KubernetesSettings, launch: Launch, command: list[str], credentials: dict[str, str]
+) -> tuple[list[str], dict[str, str]]:
+    """Return the command that runs `command` in the task wrapper, and the variables that hold the wrapper's plan."""
+    assert launch.staging is not None
+    if not credentials:
+        raise Unstartable(
+            "`code`, `python`, `inputs` and stored artifacts need pods that can reach the daemon; "
+            "ask the operator to set daemon.advertise_to_tasks"
+        )
+    wrapper, plan = wrap(
+        launch,
+        (),
+        "python3",
+        f"{SDK_DIR}/sdk.zip",
+        directory=WORK_DIR if launch.staging.is_private else "",
+        scratch=f"{HOME}/.staging",
+        shared=[*_persistent_dirs(settings, launch), *([CHECKPOINTS] if settings.checkpoint_claim else ())],
+        forwards_stop=not _has_stop_hook(launch),
+        output_bytes=_output_bytes(launch),
+    )
+    if exports := _exports(launch):  # They come first, so that the wrapper can put its own directories before them.
+        wrapper = ("/bin/sh", "-euc", "\n".join((*exports, 'exec "$@"')), "sh", *wrapper)
+    return [*map(_escape, wrapper), *command], plan
+
+
+def _starts_in_private_dir(launch: Launch) -> bool:
+    return launch.staging is not None and launch.staging.is_private and not launch.workdir.startswith("/")
+
+
+def _has_stop_hook(launch: Launch) -> bool:
+    """Return whether the program runs under a shell, so that only `SIGNAL_TASK` can pass SIGTERM on to it."""
+    return bool(launch.script or declared_places(launch))
 
 
 def _wrapper_options(settings: KubernetesSettings, launch: Launch, has_shell: bool) -> WrapperOptions:
@@ -332,6 +373,7 @@ def _checkpoint_path(settings: KubernetesSettings, launch: Launch) -> str:
     """
     path = launch.checkpoint_path
     may_persist = volume_of(launch, f"/{launch.workdir.strip('/')}/{path}") or (launch.volumes and not launch.workdir)
+    may_persist = may_persist and not _starts_in_private_dir(launch)
     return path if path.startswith("/") or SCHEME.match(path) or may_persist or not settings.checkpoint_claim else ""
 
 
@@ -341,7 +383,9 @@ def _output_bytes(launch: Launch) -> int:
     Kubernetes reads at most 4 KiB of this file. Part of that space is reserved for the line that ffd appends for each
     artifact. One more byte stays unused, because a file of exactly 4 KiB is assumed to be truncated.
     """
-    return OUTPUT_BYTES - 1 - sum(len(name) + len(path) + ARTIFACT_BYTES for name, path in launch.artifacts().items())
+    stored = launch.staging.stored if launch.staging else {}
+    uris = launch.artifacts() | {name: to or f"ffd://{launch.project}/{'0' * 64}" for name, to in stored.items()}
+    return OUTPUT_BYTES - 1 - sum(len(name) + len(uri) + ARTIFACT_BYTES for name, uri in uris.items())
 
 
 def _persistent_dirs(settings: KubernetesSettings, launch: Launch) -> list[str]:
@@ -361,11 +405,15 @@ def _setup_script(launch: Launch, shared_dirs: list[str]) -> str:
     * Write the function arguments of a `call` task to a file.
     * Create the files that the task declares under `files`.
     """
-    lines = [f"export {name}={_shell_value(launch, name)}" for name in launch.env if _references_itself(launch, name)]
+    lines = [] if launch.staging else _exports(launch)
     if launch.function:
         lines += ['printf %s "$FFD_WITH" > "$FFD_WITH_FILE"', "unset FFD_WITH"]
     lines += inline_files.write_commands(launch, shared_dirs)
     return "".join(f"{line}\n" for line in lines)
+
+
+def _exports(launch: Launch) -> list[str]:
+    return [f"export {name}={_shell_value(launch, name)}" for name in launch.env if _references_itself(launch, name)]
 
 
 def _references_itself(launch: Launch, name: str) -> bool:

@@ -127,6 +127,7 @@ class KubernetesRuntime:
             needs_image=not settings.image,
             shares_gpus=False,
             spans_mpi=False,
+            stages_tasks=True,
             adjust_resources=partial(with_defaults, settings),
         )
 
@@ -343,7 +344,7 @@ class KubernetesRuntime:
     def _report_start(self, replica: Replica) -> None:
         """Report a replica's start and its actual node, which Kueue may have chosen instead of the requested node."""
         place = Place(replica.pod.spec.node_name)
-        self._report(ReplicaStarted(*replica.key, replica.outcome.started_at_ms, place))
+        self._report(ReplicaStarted(*replica.key, replica.outcome.started_at_ms, place, precedes_setup=True))
 
     def _report(self, report: AnyReport) -> None:
         self._reports.append(report)

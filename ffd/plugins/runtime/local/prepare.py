@@ -1,7 +1,7 @@
 """Prepare a replica's files, environment and command before it starts.
 
     <root>/<workflow>/<task>.<item>.<attempt>      path prefix of rank 0's files (`AttemptId.path()`)
-        .log .output .stop .script .with.json .files .work/ .record
+        .log .output .stop .script .with.json .files .work/ .staging/ .record
         /                                          attempt directory, created only when needed
             <rank>.log ...                         the same files for the other ranks of a gang
             port                                   the gang's rendezvous port
@@ -27,7 +27,7 @@ from pathlib import Path
 
 import msgspec
 
-from ffd.core.effects import Launch
+from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
 from ffd.core.spec import SCHEME, WHOLE_MILLIS
 from ffd.plugins import checksums
@@ -46,6 +46,7 @@ from ffd.plugins.runtime.local.machine import Devices
 from ffd.plugins.runtime.local.processes import MARK
 from ffd.plugins.runtime.local.sdk_copy import SdkCopy
 from ffd.plugins.runtime.local.secret_files import read_secret
+from ffd.plugins.runtime.staging import wrap
 
 # The variables that tasks inherit from the daemon. All others are withheld so that secrets do not leak.
 INHERITED = (
@@ -155,8 +156,9 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     command = _command(order, rank, here, prefix, variables, leader_record)
     if not command or any("\0" in word for word in command):
         raise Unstartable("the command contains a NUL character" if command else "the task has no command to run")
-    program = _find_program(command[0], cwd, variables)
-    if order.launcher == "torchrun" and order.script:
+    # With staging, the program may come from the code or the Python environment, which do not exist yet.
+    program = command[0] if order.staging else _find_program(command[0], cwd, variables)
+    if order.launcher == "torchrun" and order.script and not order.staging:
         _find_program("torchrun", cwd, variables)
     places = declared_places(order)
     if places or order.inputs or order.upstream_artifacts:
@@ -164,6 +166,9 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         options = WrapperOptions(order.inputs, records, FINGERPRINT, writing_ranks(order), gang_dir)
         variables |= sdk_check_env(order, None, options)
         command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
+        program = command[0]
+    if order.staging:
+        command = _stage(here, order, rank, prefix, command, variables)
         program = command[0]
     if order.secrets:
         command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
@@ -260,6 +265,27 @@ def _command(
         command = ("torchrun", *launch.argv) if launch.launcher == "torchrun" else launch.argv
     if launch.launcher == "mpi":
         return gang_env.mpi_command(command, rank, env["WORLD_SIZE"], leader_record)
+    return command
+
+
+def _stage(
+    host: HostContext, launch: Launch, rank: int, prefix: str, command: tuple[str, ...], env: dict[str, str]
+) -> tuple[str, ...]:
+    """Return the command that runs `command` in the task wrapper, and add the wrapper's plan to `env`."""
+    assert launch.staging is not None
+    if rank and launch.launcher == "mpi":  # This replica is only a placeholder.
+        launch = msgspec.structs.replace(launch, staging=Staging())
+    assert launch.staging is not None
+    command, plan = wrap(
+        launch,
+        command,
+        sys.executable,
+        os.path.dirname(host.sdk.install(host.folders.root)),
+        directory=f"{prefix}.work" if launch.staging.is_private else "",
+        scratch=f"{prefix}.staging",
+        shared=None,
+    )
+    env |= plan
     return command
 
 

@@ -96,7 +96,7 @@ class LocalRuntime:
 
     @staticmethod
     def capabilities(settings: None) -> Capabilities:
-        return Capabilities(is_of_one_machine=True, secrets=("*",))
+        return Capabilities(is_of_one_machine=True, secrets=("*",), stages_tasks=True)
 
     def __init__(
         self,
@@ -255,7 +255,7 @@ class LocalRuntime:
         Do nothing if the replica is still starting or already exiting. The daemon is notified when that step completes.
         """
         if not replica.request and not replica.is_over:
-            self._report(ReplicaStarted(*replica.key, _now_ms()))
+            self._report(ReplicaStarted(*replica.key, _now_ms(), precedes_setup=True))
 
     # ---------------------------------------------------------------------------------------------- supervisor messages
 

@@ -272,7 +272,7 @@ class VirtualRuntime:
     @staticmethod
     def capabilities(settings: VirtualSettings | None) -> Capabilities:
         places_itself = settings is not None and settings.places_itself
-        return Capabilities(runs_images=True, places_itself=places_itself, has_files=False)
+        return Capabilities(runs_images=True, places_itself=places_itself, has_files=False, stages_tasks=True)
 
     def _on_report(self, report: AnyReport) -> None:
         self._reports.append(report)

@@ -1,0 +1,61 @@
+"""Determine what a task needs staged around its program: code and inputs before it, stored artifacts after it.
+
+The runtime passes the result to the task wrapper (`ffd.sdk.wrapper`). Tasks that need no staging run without it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core.document.staging import uri_error
+from ffd.core.effects import Launch, Staging
+from ffd.core.expr import ExprError
+from ffd.core.spec import INPUT, STORE
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
+
+SHOWN_CHARS: Final = 200
+
+
+def needs_staging(live: LiveWorkflow, task: LiveTask) -> bool:
+    return task.vertex.is_staged or bool(live.row.code)
+
+
+def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
+    """Return the launch request with its `staging`, which takes over the reserved entries of its `env`.
+
+    Raise `ExprError` if an expression gave an invalid input or destination.
+    """
+    env, inputs, stored = {}, {}, {}
+    for name, value in launch.env.items():
+        if name.startswith(INPUT):
+            inputs[name.removeprefix(INPUT)] = _input_uris(name.removeprefix(INPUT), value, launch.project)
+        elif name.startswith(STORE):
+            stored[name.removeprefix(STORE)] = value
+            if task.vertex.spec.env[name] and (message := uri_error(value, is_destination=True)):
+                raise ExprError(f"artifacts.{name.removeprefix(STORE)}.to: {message}")
+        else:
+            env[name] = value
+    if inputs and launch.workdir.startswith("/"):
+        raise ExprError(f"a task with `inputs` needs a relative `workdir`, got {launch.workdir[:SHOWN_CHARS]}")
+    staging = Staging(live.row.code, inputs, stored)
+    if staging.is_private and not launch.workdir.startswith("/") and ".." in launch.workdir.split("/"):
+        raise ExprError(f"`workdir` leaves the task's private directory: {launch.workdir[:SHOWN_CHARS]}")
+    return replace(launch, env=env, staging=staging, base_dir="" if staging.is_private else launch.base_dir)
+
+
+def _input_uris(path: str, text: str, project: str) -> str | list[str]:
+    """Parse the evaluated value of an input, which is a URI or a JSON list of URIs."""
+    try:
+        value: Any = msgspec.json.decode(text, type=list) if text.startswith("[") else text
+    except msgspec.DecodeError:
+        value = text
+    for uri in value if isinstance(value, list) else [value]:
+        if not isinstance(uri, str):
+            got = msgspec.json.encode(uri).decode()[:SHOWN_CHARS]
+            raise ExprError(f"inputs: {path}: expected a URI or a list of URIs, got a list that contains {got}")
+        if message := uri_error(uri, project=project):
+            raise ExprError(f"inputs: {path}: {message}")
+    return value if isinstance(value, list) else text

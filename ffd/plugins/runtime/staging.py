@@ -1,0 +1,52 @@
+"""Run a replica's command in the task wrapper (`ffd.sdk.wrapper`), which stages its code, inputs and stored artifacts.
+
+The wrapper's instructions are a JSON object, the plan. It arrives in the variables FFD_STAGING_0, FFD_STAGING_1 and so
+on, because the size of a single variable is limited. `ffd.sdk.wrapper_setup.Plan` describes its fields.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from ffd.core.effects import Launch
+from ffd.core.spec import ARTIFACT
+from ffd.plugins.runtime.artifacts import writing_ranks
+
+PLAN_VARIABLE_CHARS = 100_000
+START = """import sys
+if sys.version_info < (3, 9):
+    sys.exit("ffd: `code`, `python`, `inputs` and stored artifacts need Python 3.9 or newer in the task's image")
+sys.path.append(sys.argv.pop(1))
+from ffd.sdk.wrapper import main
+main(sys.argv[1:])"""
+
+
+def wrap(
+    launch: Launch, command: Sequence[str], python: str, sdk: str, **extra: Any
+) -> tuple[tuple[str, ...], dict[str, str]]:
+    """Return the wrapped command, and the variables that hold the wrapper's plan.
+
+    Args:
+        python: The interpreter that runs the wrapper.
+        sdk: The directory or archive that contains the standalone SDK.
+        extra: The fields of the plan that depend on the runtime. They override the others.
+    """
+    staging = launch.staging
+    assert staging is not None
+    stored = {name: [launch.split_variables(f"{ARTIFACT}{name}"), to] for name, to in staging.stored.items()}
+    plan = {
+        "code": staging.code,
+        "python": staging.python,
+        "inputs": staging.inputs,
+        "stored": stored,
+        "workdir": launch.workdir,
+        "ranks": writing_ranks(launch),
+        "idle_s": launch.idle_ms / 1000,
+        **extra,
+    }
+    text = json.dumps(plan, separators=(",", ":"))
+    starts = enumerate(range(0, len(text), PLAN_VARIABLE_CHARS))
+    variables = {f"FFD_STAGING_{number}": text[start : start + PLAN_VARIABLE_CHARS] for number, start in starts}
+    return (python, "-I", "-S", "-c", START, sdk, *command), variables

@@ -1,0 +1,178 @@
+"""The task wrapper, which runs around the program of a task with `code`, `python`, `inputs` or stored artifacts.
+
+    set up ──► wait for the gang ──► run the program ──► store artifacts ──► remove unchanged copies
+    └─ the attempt is launching ─┘   └──────────────── the attempt is running ────────────────────┘
+
+Both runtimes start it as described in `ffd.plugins.runtime.staging`. It exits with the program's status. If the wrapper
+itself fails, it writes the reason to the log and as an FFD_FAILURE line to $FFD_OUTPUT, and exits with 1.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import shutil
+import signal
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import count, takewhile
+from typing import NoReturn
+
+from ffd.errors import FfdError
+from ffd.sdk.lines import notice
+from ffd.sdk.wrapper_daemon import DaemonLink
+from ffd.sdk.wrapper_setup import STEPS, Plan, Setup, StagingError, failing_as
+from ffd.sdk.wrapper_store import ARTIFACT, is_inside, locate_artifacts, store_artifacts
+
+# The program receives these signals too, because they are sent to the process group. It decides whether to exit.
+GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+MESSAGE_CHARS = 900  # a pod's outputs must fit in 4 KiB
+MAX_OUTPUT_BYTES = 16 << 20  # the end of $FFD_OUTPUT that is read; far above `limits.output_bytes`
+
+
+class Stopped(BaseException):
+    """Raised when SIGTERM arrives while the program is not running."""
+
+
+def main(command: Sequence[str]) -> NoReturn:
+    env = dict(os.environ)
+    variables = list(takewhile(env.__contains__, (f"FFD_STAGING_{number}" for number in count())))
+    plan: Plan = json.loads("".join(map(env.pop, variables)))
+    output, setup = env["FFD_OUTPUT"], None
+    try:
+        signal.signal(signal.SIGTERM, _raise_stopped)
+        setup = Setup(plan, env, DaemonLink())
+        code = _stage_and_run(setup, command)
+    except Stopped:
+        code = -signal.SIGTERM
+    except (StagingError, FfdError) as error:
+        message, code = " ".join(str(error).split()), 1
+        notice(message)
+        with suppress(OSError):
+            _append(output, [f"FFD_FAILURE={getattr(error, 'cause', 'error')} {message[:MESSAGE_CHARS]}"])
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    if setup is not None and plan["shared"] is None:  # A pod's files are deleted with the pod.
+        shutil.rmtree(plan["scratch"], ignore_errors=True)
+        setup.remove_copies()
+    _exit_as(code)
+
+
+def _raise_stopped(number: int, frame: object) -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    raise Stopped
+
+
+def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
+    """Return the program's exit code, or the negated number of the signal that ended it."""
+    plan, env, output = setup.plan, setup.env, setup.env["FFD_OUTPUT"]
+    for step in STEPS:
+        step(setup)
+    artifacts = locate_artifacts(setup)
+    if "output_bytes" in plan:  # The wrapper passes the outputs on, so the runtime's limit does not apply to them.
+        with failing_as("cannot create $FFD_OUTPUT"):
+            env["FFD_OUTPUT"] = setup.temporary_path("output")
+        env.pop("FFD_OUTPUT_BYTES", None)
+    program = _find_program(command[0], env)
+    setup.daemon.wait_for_gang("ready")
+    code, was_stopped = _run(program, command, env, plan.get("forwards_stop", False))
+    with failing_as("cannot pass on $FFD_OUTPUT"):
+        content = _read_end(env["FFD_OUTPUT"])
+        if "output_bytes" in plan:
+            _append(output, _fit_outputs(setup, content, has_succeeded=code == 0))
+    lines = [line for line in content.splitlines() if line.startswith(ARTIFACT)]
+    if any(is_inside(line.split(" ", 2)[-1], setup.directory) for line in lines if setup.directory):
+        setup.copies.clear()  # An artifact that stays at its path may contain copies or link to them.
+    if code == 0 and artifacts:
+        if was_stopped:
+            return -signal.SIGTERM  # The artifacts may be incomplete.
+        lines = store_artifacts(setup, artifacts)
+        with failing_as("cannot write $FFD_OUTPUT"):
+            _append(output, lines)
+    return code
+
+
+def _find_program(name: str, env: dict[str, str]) -> str:
+    program = shutil.which(name, path=env.get("PATH", os.defpath))
+    if program is not None:
+        return program
+    if "/" not in name:
+        raise StagingError(f"the command {name} was not found on the task's PATH")
+    problem = "is not executable" if os.path.exists(name) else "does not exist"
+    raise StagingError(f"the command {name} {problem} (working directory: {os.getcwd()})")
+
+
+def _run(program: str, command: Sequence[str], env: dict[str, str], forwards_stop: bool) -> tuple[int, bool]:
+    """Run the program. Return its exit code or negated signal, and whether it was asked to stop."""
+    pid, received = 0, []
+
+    def on_signal(number: int, frame: object) -> None:
+        received.append(number)
+        if forwards_stop and pid:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    for number in GROUP_SIGNALS:
+        signal.signal(number, on_signal)
+    try:
+        pid = os.posix_spawn(program, command, env, setsigdef=(signal.SIGPIPE, signal.SIGXFSZ))
+    except OSError as error:
+        hint = "; check that a script starts with a line such as #!/bin/sh, and that this interpreter exists"
+        raise StagingError(f"cannot start {command[0]}: {error.strerror}{hint}") from None
+    if signal.SIGTERM in received:  # It may have arrived before the program existed.
+        os.kill(pid, signal.SIGTERM)
+    while (child := os.wait())[0] != pid:  # The main process of a GPU task also adopts the program's orphans.
+        pass
+    pid = 0
+    signal.signal(signal.SIGTERM, _raise_stopped)
+    return os.waitstatus_to_exitcode(child[1]), signal.SIGTERM in received
+
+
+def _exit_as(code: int) -> NoReturn:
+    sys.stderr.flush()
+    if code < 0:
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
+        if -code != signal.SIGKILL:
+            signal.signal(-code, signal.SIG_DFL)
+        os.kill(os.getpid(), -code)
+    os._exit(code)
+
+
+# ------------------------------------------------------------------------------------------------------------ outputs
+
+
+def _read_end(path: str) -> str:
+    if not os.path.isfile(path):
+        return ""
+    with open(path, "rb") as file:
+        file.seek(max(0, os.path.getsize(path) - MAX_OUTPUT_BYTES))
+        return file.read().decode(errors="replace")
+
+
+def _append(path: str, lines: list[str]) -> None:
+    if lines:
+        with open(path, "a", encoding="utf-8", errors="replace") as file:
+            file.write("\n" + "\n".join(lines) + "\n")
+
+
+def _fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
+    """Return the lines of the program's output file for the runtime. If they are too large, send the outputs instead.
+
+    Of a failed program, only the errors of artifacts matter. Without them, Kubernetes reports the end of the log.
+    """
+    artifacts = [line for line in content.split("\n") if line.startswith(ARTIFACT)]
+    rest = "\n".join(line for line in content.split("\n") if not line.startswith(ARTIFACT)).strip("\ufeff \n")
+    if not has_succeeded or not rest:
+        return artifacts
+    if len(rest.encode()) + 2 <= setup.plan["output_bytes"]:
+        return [rest, *artifacts]
+    is_text = not rest.lstrip().startswith("{")
+    try:
+        pairs = (line.partition("=") for line in rest.split("\n"))
+        outputs = {name.strip(): value.strip() for name, equals, value in pairs if equals and name.strip()}
+        setup.daemon.post("outputs", {"outputs": outputs if is_text else json.loads(rest), "is_text": is_text})
+    except (FfdError, ValueError, RecursionError) as error:
+        notice(f"cannot send the outputs in $FFD_OUTPUT to the daemon: {error}")
+        return [rest, *artifacts]  # The runtime reports that the file is too large.
+    return artifacts

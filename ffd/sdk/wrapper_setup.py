@@ -1,0 +1,181 @@
+"""The steps with which the task wrapper sets up a replica, and the removal of the files that they copied.
+
+In a private working directory, the task's `files` and `inputs` take precedence over files of the code snapshot.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, TypedDict
+
+from ffd.errors import FfdError
+from ffd.sdk.blobs import download, parse_uri
+from ffd.sdk.code_archive import unpack
+from ffd.sdk.errors import Superseded
+from ffd.sdk.wrapper_daemon import DaemonLink
+
+
+class Plan(TypedDict, total=False):
+    """The wrapper's instructions, from `ffd.plugins.runtime.staging`."""
+
+    code: str  # digest of the code snapshot, or ""
+    python: dict[str, Any] | None  # the Python environment
+    inputs: dict[str, str | list[str]]  # relative path -> URI or URIs
+    stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
+    workdir: str  # the task's `workdir`
+    ranks: int  # the number of replicas that must finish before rank 0 stores the artifacts
+    idle_s: float  # the task's idle timeout, or 0
+    directory: str  # the replica's private directory, or "" if it has none
+    scratch: str  # a directory for temporary files, on the same file system
+    shared: list[str] | None  # the directories that all replicas share, or None for all except the private one
+    forwards_stop: bool  # SIGTERM reaches only the wrapper, and not its whole process group
+    output_bytes: int  # the size above which the runtime cannot read $FFD_OUTPUT
+
+
+class StagingError(Exception):
+    """A failure of the wrapper. `cause` is "input" if an input is missing or damaged, and "error" otherwise."""
+
+    def __init__(self, message: str, cause: str = "error") -> None:
+        super().__init__(message)
+        self.cause = cause
+
+
+@contextmanager
+def failing_as(what: str, missing_cause: str = "error") -> Iterator[None]:
+    """Turn the errors of a transfer or file operation into a `StagingError` whose message starts with `what`."""
+    try:
+        yield
+    except Superseded:
+        raise
+    except FfdError as error:
+        hint = f"; {error.hint}" if error.hint and error.code != "storage_full" else ""
+        cause = missing_cause if error.code in ("not_found", "conflict") else "error"
+        raise StagingError(f"{what}: {error.message}{hint}", cause) from None
+    except OSError as error:
+        raise StagingError(f"{what}: {error.strerror or error}") from None
+
+
+class Setup:
+    """The state that the steps share.
+
+    Attributes:
+        env: The program's environment.
+        directory: The private directory, which holds the code snapshot, or "".
+        copies: The signature of each file that was copied from the snapshot or an input, by absolute path.
+    """
+
+    def __init__(self, plan: Plan, env: dict[str, str], daemon: DaemonLink) -> None:
+        self.plan = plan
+        self.env = env
+        self.daemon = daemon
+        self.directory = plan["directory"] and os.path.realpath(plan["directory"])
+        self.copies: dict[str, tuple[int, ...]] = {}
+
+    def temporary_path(self, name: str) -> str:
+        os.makedirs(self.plan["scratch"], mode=0o700, exist_ok=True)
+        return os.path.join(self.plan["scratch"], name)
+
+    def remove_copies(self) -> None:
+        """Delete the unchanged copies, their bytecode, and the directories that this leaves empty."""
+        directories = set()
+        for path, original in self.copies.items():
+            with suppress(OSError):
+                parent = os.path.dirname(path)  # The program may have moved it elsewhere and left a link.
+                if signature(path) == original and os.path.realpath(parent) == parent:
+                    os.unlink(path)
+                    directories.add(parent)
+        for directory in sorted(directories, key=len, reverse=True):
+            shutil.rmtree(os.path.join(directory, "__pycache__"), ignore_errors=True)
+            with suppress(OSError):
+                while directory.startswith(f"{self.directory}/"):
+                    os.rmdir(directory)
+                    directory = os.path.dirname(directory)
+
+
+def signature(path: str) -> tuple[int, ...]:
+    status = os.lstat(path)
+    return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns
+
+
+def signatures(root: str) -> dict[str, tuple[int, ...]]:
+    """Return the signature of a file, or of each file and link in a directory."""
+    if os.path.islink(root) or not os.path.isdir(root):
+        return {root: signature(root)} if os.path.lexists(root) else {}
+    return {path: value for name in os.listdir(root) for path, value in signatures(os.path.join(root, name)).items()}
+
+
+def merge(source: str, target: str) -> Iterator[tuple[str, str]]:
+    """Move a file or tree to `target`. Leave the files whose place is taken, and yield each with that place."""
+    if not os.path.lexists(target):
+        os.makedirs(os.path.dirname(target), exist_ok=True)
+        os.rename(source, target)
+    elif all(os.path.isdir(path) and not os.path.islink(path) for path in (source, target)):
+        for name in sorted(os.listdir(source)):
+            yield from merge(os.path.join(source, name), os.path.join(target, name))
+    else:
+        yield source, target
+
+
+# ------------------------------------------------------------------------------------------------------------- steps
+
+
+def unpack_code(setup: Setup) -> None:
+    if not setup.plan["code"]:
+        return
+    setup.daemon.phase("unpacking the code")
+    with failing_as("cannot unpack the code snapshot"):
+        tree = setup.temporary_path("code")
+        os.mkdir(tree)
+        names = unpack(setup.daemon.blobs.get(setup.plan["code"]), tree)
+        setup.copies.update((f"{setup.directory}/{name}", signature(f"{tree}/{name}")) for name in names)
+        for _, taken in merge(tree, setup.directory):
+            setup.copies.pop(taken, None)
+    roots = [path for path in (setup.directory, f"{setup.directory}/src") if os.path.isdir(path)]
+    setup.env["PYTHONPATH"] = os.pathsep.join(filter(None, (*roots, setup.env.get("PYTHONPATH"))))
+
+
+def enter_directory(setup: Setup) -> None:
+    workdir = setup.plan["workdir"]
+    with failing_as("cannot create the working directory"):
+        if setup.directory and not os.path.isabs(workdir):
+            os.makedirs(os.path.join(setup.directory, workdir), exist_ok=True)
+            os.chdir(os.path.join(setup.directory, workdir))
+        elif not workdir and setup.plan["shared"] is not None and not os.access(".", os.W_OK):
+            os.chdir(setup.env["HOME"])  # In most images, only root can write to the working directory.
+    setup.env["PWD"] = os.getcwd()
+
+
+def fetch_inputs(setup: Setup) -> None:
+    uris: dict[str, str] = {}
+    for path, value in setup.plan["inputs"].items():
+        if isinstance(value, str):
+            uris[path] = value
+            continue
+        with failing_as(f"cannot create the input {path}"):
+            _clear(setup, path)
+            os.mkdir(path)
+        uris.update((f"{path}/{index}", uri) for index, uri in enumerate(value))
+    for number, (path, uri) in enumerate(uris.items(), start=1):
+        setup.daemon.phase(f"fetching input {number} of {len(uris)}: {path}")
+        with failing_as(f"cannot fetch the input {path} from {uri}", missing_cause="input"):
+            _clear(setup, path)
+            download(setup.daemon.blobs, parse_uri(uri)[1], path)
+            setup.copies.update(signatures(os.path.abspath(path)))
+
+
+def _clear(setup: Setup, path: str) -> None:
+    """Make room for an input, by removing what the snapshot has at its path."""
+    parent = os.path.realpath(os.path.dirname(path))
+    if not f"{parent}/".startswith(f"{setup.directory}/"):
+        raise StagingError(f"the input {path} would be outside the working directory, in {parent}")
+    os.makedirs(parent, exist_ok=True)
+    if os.path.isdir(path) and not os.path.islink(path):
+        shutil.rmtree(path)
+    elif os.path.lexists(path):
+        os.unlink(path)
+
+
+STEPS: tuple[Callable[[Setup], None], ...] = (unpack_code, enter_directory, fetch_inputs)
