@@ -33,6 +33,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "ready": "public",
     "schema": "public",
     "openapi": "public",
+    "login_providers": "public",
     "submit": "write",
     "get": "read",
     "list": "read",

@@ -6,7 +6,7 @@ An `ApiServer` runs on the event loop that started it and has no global state, s
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import anyio
 
@@ -14,6 +14,7 @@ from ffd.api.authz import Authenticator, TokenMinter
 from ffd.api.engine import Engine
 from ffd.api.grpc.cluster import Cluster, Health, Logs
 from ffd.api.grpc.live import Live
+from ffd.api.grpc.login import Login
 from ffd.api.grpc.roles import Roles
 from ffd.api.grpc.server import GrpcServer
 from ffd.api.grpc.tasks import Tasks
@@ -27,8 +28,8 @@ from ffd.plugins.ports import Auth, Capabilities
 if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
 
-SERVICES = ("ffd.v1.Workflows", "ffd.v1.Tasks", "ffd.v1.Logs", "ffd.v1.Cluster", "ffd.v1.Live", "ffd.v1.Roles")
 DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True)  # used when the runtime's are not given
+SERVICES = tuple(f"ffd.v1.{name}" for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Login"))
 
 
 class ApiServer:
@@ -41,6 +42,7 @@ class ApiServer:
         remote_auth: Whether `auth` can identify callers from other machines. If not, only local addresses are allowed.
         allowed_hosts: The host names accepted in HTTP requests without a token, besides IP addresses and localhost.
         capabilities: The features that the runtime supports.
+        issuers: The `[[oidc.issuers]]` settings, which `ffd login` asks for.
     """
 
     def __init__(
@@ -57,10 +59,12 @@ class ApiServer:
         remote_auth: bool = False,
         allowed_hosts: Sequence[str] = (),
         capabilities: Capabilities = DEFAULT_CAPABILITIES,
+        issuers: Sequence[Any] = (),
     ) -> None:
         self._listen = tuple(listen)
         self._http = tuple(http)
         self._tls = tls
+        self._issuers = issuers
         self._remote_auth = remote_auth
         self._allowed_hosts = frozenset(allowed_hosts)
         self._serving = ServerContext(
@@ -102,6 +106,7 @@ class ApiServer:
             Cluster(serving),
             Roles(serving),
             Live(serving, self._live),
+            Login(serving, self._issuers),
             Health(serving, SERVICES),
         )
         return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound))

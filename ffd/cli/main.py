@@ -70,6 +70,8 @@ COMMANDS: dict[str, CommandEntry] = {
     "daemon": CommandEntry(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
     "store": CommandEntry(CLUSTER, "store:store", "Copy the daemon's state between SQLite and Postgres."),
     "fsck": CommandEntry(CLUSTER, "fsck:fsck", "Check the integrity of a stopped daemon's state."),
+    "login": CommandEntry(SETUP, "login:login", "Log in to a daemon with single sign-on."),
+    "logout": CommandEntry(SETUP, "login:logout", "Delete and revoke a saved login."),
     "whoami": CommandEntry(SETUP, "about:whoami", "Show your user and permissions."),
     "can": CommandEntry(SETUP, "roles:can", "Tell whether you may perform an operation, and why."),
     "doctor": CommandEntry(SETUP, "doctor:doctor", "Check whether this machine can run a daemon."),

@@ -430,6 +430,7 @@ def _listen(settings: Settings) -> tuple[str, ...]:
 
 def _api(settings: Settings, engine: Engine, tokens: TokenMinter, stop: Any) -> ApiServer:
     daemon = settings.daemon
+    issuers = settings.plugins["oidc"].issuers if "oidc" in settings.plugins else ()
     return ApiServer(
         engine,
         auth=_auth(settings),
@@ -439,16 +440,18 @@ def _api(settings: Settings, engine: Engine, tokens: TokenMinter, stop: Any) -> 
         stop=stop,
         limits=settings.limits,
         tls=Tls(daemon.tls_cert, daemon.tls_key) if daemon.tls_cert or daemon.tls_key else None,
-        remote_auth=bool(daemon.tokens_file),
+        remote_auth=bool(daemon.tokens_file or issuers),
+        issuers=issuers,
         allowed_hosts=daemon.allowed_hosts,
         capabilities=_capabilities(settings),
     )
 
 
 def _auth(settings: Settings) -> Auth:
-    """Create an authenticator that accepts the Unix socket's owner and any tokens in `daemon.tokens_file`."""
-    local_auth: Auth = registry.make("auth", "local", {})
-    if not settings.daemon.tokens_file:
-        return local_auth
-    token_auth: Auth = registry.make("auth", "tokens", {"path": settings.daemon.tokens_file, "fallback": local_auth})
-    return token_auth
+    """Create an authenticator that accepts the Unix socket's owner, `daemon.tokens_file` and `oidc.issuers`."""
+    auth: Auth = registry.make("auth", "local", {})
+    if settings.daemon.tokens_file:
+        auth = registry.make("auth", "tokens", {"path": settings.daemon.tokens_file, "fallback": auth})
+    if "oidc" in settings.plugins and settings.plugins["oidc"].issuers:
+        auth = registry.make("auth", "oidc", {"settings": settings.plugins["oidc"], "fallback": auth})
+    return auth

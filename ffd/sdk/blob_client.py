@@ -19,6 +19,7 @@ from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
 
 from ffd.contexts import add_authority
+from ffd.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
 from ffd.sdk.blob_manifest import MAX_BLOB_BYTES, check_digest
 from ffd.sdk.context import content_of, read_env
@@ -44,7 +45,7 @@ class BlobClient:
 
     Args:
         address: `unix:PATH`, `grpc://HOST:PORT` or `grpcs://HOST:PORT`.
-        token: The bearer token, or a function that returns the current one.
+        token: The bearer token, or a function that returns the current one. "" uses the saved `ffd login`, if any.
         patience_s: How long a request is retried while the daemon or its blob store is unavailable.
 
     Attributes:
@@ -55,7 +56,8 @@ class BlobClient:
         self.project = project
         self.sent_bytes = 0
         self._target = Target(address if "://" in address or address.startswith("unix:") else f"grpc://{address}")
-        self._token = token
+        self._tokens = TokenSource(address, token) if isinstance(token, str) else TokenSource("")
+        self._token = self._tokens.token if isinstance(token, str) else token
         self._patience_s = patience_s
         self._repair_s = 0.0  # how long to wait for the operator to fix a full or misconfigured blob store
         self._has_connected = False
@@ -140,13 +142,15 @@ class BlobClient:
             return response
         raise self._error_of(response)
 
-    def _ask_daemon(self, method: str, path: str, body: bytes | None) -> _Response:
-        token = self._token if isinstance(self._token, str) else self._token()
+    def _ask_daemon(self, method: str, path: str, body: bytes | None, may_renew: bool = True) -> _Response:
+        token = self._token()
         try:
             response = exchange(self._target.address, method, path, body, token)
         except _CONNECTION_ERRORS as error:
             raise self._target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
         self._has_connected = True
+        if response.status == 401 and may_renew and self._tokens.renew(token):
+            return self._ask_daemon(method, path, body, may_renew=False)
         return response
 
     def _error_of(self, response: _Response) -> FfdError:

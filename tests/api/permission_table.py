@@ -35,6 +35,7 @@ CASES = {
     "ready": Case(DAEMON),
     "schema": Case(DAEMON),
     "openapi": Case(DAEMON),
+    "login_providers": Case(DAEMON),
     "submit": Case(PROJECT, {"source": SOURCE}),
     "get": Case(WORKFLOW),
     "list": Case(FILTER),
