@@ -11,8 +11,8 @@ Each value comes from the first of these sources that sets it:
 A context selected with `--context` or FFD_CONTEXT takes precedence over `.ffd/config.toml`.
 
 `.ffd/config.toml` may set `address`, `project`, `state` and `context`, but not a token. A context's token is sent only
-to that context's address, so a file in a cloned repository cannot redirect it. The daemon's own settings are in
-`ffd.settings`.
+to that context's address, so a file in a cloned repository cannot redirect it. Without a token, clients use the saved
+login for the address (see `ffd.credentials`). The daemon's own settings are in `ffd.settings`.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ ENVIRONMENT = {
     "state": "FFD_STATE",
     "token": "FFD_TOKEN",
 }
+MAX_TOKEN_CHARS = 24_576  # single sign-on tokens grow with the number of groups
 CONTEXT_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
@@ -278,12 +279,14 @@ def check_text(key: str, text: str) -> str:
 def check_token(text: str) -> str:
     """Return the token without surrounding whitespace, such as a trailing newline from a file.
 
-    Raises Refusal (invalid) unless the token is printable ASCII, as a request header requires.
+    Raises Refusal (invalid) unless the token is printable ASCII and short enough for a request header.
     """
     token = text.strip()
     if not (token.isascii() and token.isprintable()):
         hint = "copy the token again, exactly as `ffd daemon token` printed it"
         raise Refusal("the token contains invalid characters", hint=hint, field="token")
+    if len(token) > MAX_TOKEN_CHARS:
+        raise Refusal(f"the token is longer than MAX_TOKEN_CHARS = {MAX_TOKEN_CHARS}", field="token")
     return token
 
 

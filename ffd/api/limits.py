@@ -7,13 +7,16 @@ direction.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
+from ffd.contexts import MAX_TOKEN_CHARS
 from ffd.errors import Refusal
 from ffd.limits import PAGE_COUNT as PAGE_COUNT
 from ffd.limits import Limits
 
 ApiLimits = Limits  # the API reads its limits directly from the daemon's `[limits]` table
+MAX_HEADER_BYTES = MAX_TOKEN_CHARS + 64  # the longest token, with the name of its header and its scheme
 
 
 def limit_exceeded(name: str, what: str, limit: int, hint: str = "") -> Refusal:
@@ -31,6 +34,25 @@ def value_too_large(field: str, name: str, limit: int, hint: str) -> Refusal:
     Retrying cannot help, so the error code is `invalid` (HTTP 400) instead of `limit`.
     """
     return Refusal(f"{field} exceeds limits.{name} ({limit:,})", field=f"limits.{name}", hint=hint)
+
+
+def header_too_large() -> Refusal:
+    return Refusal(
+        f"a request header is larger than MAX_HEADER_BYTES ({MAX_HEADER_BYTES:,})",
+        hint="if it holds your token, make the identity provider list fewer groups",
+    )
+
+
+def single_authorization(values: Sequence[str]) -> str:
+    """Return the value of a request's Authorization header, or "", given all of its occurrences.
+
+    Conflicting values are rejected, because a proxy and the daemon might each believe a different one.
+    """
+    if any(value != values[0] for value in values[1:]):
+        raise Refusal("the request has several Authorization headers", code="unauthenticated", field="authorization")
+    if values and len(values[0]) > MAX_HEADER_BYTES:
+        raise header_too_large()
+    return values[0] if values else ""
 
 
 def check_name(text: str, field: str, limits: ApiLimits) -> str:

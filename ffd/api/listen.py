@@ -128,7 +128,7 @@ def _check_exposure(address: Address, tls: Tls | None, remote_auth: bool) -> Non
         raise WrongSettings(
             f"refusing to listen on {address}: the address is reachable from other machines "
             "but token authentication is not configured",
-            hint="set daemon.tokens_file, or use a loopback address or a Unix socket",
+            hint="set daemon.tokens_file or oidc.issuers, or use a loopback address or a Unix socket",
         )
 
 

@@ -14,7 +14,7 @@ from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.errors import Refusal
 from ffd.view import terminal
 
-MAX_TOKEN_CHARS = 16_384
+MAX_TOKEN_CHARS = contexts.MAX_TOKEN_CHARS
 
 
 class Setting(NamedTuple):
@@ -40,7 +40,11 @@ def view(session: Session, origin: bool, form: str) -> None:
     Settings come from flags, FFD_* environment variables, ./.ffd/config.toml, the current context and built-in
     defaults. Tokens are never printed.
     """
+    from ffd.credentials import LoginFile
+
     resolved = session.config
+    if not resolved.token and (login_path := LoginFile(resolved.address.text).path).exists():
+        resolved = resolved._replace(token=contexts.Value("saved", f"ffd login ({login_path})"))
     rows = [
         Setting(key, _redact_token(key, value.text), value.origin if value else "")
         for key, value in zip(resolved._fields, resolved, strict=True)
@@ -168,7 +172,7 @@ def set_(name: str, where: str | None, project: str | None, token_stdin: bool) -
     if project is not None:
         values["project"] = project
     if token_stdin:
-        values["token"] = sys.stdin.read(MAX_TOKEN_CHARS).strip()
+        values["token"] = contexts.check_token(sys.stdin.read(2 * MAX_TOKEN_CHARS))
     if "address" not in values:
         raise click.UsageError("a new context requires --address")
     validated = {key: contexts.check_text(key, value) for key, value in values.items() if value}

@@ -58,7 +58,7 @@ FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE = 0x01, 0x02
     "--config",
     metavar="FILE",
     envvar="FFD_CONFIG",
-    help="Also check the state directory, database and cluster configured in this daemon settings file.",
+    help="Also check the state directory, database, cluster and issuers in this daemon settings file.",
 )
 @output.output_option
 @pass_session
@@ -74,6 +74,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
         findings += [
             _check_addresses(settings),
             *_check_paths(settings),
+            *_check_issuers(settings),
             *_check_plugins(settings, _fetch_projects(session, daemon_config)),
         ]
         findings += _check_store(settings)
@@ -138,6 +139,13 @@ def _check_paths(settings: Settings) -> list[Finding]:
                 Finding(check, SECRET[name], f"{path} is readable by other users", f"run `chmod 600 {path}`")
             )
     return findings
+
+
+def _check_issuers(settings: Settings) -> list[Finding]:
+    """Check that each single sign-on provider is reachable and usable."""
+    from ffd.plugins.auth.oidc.auth import check_issuer
+
+    return [check_issuer(issuer) for issuer in settings.of_plugin("oidc").issuers]
 
 
 def _check_store(settings: Settings) -> list[Finding]:
@@ -362,7 +370,9 @@ def _check_addresses(settings: Settings) -> Finding:
     try:
         for addresses, schemes in ((daemon.listen, GRPC_SCHEMES), (daemon.http, HTTP_SCHEMES)):
             for address in addresses:
-                parse_listen_address(address, schemes, tls, bool(daemon.tokens_file))
+                parse_listen_address(
+                    address, schemes, tls, bool(daemon.tokens_file or settings.of_plugin("oidc").issuers)
+                )
     except FfdError as error:
         return Finding("addresses", FAIL, error.message, error.hint)
     return Finding("addresses", OK, ", ".join((*daemon.listen, *daemon.http)) or "the default per-user socket")

@@ -1,4 +1,4 @@
-"""The client's gRPC connection, with lazy connect, retries with exponential backoff, and leader redirects.
+"""The client's gRPC connection, with lazy connect, retries with backoff, leader redirects and token refresh.
 
 All transport errors are translated into the exceptions in `ffd.errors`.
 """
@@ -19,8 +19,10 @@ from grpclib.config import Configuration
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from h2.exceptions import H2Error
+from hpack import Encoder
 
-from ffd.contexts import add_authority, check_token
+from ffd.contexts import add_authority
+from ffd.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, why_unreachable
 from ffd.protocol.address import Address, parse_address
 from ffd.protocol.problem import DetailsCodec, from_grpc
@@ -37,17 +39,26 @@ KEEPALIVE_TIMEOUT_S = 10.0
 MAX_CONCURRENT_CALLS = 128  # opening a call gets slower as the number of concurrent calls grows
 
 
+class _LoginRejected(Unavailable):
+    """The daemon rejected the token of a saved login. `RetryBudget.wait` tries to replace the token."""
+
+    def __init__(self, refusal: FfdError, token: str) -> None:
+        super().__init__(refusal.message, hint=refusal.hint)
+        self.refusal = refusal
+        self.token = token
+
+
 class Connection:
     """A connection to the daemon that reconnects automatically.
 
-    `timeout_ms` limits each call, including its retries. It also limits how long a stream tries to reconnect.
+    `timeout_ms` limits each call, including its retries. It also limits how long a stream tries to reconnect. Without
+    a `token`, the connection uses the saved login for `address`, unless `is_anonymous` is set.
     """
 
-    def __init__(self, address: Address, token: str, timeout_ms: int) -> None:
+    def __init__(self, address: Address, token: str, timeout_ms: int, *, is_anonymous: bool = False) -> None:
         self._initial_address = address
         self._address = address
-        token = check_token(token)
-        self._metadata = {"authorization": f"Bearer {token}"} if token else {}
+        self.tokens = TokenSource("" if is_anonymous else str(address), token)
         self._timeout_s = timeout_ms / 1000
         self.reconnect_timeout_s = self._timeout_s  # how long to keep retrying an unreachable daemon
         # If true, long-lived streams retry indefinitely while the daemon is reachable but reports an outage.
@@ -71,9 +82,10 @@ class Connection:
         while True:
             try:
                 async with self._call_slots:
-                    with self._translate_errors():
+                    token = await self.tokens.token_async()
+                    with self._translate_errors(token):
                         rpc = getattr(self._stub(stub), method)
-                        reply = await rpc(request, timeout=budget.left_s(), metadata=self._metadata)
+                        reply = await rpc(request, timeout=budget.left_s(), metadata=_metadata(token))
                     self._reached = True
                     return reply
             except Unavailable as error:
@@ -91,9 +103,10 @@ class Connection:
 
         Call `send_message` on the stream for each request, with `end=True` for the last one. Then call `recv_message`.
         """
-        with self._translate_errors():
+        token = await self.tokens.token_async()
+        with self._translate_errors(token):
             rpc = getattr(self._stub(stub), method)
-            async with rpc.open(timeout=self._timeout_s, metadata=self._metadata) as stream:
+            async with rpc.open(timeout=self._timeout_s, metadata=_metadata(token)) as stream:
                 yield stream
             self._reached = True
 
@@ -106,14 +119,20 @@ class Connection:
         `patience` is the caller's retry timeout, which does not count down while the stream is open. Transport errors
         become `ffd.errors` exceptions, including errors that occur during iteration.
         """
-        with self._translate_errors():
-            rpc = getattr(self._stub(stub), method)
-            async with rpc.open(metadata=self._metadata) as stream:
-                await stream.send_message(request, end=True)
-                await stream.recv_initial_metadata()
-                self._reached = True
-                with patience.paused():
-                    yield stream
+        token, was_open = await self.tokens.token_async(), False
+        try:
+            with self._translate_errors(token):
+                rpc = getattr(self._stub(stub), method)
+                async with rpc.open(metadata=_metadata(token)) as stream:
+                    await stream.send_message(request, end=True)
+                    await stream.recv_initial_metadata()
+                    self._reached = was_open = True
+                    with patience.paused():
+                        yield stream
+        except Unavailable:
+            if was_open and await self.tokens.token_async() != token:
+                patience.renew()  # the stream outlived its token, which is not an outage
+            raise
 
     def retry_budget(self, *, lasts: bool = False) -> RetryBudget:
         """Create the object that tracks the retry deadline and backoff for one call or stream.
@@ -169,7 +188,7 @@ class Connection:
         return is_allowed
 
     @contextmanager
-    def _translate_errors(self) -> Iterator[None]:
+    def _translate_errors(self, token: str = "") -> Iterator[None]:
         task = asyncio.current_task()
         cancels_count = task.cancelling() if task else 0
         began_s = anyio.current_time()
@@ -179,7 +198,9 @@ class Connection:
         except GRPCError as error:
             self._uncancel(task, cancels_count)
             self._reached = True
-            raise from_grpc(error) from None
+            translated = from_grpc(error)
+            is_login_rejected = translated.code == "unauthenticated" and self.tokens.is_login()
+            raise (_LoginRejected(translated, token) if is_login_rejected else translated) from None
         except TimeoutError:
             self._uncancel(task, cancels_count)
             raise Unanswered(f"the daemon at {self._address} did not answer within {self._timeout_s:g} s") from None
@@ -225,6 +246,10 @@ class Connection:
         return Unavailable(f"{summary} at {self._address}: {why_unreachable(error)}", hint=hint)
 
 
+def _metadata(token: str) -> dict[str, str]:
+    return {"authorization": f"Bearer {token}"} if token else {}
+
+
 class RetryBudget:
     """The retry deadline and exponential backoff for one call or stream."""
 
@@ -240,12 +265,14 @@ class RetryBudget:
         self._reconnect_deadline = math.inf
         self._backoff_s = FIRST_PAUSE_S
         self._notify_at = math.inf
+        self._has_new_token = False  # whether a rejected token was replaced, which is tried only once
 
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Stop the retry timeout from counting down while a stream is connected, even if no messages arrive."""
         self._saved_budget_s = self.left_s()
         self._reconnect_deadline = math.inf
+        self._has_new_token = False
         try:
             yield
         finally:
@@ -259,6 +286,14 @@ class RetryBudget:
 
         Raises `error` instead if the retry timeout has run out or the client has never reached the daemon.
         """
+        if isinstance(error, _LoginRejected):
+            try:
+                if self._has_new_token or not await asyncio.to_thread(self._connection.tokens.renew, error.token):
+                    raise error.refusal from None
+                self._has_new_token = True
+                return
+            except Unavailable as outage:  # of the identity provider
+                error = outage
         now = anyio.current_time()
         self._reconnect_deadline = (
             min(self._reconnect_deadline, now + self._connection.reconnect_timeout_s)
@@ -285,10 +320,23 @@ class RetryBudget:
             self._connection.on_wait(error, min(self._deadline, self._reconnect_deadline) - now)
 
 
+class _PlainEncoder(Encoder):
+    """A header encoder without Huffman coding, which in pure Python costs more than a whole call for a long token."""
+
+    def encode(self, headers: Any, huffman: bool = False) -> bytes:
+        return super().encode(headers, huffman=False)
+
+
+class _Protocol(CoalescingProtocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self.connection._connection.encoder = _PlainEncoder()  # no header has been sent yet
+
+
 class _Channel(Channel):
     def _protocol_factory(self) -> H2Protocol:
         template = super()._protocol_factory()
-        return CoalescingProtocol(template.handler, template.config, template.h2_config)
+        return _Protocol(template.handler, template.config, template.h2_config)
 
     async def __connect__(self) -> H2Protocol:
         """Connect, and raise `StreamTerminatedError` if the peer closed the connection immediately.

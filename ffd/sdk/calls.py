@@ -22,6 +22,7 @@ from typing import Any, TypeVar
 from urllib.parse import urlencode
 
 from ffd.contexts import check_token, resolve
+from ffd.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
 from ffd.sdk.http1 import Answer, BadAnswer, Event, Http
 from ffd.sdk.json_transport import read_problem
@@ -49,6 +50,7 @@ class Calls:
         self.address = address
         self.project = project
         self._token = token
+        self._tokens = TokenSource(address, token)
         self._target = Target(address)
         self._http: Http | None = None
         self._owner_pid = 0  # the process that owns the connections; a forked child must open new ones
@@ -65,15 +67,23 @@ class Calls:
             headers["FFD-Task-Token"] = check_token(os.environ.get("FFD_TOKEN", ""))
         data = None if body is None else json.dumps(body, ensure_ascii=False).encode()
         delays, deadline_s = delays_s(), time.monotonic() + AWAY_S
+        token, has_new_token = "", False
         while True:
             try:
+                token = await self._tokens.token_async()
                 http = self._open()
+                http.token = token
                 response = await within(CALL_S, http.ask(method, _url(path, query), data, headers))
                 return self._decode_response(response)
             except (asyncio.TimeoutError, OSError, EOFError, BadAnswer) as raised:
                 error = self._handle_connection_error(raised)
             except Unavailable as raised:
                 error = raised
+            except Refusal as raised:
+                if has_new_token or not await self._renew(raised, token):
+                    raise
+                has_new_token = True
+                continue
             delay_s = next(delays)
             if not self._reached or time.monotonic() + delay_s > deadline_s:
                 raise error
@@ -82,11 +92,15 @@ class Calls:
     async def events(self, path: str, **query: Any) -> AsyncGenerator[Event, None]:
         """Yield server-sent events until the stream ends, reconnecting and resuming after a daemon outage."""
         last_id, delays, lost_at_s, has_warned = "", delays_s(), 0.0, False
+        token, renewed_at_s = "", -AWAY_S
         while True:
             try:
-                async for event in self._open().events(
-                    _url(path, query), {"Last-Event-ID": last_id} if last_id else {}
-                ):
+                previous, token = token, await self._tokens.token_async()
+                if token != previous:  # the last stream ended because its token expired, which is not an outage
+                    delays, lost_at_s = delays_s(), 0.0
+                http = self._open()
+                http.token = token
+                async for event in http.events(_url(path, query), {"Last-Event-ID": last_id} if last_id else {}):
                     if isinstance(event, Answer):
                         self._decode_response(event)
                         return
@@ -104,6 +118,11 @@ class Calls:
                 error = self._handle_connection_error(raised)
             except Unavailable as raised:
                 error = raised
+            except Refusal as raised:
+                if time.monotonic() - renewed_at_s < AWAY_S or not await self._renew(raised, token):
+                    raise
+                renewed_at_s = time.monotonic()
+                continue
             if not self._reached:
                 raise error
             lost_at_s = lost_at_s or time.monotonic()
@@ -111,6 +130,10 @@ class Calls:
                 has_warned = True
                 notice(f"{error.message}; retrying until the daemon is available")
             await asyncio.sleep(next(delays))
+
+    async def _renew(self, refusal: Refusal, token: str) -> bool:
+        """Return whether `refusal` rejected the token of a saved login, and there is now a new one to try."""
+        return refusal.code == "unauthenticated" and await asyncio.to_thread(self._tokens.renew, token)
 
     def cut(self) -> None:
         """Abort all connections. The next request opens a new connection."""

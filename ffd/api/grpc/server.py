@@ -28,7 +28,7 @@ from grpclib.protocol import H2Protocol
 from h2.settings import SettingCodes
 
 from ffd.api.access import Access
-from ffd.api.limits import ApiLimits, limit_exceeded
+from ffd.api.limits import ApiLimits, limit_exceeded, single_authorization
 from ffd.api.listen import BoundSocket
 from ffd.api.protocol_sniffer import ProtocolSniffer
 from ffd.api.server_context import ServerContext
@@ -136,7 +136,7 @@ def _time_limit(stream: Stream, limits: ApiLimits) -> Iterator[None]:
 
 
 def _authorization(stream: Stream) -> str:
-    return str(stream.metadata.get("authorization", "")) if stream.metadata else ""
+    return single_authorization(list(map(str, stream.metadata.getall("authorization", ())))) if stream.metadata else ""
 
 
 # ------------------------------------------------------------------------------------------------- grpclib internals

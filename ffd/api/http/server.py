@@ -24,13 +24,13 @@ from weakref import WeakSet
 import anyio
 import msgspec
 from aiohttp import web
-from aiohttp.http_exceptions import HttpProcessingError
+from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
 from ffd.api.http.route import JSON_TYPE, Call, Reply, Route
 from ffd.api.http.routes import DOCUMENT_TYPES, ROUTES
 from ffd.api.http.schemas import Body, Query
 from ffd.api.http.validation import validation_error
-from ffd.api.limits import ApiLimits, limit_exceeded
+from ffd.api.limits import MAX_HEADER_BYTES, ApiLimits, header_too_large, limit_exceeded, single_authorization
 from ffd.api.listen import BoundSocket
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, Unavailable, only_error
@@ -114,6 +114,7 @@ class HttpServer:
     async def _guard(self, request: web.Request, handler: Next) -> web.StreamResponse:
         try:
             self._check_host(request)
+            single_authorization(request.headers.getall("Authorization", ()))
             with self._serving.traffic.call():
                 return await handler(request)
         except FfdError as error:
@@ -194,7 +195,7 @@ class _Connection(web.RequestHandler):
 
     def __init__(self, server: web.Server, connections: WeakSet[_Connection]) -> None:
         options: dict[str, Any] = {"access_log": None, "auto_decompress": False, "keepalive_timeout": IDLE_S}
-        super().__init__(server, loop=asyncio.get_running_loop(), **options)
+        super().__init__(server, loop=asyncio.get_running_loop(), max_field_size=MAX_HEADER_BYTES, **options)
         self._connections = connections
         connections.add(self)
 
@@ -211,8 +212,10 @@ class _Connection(web.RequestHandler):
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
     ) -> web.StreamResponse:
         super().handle_error(request, status, exc, message)  # logs, and raises if the response has already started
-        if status == HTTPStatus.BAD_REQUEST:
-            reason = (message or "").partition("\n")[0].rstrip(":")
+        if isinstance(exc, LineTooLong) and exc.args[1] == MAX_HEADER_BYTES:
+            response = _error_response(header_too_large(), HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+        elif status == HTTPStatus.BAD_REQUEST:
+            reason = re.split("[:\n]", message or "")[0]  # the rest quotes the request, which may contain a token
             response = _error_response(Refusal(f"malformed HTTP/1.1 request: {reason[:200]}"))
         else:
             hint = "please report this bug and include the details from the daemon's log"
@@ -324,8 +327,9 @@ def _response(result: Any) -> web.Response:
     return web.Response(status=reply.status, body=body, headers=headers)
 
 
-def _error_response(error: FfdError) -> web.Response:
+def _error_response(error: FfdError, status: int = 0) -> web.Response:
     details = problem(error)
+    details.status = int(status) or details.status
     headers = {**HEADERS, "Content-Type": PROBLEM_TYPE}
     if details.status == HTTPStatus.UNAUTHORIZED:
         headers["WWW-Authenticate"] = "Bearer"

@@ -1,1 +1,1 @@
-"""Authentication plugins: `local` checks the caller's user ID, and `tokens` checks bearer tokens against a file."""
+"""Authentication plugins: `local` checks user IDs, `tokens` static bearer tokens, and `oidc` single sign-on tokens."""

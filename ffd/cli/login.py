@@ -1,0 +1,136 @@
+"""The `ffd login` and `ffd logout` commands, for daemons with single sign-on."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from typing import TYPE_CHECKING
+
+import click
+
+from ffd import contexts
+from ffd.cli.session import ClientCommand, Session, pass_session, run_async
+from ffd.errors import FfdError, Refusal
+from ffd.view import terminal
+
+if TYPE_CHECKING:
+    from ffd.proto.ffd.v1.login_pb2 import Provider
+
+
+@click.command(cls=ClientCommand)
+@click.argument("daemon", metavar="[ADDR]", default="")
+@click.option(
+    "--device/--browser",
+    default=None,
+    help="Show a code to enter on any device, or open a browser. The default is a browser if there is a display.",
+)
+@click.option("--issuer", metavar="NAME", default="", help="The identity provider to use, if the daemon has several.")
+@click.option(
+    "--port",
+    type=click.IntRange(0, 65_535),
+    default=0,
+    help="The local port for the browser's redirect, if the provider requires a fixed one.",
+)
+@pass_session
+def login(session: Session, daemon: str, device: bool | None, issuer: str, port: int) -> None:
+    """Log in to a daemon with single sign-on.
+
+    ADDR defaults to the configured daemon. The login is saved for this address only, and is refreshed automatically.
+    """
+    from ffd.client.login_flows import LoginFlow, list_providers
+    from ffd.credentials import LoginFile
+    from ffd.protocol.address import parse_address
+
+    address = parse_address(daemon or session.config.address.text)
+    if not (address.is_tls or address.is_loopback):
+        raise Refusal(f"{address} is not encrypted, so others could read your token", hint="use a grpcs:// address")
+    provider = _choose(run_async(lambda: list_providers(address)), issuer, str(address))
+    file = LoginFile(str(address))
+    flow = LoginFlow(file.address, provider)
+    terminal.say(f"logging in to {address} with {provider.issuer}")
+    if device is None:
+        device = flow.has_device_flow and not port and not _has_browser()
+    saved = flow.with_device_code(_show_code) if device else flow.in_browser(_open_browser, port)
+
+    async def whoami() -> tuple[str, bool]:
+        token = contexts.Value(saved.token)
+        async with session.client(session.config._replace(address=contexts.Value(str(address)), token=token)) as client:
+            caller = await client.whoami()
+            return caller.name, bool(caller.projects)
+
+    name, has_role = run_async(whoami)  # a token that the daemon rejects must not replace a working login
+    with file.locked():
+        file.write(saved)
+    terminal.say(f"logged in as {name}")
+    if not has_role:
+        terminal.say("warning: you have no role in any project; send the output of `ffd whoami` to an administrator")
+    if not saved.refresh_token:
+        terminal.say("warning: the provider sent no refresh token, so you must log in again when the token expires")
+    is_configured = LoginFile(session.config.address.text).address == file.address
+    if not is_configured:
+        terminal.say(f"to use this daemon, run `ffd ctx set NAME --address {address}` and `ffd ctx use NAME`")
+    elif session.config.token:
+        terminal.say(f"warning: the token from {session.config.token.origin} is used instead until you remove it")
+
+
+def _choose(providers: list[Provider], name: str, address: str) -> Provider:
+    if not providers:
+        raise Refusal(
+            f"the daemon at {address} does not offer single sign-on",
+            code="unsupported",
+            hint="ask its administrator for a token, or to add an [[oidc.issuers]] entry with a client_id",
+        )
+    matching = [provider for provider in providers if name in ("", provider.name)]
+    if len(matching) != 1:
+        raise click.UsageError(f"pass --issuer with one of: {', '.join(provider.name for provider in providers)}")
+    return matching[0]
+
+
+def _has_browser() -> bool:
+    if os.environ.get("SSH_CONNECTION"):  # the redirect would go to the wrong machine
+        return False
+    return sys.platform == "darwin" or any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY")))
+
+
+def _open_browser(url: str) -> None:
+    import webbrowser
+
+    terminal.say("if no browser opens, visit this URL on this machine, or use `ffd login --device`:")
+    terminal.say(url)
+    threading.Thread(target=webbrowser.open, args=(url,), daemon=True).start()  # some browsers block until they exit
+
+
+def _show_code(url: str, code: str) -> None:
+    terminal.say(f"open {url} on any device, and enter the code {code}")
+
+
+@click.command(cls=ClientCommand)
+@click.argument("daemon", metavar="[ADDR]", default="")
+@pass_session
+def logout(session: Session, daemon: str) -> None:
+    """Delete the saved login for a daemon, and revoke it at the identity provider.
+
+    ADDR defaults to the configured daemon.
+    """
+    from ffd import oauth
+    from ffd.credentials import LoginFile
+
+    file = LoginFile(daemon or session.config.address.text)
+    if not file.path.exists():
+        terminal.say(f"not logged in to {file.address}")
+        return
+    try:
+        with file.locked():
+            try:
+                saved = file.read()
+            finally:
+                file.path.unlink(missing_ok=True)
+        if saved and saved.refresh_token and saved.revocation_endpoint:
+            form = {"token": saved.refresh_token, "token_type_hint": "refresh_token", **saved.client()}
+            oauth.post(saved.revocation_endpoint, form)
+    except FfdError as error:
+        if file.path.exists():
+            raise
+        terminal.say(f"warning: the login was deleted but not revoked: {error.message}")
+    terminal.say(f"logged out of {file.address}")

@@ -1,0 +1,138 @@
+"""Requests to an OpenID Connect provider (the issuer): discovery, key sets and OAuth 2.0 endpoints.
+
+The daemon, `ffd login` and token refresh share this module. It is part of the standalone SDK, so it needs only Python
+3.9. All requests block, use HTTPS unless the issuer is on this machine, and never follow redirects.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import time
+import urllib.request
+from collections.abc import Mapping
+from http.client import HTTPException
+from typing import Any
+from urllib.parse import urlencode, urlsplit
+
+from ffd.errors import Refusal, Unavailable, why_unreachable
+
+TIMEOUT_S = 10.0
+MAX_RESPONSE_BYTES = 1 << 20
+QUOTED_CHARS = 200  # how much of a text from the issuer an error message repeats
+TEMPORARY_ERRORS = ("server_error", "temporarily_unavailable")
+
+
+class OAuthError(Refusal):
+    """An error response from the issuer (RFC 6749, section 5.2).
+
+    Attributes:
+        error: The issuer's error code, such as `invalid_grant`.
+    """
+
+    def __init__(self, response: Mapping[str, Any]) -> None:
+        self.error = printable(response.get("error"))
+        description = printable(response.get("error_description", ""))
+        reason = f"{self.error} ({description})" if description else self.error
+        super().__init__(f"the identity provider refused the request: {reason}", code="unauthenticated")
+
+
+def printable(value: object) -> str:
+    """Shorten untrusted text and replace its control characters, for use in an error message."""
+    return "".join(char if char.isprintable() else " " for char in str(value)[:QUOTED_CHARS])
+
+
+def is_secure(url: object) -> bool:
+    """Return whether `url` is an HTTPS URL, or an HTTP URL on this machine."""
+    if not isinstance(url, str) or not url.isascii() or not url.isprintable() or " " in url:
+        return False
+    try:
+        parts = urlsplit(url)
+        if not parts.hostname or "@" in parts.netloc or parts.port == 0:
+            return False
+    except ValueError:
+        return False
+    return parts.scheme == "https" or (parts.scheme == "http" and _is_loopback(parts.hostname))
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def discover(issuer: str) -> dict[str, Any]:
+    """Fetch the issuer's discovery document, and check that it describes this issuer."""
+    document = get(f"{issuer.rstrip('/')}/.well-known/openid-configuration")
+    if document.get("issuer") != issuer:
+        raise Refusal(
+            f"the identity provider at {issuer} calls itself {printable(document.get('issuer'))}",
+            hint="set `issuer` in [[oidc.issuers]] to exactly the `iss` claim of the provider's tokens",
+        )
+    return document
+
+
+def endpoint(document: Mapping[str, Any], name: str) -> str:
+    """Return the URL `name` from one of the issuer's responses. Raise `Refusal` if it is missing or insecure."""
+    url = document.get(name)
+    if not is_secure(url):
+        raise Refusal(f"the identity provider offers no {name} with an https URL", code="unsupported")
+    return str(url)
+
+
+def get(url: str) -> dict[str, Any]:
+    """Fetch a JSON object. Raise `Unavailable` if that fails."""
+    status, body = _request(url, None)
+    if status != 200 or body is None:
+        raise _bad_response(url, status)
+    return body
+
+
+def post(url: str, form: Mapping[str, str]) -> dict[str, Any]:
+    """Post the non-empty fields of `form` to an OAuth endpoint, and return the response, which may be empty.
+
+    Raises `OAuthError` if the issuer refuses the request, and `Unavailable` if trying again later may help.
+    """
+    status, body = _request(url, urlencode({name: value for name, value in form.items() if value}).encode())
+    if body and body.get("error") and body["error"] not in TEMPORARY_ERRORS and status < 500 and status != 429:
+        raise OAuthError(body)  # providers disagree on the status of these errors
+    if status not in (200, 204):
+        raise _bad_response(url, status)
+    return body or {}
+
+
+def _bad_response(url: str, status: int) -> Unavailable:
+    problem = "a response that is not a JSON object" if status == 200 else f"HTTP status {status}"
+    return Unavailable(f"the identity provider answered {url} with {problem}")
+
+
+def _request(url: str, data: bytes | None) -> tuple[int, dict[str, Any] | None]:
+    """Send a GET request, or a POST request with `data`. Return the status, and the body if it is a JSON object."""
+    if not is_secure(url):
+        raise Refusal(f"the identity provider's URL {printable(url)} does not use https")
+    opener = urllib.request.OpenerDirector()  # without the default handlers for redirects and error statuses
+    opener.add_handler(
+        urllib.request.HTTPSHandler() if url.lower().startswith("https") else urllib.request.HTTPHandler()
+    )
+    if not _is_loopback(urlsplit(url).hostname or ""):
+        opener.add_handler(urllib.request.ProxyHandler())
+    request = urllib.request.Request(url, data, {"Accept": "application/json", "User-Agent": "ffd"})
+    deadline_s, content = time.monotonic() + TIMEOUT_S, b""
+    try:
+        with opener.open(request, timeout=TIMEOUT_S) as response:
+            while chunk := response.read1(1 << 16):
+                content += chunk
+                if len(content) > MAX_RESPONSE_BYTES:
+                    raise Unavailable(f"the response from {url} exceeds MAX_RESPONSE_BYTES = {MAX_RESPONSE_BYTES}")
+                if time.monotonic() > deadline_s:
+                    raise TimeoutError("timed out")
+    except (OSError, HTTPException, UnicodeError) as error:
+        cause = error.reason if isinstance(error, urllib.error.URLError) else error
+        reason = why_unreachable(cause) if isinstance(cause, BaseException) else cause
+        raise Unavailable(f"cannot reach the identity provider at {url}: {printable(reason)}") from None
+    try:
+        body = json.loads(content)
+    except (ValueError, RecursionError):
+        body = None
+    return response.status, body if isinstance(body, dict) else None
