@@ -81,7 +81,13 @@ class ServerContext:
             self.refusals.add("", source, "authenticate", refusal.code)
             raise
         principal, roles_error = await self._with_stored_roles(principal, verb)
-        access = Access(self.engine, principal, self.limits, verb, source, self.refusals, roles_error)
+        checked_s = time.monotonic()
+
+        async def recheck() -> None:
+            if time.monotonic() - checked_s > REAUTH_INTERVAL_S:
+                await self._check_unchanged(principal, verb, authorization, transport)
+
+        access = Access(self.engine, principal, self.limits, verb, source, self.refusals, roles_error, recheck)
         try:
             permit(principal, verb)
         except Refusal as refusal:
@@ -135,19 +141,9 @@ class ServerContext:
         """
 
         async def reauthorize() -> None:
-            expires_at_ms = access.principal.expires_at_ms
             while True:
                 await anyio.sleep(min(REAUTH_INTERVAL_S, max(0, _seconds_left(access.principal))))
-                if _seconds_left(access.principal) < EXPIRY_MARGIN_S:
-                    await anyio.sleep(EXPIRY_MARGIN_S)
-                    raise Unavailable(
-                        "your credentials expired while the stream was open", hint="reconnect to continue"
-                    )
-                current = (await self.access(verb, authorization, transport)).principal
-                if replace(current, name=access.principal.name, expires_at_ms=expires_at_ms) != access.principal:
-                    raise Unavailable(
-                        "your permissions changed while the stream was open", hint="reconnect to continue"
-                    )
+                await self._check_unchanged(access.principal, verb, authorization, transport)
 
         with self.traffic.stream(access.team):
             try:
@@ -157,6 +153,17 @@ class ServerContext:
                     group.cancel_scope.cancel()
             except BaseExceptionGroup as raised:
                 raise only_error(raised) from None
+
+    async def _check_unchanged(
+        self, principal: Principal, verb: str, authorization: str, transport: asyncio.BaseTransport | None
+    ) -> None:
+        """Authenticate the caller of an open request again, and raise an error unless its roles are the same."""
+        if _seconds_left(principal) < EXPIRY_MARGIN_S:
+            await anyio.sleep(EXPIRY_MARGIN_S)
+            raise Unavailable("your credentials expired while the request was open", hint="reconnect to continue")
+        current = (await self.access(verb, authorization, transport)).principal
+        if replace(current, name=principal.name, expires_at_ms=principal.expires_at_ms) != principal:
+            raise Unavailable("your permissions changed while the request was open", hint="reconnect to continue")
 
     async def _peer(self, transport: asyncio.BaseTransport | None) -> str:
         if transport is None:  # the client has already disconnected

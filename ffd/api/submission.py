@@ -97,7 +97,7 @@ class Submitter:
         compiled = await self._compile(submission, access.projects)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(_project_of(submission, compiled.spec))
-        tenant_policy.check(compiled.asked, project, self._capabilities)
+        self._check_policy(access, compiled, project)
         warnings = tuple(render(warning, None, submission.filename) for warning in compiled.warnings) + compiled.lacking
         if compiled.asked.secrets:
             warnings += tuple(await access.engine.secret_warnings(sorted(compiled.asked.secrets)))
@@ -150,7 +150,7 @@ class Submitter:
         owner = await access.project_of(ref, project)
         merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
         compiled = await self._compile(merged, access.projects)
-        tenant_policy.check(compiled.asked, owner, self._capabilities)
+        self._check_policy(access, compiled, owner)
         params = _submitted_params(compiled.spec, submission)
         return Change(compiled.spec, params, number_warnings(compiled.spec, submission.params_text))
 
@@ -160,6 +160,12 @@ class Submitter:
         return SubmitResult(
             answer.workflow, answer.handle, answer.project, answer.duplicate, prepared.warnings + answer.warnings
         )
+
+    def _check_policy(self, access: Access, compiled: _Compiled, project: str) -> None:
+        try:
+            tenant_policy.check(compiled.asked, project, self._capabilities)
+        except Refusal as refusal:
+            raise access.refused(refusal, project) from None
 
     def _check(self, submission: Submission) -> None:
         limits = self._limits

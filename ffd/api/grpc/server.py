@@ -76,6 +76,7 @@ def unary(
                     request = (
                         _requests(stream, serving.limits) if many else await _single_request(stream, serving.limits)
                     )
+                    await access.recheck()
                     reply = await method(self, access, request)
                 await stream.send_message(_message(reply))
                 # Send the trailers while the call is still tracked. During shutdown, the server closes its connections
@@ -102,6 +103,7 @@ def streaming(verb: str) -> Callable[[Callable[[Any, Access, Any, Send], Awaitab
                 access = await serving.access(verb, authorization, _transport(stream))
                 with _time_limit(stream, serving.limits):
                     request = await _single_request(stream, serving.limits)
+                await access.recheck()
                 async with serving.stream(access, verb, authorization, _transport(stream)):
                     await stream.send_initial_metadata()  # tells the client that the stream was accepted
                     await method(self, access, request, lambda reply: stream.send_message(_message(reply)))

@@ -75,11 +75,8 @@ async def _project(call: Call) -> str:
         return access.check_project(requested or DEFAULT_PROJECT)
     project = await access.engine.project_of(access.attempt)
     if requested not in ("", project):
-        raise Refusal(
-            f"a task of project {project} cannot use the blobs of project {requested[:80]!r}",
-            code="forbidden",
-            field="project",
-        )
+        message = f"a task of project {project} cannot use the blobs of project {requested[:80]!r}"
+        raise access.refused(Refusal(message, code="forbidden", field="project"), requested)
     return project
 
 

@@ -105,7 +105,7 @@ def digest(token: str) -> str:
 class _Entry(msgspec.Struct, forbid_unknown_fields=True):
     name: str
     sha256: str
-    projects: tuple[str, ...]
+    projects: tuple[str, ...] | None = None  # required unless there are `roles`
     admin: bool = False
     permissions: tuple[Permission, ...] | None = None
     groups: tuple[str, ...] = ()
@@ -213,6 +213,10 @@ class TokenAuth:
         for entry in entries:
             if not _SHA256.fullmatch(entry.sha256):
                 raise WrongSettings(f"{self._path}: the sha256 of {entry.name!r} is not 64 lower-case hex digits")
+            if entry.projects is None:
+                if not entry.roles:
+                    raise WrongSettings(f"{self._path}: the token {entry.name!r} needs `projects` or `roles`")
+                entry.projects, entry.permissions = (), entry.permissions or ()
             grants = tuple(
                 Grant(project_name(project), role, SOURCE)
                 for project, roles in entry.roles.items()
