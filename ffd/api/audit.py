@@ -18,6 +18,7 @@ import re
 import secrets
 import time
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 
 import msgspec
@@ -26,6 +27,7 @@ from ffd.api.permissions import covers
 from ffd.core import commands
 from ffd.core.handlers.tenants import refuse_path
 from ffd.core.quota.tenant_rules import TENANT_RULES
+from ffd.core.resources import amount_text
 from ffd.plugins.records import Records
 from ffd.protocol.role_shapes import AuditEntry, AuditPage
 
@@ -36,7 +38,8 @@ SCAN_COUNT = 1_000  # records per read when a search has to skip entries
 MAX_SCANS = 50  # rounds of reads per request; the client continues from the returned position
 MAX_TIME_MS = (1 << 64) // 1_000_000 - 1  # the latest time that fits in an ID
 POSITION = re.compile(r"[0-9a-f]{20}")  # an entry's ID
-TOKEN = re.compile(r"ffd_[\w-]{43}|eyJ[\w-]{8,}\.[\w.-]*")  # a user token or a JWT, pasted in place of a name
+SHORT_CHARS = 40  # every token is longer
+TOKEN = re.compile(r"ffd_[\w-]{43}|eyJ[\w-]{8,}\.[\w.-]{28,}")  # a user token or a JWT, pasted in place of a name
 _serial = itertools.count(secrets.randbelow(1 << 16))  # keeps IDs distinct if the clock is coarse
 
 # The action of each command, and the fields that its entry shows. Parameter values, labels, reasons and idempotency
@@ -68,6 +71,10 @@ def describe(command: commands.AnyCommand, target: str) -> tuple[str, str, str]:
         value = getattr(command, name)
         if name == "given":
             options += [f"params={','.join(sorted(value))}"] if value else []
+        elif name == "changes":
+            options += [text for resource, change in value.items() for text in _quota_options(resource, change)]
+        elif name == "weight_millis":
+            options += [] if value is None else [f"weight={value / 1000:g}"]
         elif value != _DEFAULTS[type(command)][name]:
             options.append(f"{name}={value if isinstance(value, str) else msgspec.json.encode(value).decode()}")
     if isinstance(command, commands.Retry) and command.mended is not None:
@@ -77,6 +84,15 @@ def describe(command: commands.AnyCommand, target: str) -> tuple[str, str, str]:
     elif isinstance(command, commands.AnyTenantCommand):
         target = command.tenant or "/"
     return action, target, " ".join(options)
+
+
+def _quota_options(resource: str, change: Mapping[str, int | None] | None) -> list[str]:
+    if change is None:
+        return [f"{resource}=none"]
+    return [
+        f"{resource}.{name}={'none' if amount is None else amount_text(resource, amount).replace(' ', '')}"
+        for name, amount in change.items()
+    ]
 
 
 def new_entry(
@@ -100,16 +116,22 @@ def new_entry(
 
 def _storable(text: str) -> str:
     """Mask tokens, replace what is not valid Unicode, and truncate."""
+    if len(text) < SHORT_CHARS and text.isascii():
+        return text
     text = TOKEN.sub("***", text[: 2 * TEXT_CHARS]).encode(errors="replace").decode()
     return text if len(text) <= TEXT_CHARS else f"{text[: TEXT_CHARS - 3]}..."
 
 
 def records_of(entry: AuditEntry) -> dict[str, bytes]:
     """Return the records that store an entry."""
-    levels = entry.project.split("/")[:INDEXED_LEVELS] if entry.project else []
-    prefixes = [BY_TIME, _by_user(entry.user), *map(_by_project, itertools.accumulate(levels, "{}/{}".format))]
     value = msgspec.msgpack.encode(msgspec.structs.astuple(entry)[1:])
-    return {prefix + entry.id: value for prefix in prefixes}
+    return {prefix + entry.id: value for prefix in _prefixes(entry.user, entry.project)}
+
+
+@lru_cache(maxsize=1_024)
+def _prefixes(user: str, project: str) -> tuple[str, ...]:
+    levels = project.split("/")[:INDEXED_LEVELS] if project else []
+    return (BY_TIME, _by_user(user), *map(_by_project, itertools.accumulate(levels, "{}/{}".format)))
 
 
 def _by_user(user: str) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import cached_property
 
 import msgspec
@@ -22,6 +23,10 @@ from ffd.protocol.role_shapes import RoleBinding
 from ffd.protocol.shapes import Caller
 
 
+async def _always_valid() -> None:
+    """Accept a caller that has no credentials to check again."""
+
+
 class RequestContext(msgspec.Struct, frozen=True, dict=True):
     """The caller and the operation of one request.
 
@@ -32,6 +37,8 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         refusals: Records refused requests.
         roles_error: Why the caller's stored roles could not be read. It is raised in place of a refusal, because those
             roles might have allowed the request.
+        recheck: Raises an error if the caller was authenticated a while ago and its roles have changed since. A client
+            can start a request and then delay the rest of it.
     """
 
     engine: Engine
@@ -41,6 +48,7 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
     source: str = ""
     refusals: RefusalLog | None = None
     roles_error: Unavailable | None = None
+    recheck: Callable[[], Awaitable[None]] = _always_valid
 
     # ------------------------------------------------------------------------------------- what the caller can see
 
@@ -149,20 +157,21 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         `target` is the handle of the workflow that the command changes. A repeated idempotency key changes nothing, so
         it gets no entry.
         """
-        action, target, detail = audit.describe(command, target)
+        await self.recheck()
+        action, changed, detail = audit.describe(command, target)
 
         def with_entry(answer: Answer | FfdError | None) -> Changes:
             changes = attachment(answer) if attachment else {}
             if answer is None or isinstance(answer, FfdError) or answer.duplicate:
                 return changes
-            name = answer.handle if isinstance(answer, Accepted) else target
+            name = answer.handle if isinstance(answer, Accepted) else changed
             entry = audit.new_entry(self.principal.name, self.source, action, command.project, name, detail)
             return {**changes, **audit.records_of(entry)}
 
         try:
             return await self.engine.ask(command, with_entry)
         except Refusal as refusal:
-            if self.refusals is not None:
+            if self.refusals is not None:  # a rejected node or tenant name could be any text, so omit `changed`
                 self.refusals.add(self.principal.name, self.source, action, refusal.code, command.project, target)
             raise
 
@@ -171,6 +180,7 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
 
         `target` and `detail` may contain names, but never a value or free text, which could be a secret.
         """
+        await self.recheck()
         entry = audit.new_entry(self.principal.name, self.source, self.verb, project, target, detail)
         await self.engine.records().write({**changes, **audit.records_of(entry)})
 
@@ -179,7 +189,10 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
         if self.roles_error is not None and not holds(self.principal, "admin"):
             return self.roles_error
         if self.refusals is not None:
-            self.refusals.add(self.principal.name, self.source, self.verb, refusal.code, project, target)
+            # Tasks share one name, or a large fan-out could use up the entries of all users.
+            name = self.principal.name
+            user, target = (name, target) if self.principal.kind == "user" else ("(task)", name)
+            self.refusals.add(user, self.source, self.verb, refusal.code, project, target)
         return refusal
 
 

@@ -80,7 +80,7 @@ def ls(session: Session, subject: str, form: str) -> None:
 
     The list includes inherited roles and those from the daemon's settings.
     """
-    roles = session.call(lambda client: client.roles(session.config.project.text, subject=subject))
+    roles = session.read(lambda client: client.roles(session.config.project.text, subject=subject))
     columns = [
         Column("PROJECT", lambda binding: binding.project),
         Column("SUBJECT", lambda binding: binding.subject),
@@ -154,7 +154,7 @@ def audit(session: Session, user: str, since: int, until: int | None, limit: int
                 entries.append(entry)
         return entries
 
-    entries = session.call(read)
+    entries = session.read(read)
     output.emit_list(entries[: limit or None], AUDIT_COLUMNS, form, lambda entry: entry.id, "no matching entries")
     if len(entries) > limit > 0:
         terminal.say(f"showing the newest {limit} entries; use --limit to see more")

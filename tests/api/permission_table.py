@@ -90,5 +90,6 @@ CASES = {
     "get_checkpoint": Case(DAEMON),
     "progress": Case(DAEMON, fails="invalid"),
     "heartbeat": Case(DAEMON),
+    "report_phase": Case(DAEMON, fails="invalid"),
     "barrier": Case(DAEMON, {"name": "b"}),
 }
