@@ -80,6 +80,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "tenant_metrics": "read",
     "snapshot": "admin",
     "stop": "admin",
+    "read_artifact": "read",
     "read_blob": "read",
     "write_blob": "write",
     "inputs": "task",

@@ -95,6 +95,11 @@ class Engine(Protocol):
     logs: LogStore
     blobs: BlobStore
 
+    @property
+    def runs_dir(self) -> str:
+        """The directory in which the local runtime keeps a directory for each workflow."""
+        ...
+
     def records(self) -> Records:
         """Return the records of the current leader term. Call this for each request instead of keeping the result."""
         ...

@@ -24,6 +24,7 @@ import click
 
 from ffd.cli import embedded, exit_codes, output
 from ffd.cli.daemon import settings_of
+from ffd.cli.doctor_blobs import check_blobs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session, run_async
 from ffd.contexts import Config, Value
@@ -77,7 +78,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
             *_check_issuers(settings),
             *_check_plugins(settings, _fetch_projects(session, daemon_config)),
         ]
-        findings += _check_store(settings)
+        findings += [*_check_store(settings), *check_blobs(settings)]
     findings.append(_check_daemon(session, daemon_config, has_settings=settings is not None))
     columns = [
         Column("CHECK", lambda finding: finding.check),

@@ -58,6 +58,8 @@ GIL_SWITCH_INTERVAL_S = 0.0005
 # 96 ms each.
 GC_THRESHOLD = (10_000, 5, 1_000)
 SHUTDOWN = (signal.SIGTERM, signal.SIGINT)
+UNSHARED_BLOBS = "the store is shared but blobs are not, so a failover loses code snapshots and stored artifacts"
+UNSHARED_BLOBS_HINT = "set blobs.url to a bucket, or to a directory that all head nodes mount"
 Change = Callable[[Dependencies], Awaitable[Dependencies]]
 
 
@@ -251,6 +253,8 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
     store = await _open_store(settings, stack, clock, log)
     capabilities = _capabilities(settings)  # reject an unknown runtime at startup instead of at the first election
     check_shared_store(settings, store, capabilities)
+    if has_unshared_blobs(settings, store, capabilities):
+        log.warning(UNSHARED_BLOBS, hint=UNSHARED_BLOBS_HINT)
     logs_args = {
         **_plugin_args(settings, capabilities.logs),
         "is_apart": _has_unshared_logs(settings, store, capabilities),
@@ -357,6 +361,11 @@ def check_shared_store(settings: Settings, store: Store, capabilities: Capabilit
             hint="choose another runtime or store; if all daemons share this machine and one state directory,"
             " you can set local.allow_shared_store instead",
         )
+
+
+def has_unshared_blobs(settings: Settings, store: Store, capabilities: Capabilities) -> bool:
+    """Return whether daemons on several machines may share the store while each keeps blobs on its own disk."""
+    return optional.is_shared(store) and not capabilities.is_of_one_machine and not settings.of_plugin("blobs").url
 
 
 def _has_unshared_logs(settings: Settings, store: Store, capabilities: Capabilities) -> bool:

@@ -62,6 +62,7 @@ from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
+from ffd.protocol.address import default_state_dir
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 T = TypeVar("T")
@@ -125,6 +126,10 @@ class DaemonEngine:
 
     def records(self) -> Records:
         return self.require_leader().records
+
+    @property
+    def runs_dir(self) -> str:
+        return os.path.abspath(f"{self._deps.settings.daemon.state_dir or default_state_dir()}/runs")
 
     def project_blobs(self) -> StoredProjectBlobs:
         return self.require_leader().blobs

@@ -22,6 +22,7 @@ from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.state.apply import State
 from ffd.daemon import recovery
 from ffd.daemon.artifact_checks import ArtifactChecker
+from ffd.daemon.blob_collector import BlobCollector
 from ffd.daemon.commits import Commits
 from ffd.daemon.controller import Controller
 from ffd.daemon.demand import Demand
@@ -208,6 +209,7 @@ class LeaderTerm:
         self.reads = Reads(state, self.commits, store, limits)
         self.records = StoredRecords(store, self.inbox)
         self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
+        self.blob_collector = BlobCollector(parts, state, self.commits, self.records, self.blobs)
         series_count = parts.settings.telemetry.task_series_count
         self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count)
         self.publisher = Publisher(store, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics)
@@ -220,6 +222,7 @@ class LeaderTerm:
             ("watcher", self.files_check.run),
             ("timers", self.timers.fire_all),
             ("timers", self.timers.fire_idle),
+            ("blob collector", self.blob_collector.run),
             *[("launcher", work) for work in self.launcher.tasks()],
             *[("artifacts", work) for work in self._artifact_checker.tasks()],
         ]
@@ -301,6 +304,7 @@ class LeaderTerm:
         self._refresh_demand()
         if batch is not None:
             self.records.committed(batch.rows.meta)
+            self.blob_collector.committed(batch.rows)
             self.names.learn(batch.listings)
             self.reads.invalidate(batch.listings)
             self.publisher.publish(batch)

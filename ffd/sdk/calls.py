@@ -24,6 +24,7 @@ from urllib.parse import urlencode
 from ffd.contexts import check_token, resolve
 from ffd.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
+from ffd.sdk.blob_client import BlobClient
 from ffd.sdk.http1 import Answer, BadAnswer, Event, Http
 from ffd.sdk.json_transport import read_problem
 from ffd.sdk.lines import notice
@@ -134,6 +135,10 @@ class Calls:
     async def _renew(self, refusal: Refusal, token: str) -> bool:
         """Return whether `refusal` rejected the token of a saved login, and there is now a new one to try."""
         return refusal.code == "unauthenticated" and await asyncio.to_thread(self._tokens.renew, token)
+
+    def blobs(self, project: str) -> BlobClient:
+        """Create a client for a project's blobs, with this client's address and token."""
+        return BlobClient(self.address, self._token, project)
 
     def cut(self) -> None:
         """Abort all connections. The next request opens a new connection."""

@@ -80,6 +80,7 @@ CASES = {
     "leader": Case(DAEMON),
     "metrics": Case(DAEMON),
     "tenant_metrics": Case(DAEMON),
+    "read_artifact": Case(WORKFLOW, {"name": "model"}, fails="not_found"),
     "read_blob": Case(PROJECT, {"sha256": "0" * 64}, fails="unsupported"),
     "write_blob": Case(PROJECT, {"sha256": "0" * 64}, fails="unsupported"),
     "snapshot": Case(DAEMON),

@@ -458,7 +458,7 @@ async def test_responses_match_the_openapi_schema(tmp_path: Path) -> None:
         for path, methods in openapi["paths"].items():
             for method, operation in methods.items():
                 content = operation["responses"].get("200", {}).get("content", {})
-                if method != "get" or "application/json" not in content:
+                if method != "get" or "application/json" not in content or "/artifact/" in path:  # needs real files
                     continue
                 url = path.replace("{id}", "team" if "tenants" in path else "a.1").replace("{task}", "t")
                 body = await api.request("GET", url + _required_query(path), headers=token if "/task/" in path else {})

@@ -17,6 +17,7 @@ import msgspec
 from ffd.api import logs
 from ffd.api.access import Change
 from ffd.api.http import schemas as shapes
+from ffd.api.http.artifact_routes import ARTIFACT_ROUTES
 from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
 from ffd.api.http.role_routes import ROLE_ROUTES
@@ -404,6 +405,7 @@ ROUTES: tuple[Route, ...] = (
     *CLUSTER_ROUTES,
     *TENANT_ROUTES,
     *BLOB_ROUTES,
+    *ARTIFACT_ROUTES,
     *ROLE_ROUTES,
     *TASK_ROUTES,
     Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),
