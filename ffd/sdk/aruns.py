@@ -9,7 +9,9 @@ This module mirrors `ffd.sdk.runs`, except that properties which query the daemo
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Mapping
+from pathlib import Path
 from typing import Any
 
 from ffd.sdk import run_calls
@@ -184,6 +186,10 @@ class Task:
     async def why(self) -> str:
         """Return a human-readable explanation of why the task is waiting or why it ended."""
         return await join(self._calls.why(self.name, self.item))
+
+    async def download(self, name: str, destination: str | os.PathLike[str] = ".", *, overwrite: bool = False) -> Path:
+        """Download the artifact `name`, and return its path. See `ffd.Task.download` for the arguments."""
+        return Path(await join(self._calls.download(self.name, self.item, name, destination, overwrite)))
 
     async def approve(self, reason: str = "") -> None:
         """Approve a task that is waiting for manual approval, so that it can start."""

@@ -13,7 +13,7 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
@@ -77,7 +77,7 @@ class BlobClient:
 
     def has(self, digest: str) -> bool:
         """Return whether the project has a blob. The daemon then keeps it for at least a day."""
-        return self._request("HEAD", digest).status == 200
+        return self._request("HEAD", _route(digest), {}).status == 200
 
     def put(self, data: bytes, *, is_manifest: bool = False) -> str:
         """Upload a blob unless the project already has it, and return its digest."""
@@ -86,7 +86,7 @@ class BlobClient:
             raise Refusal(message, code="limit")
         digest = hashlib.sha256(data).hexdigest()
         if is_manifest or not self.has(digest):
-            self._request("PUT", digest, data, is_manifest)
+            self._request("PUT", _route(digest), {"manifest": "true"} if is_manifest else {}, data)
             with self._lock:
                 self.sent_bytes += len(data)
         return digest
@@ -94,7 +94,7 @@ class BlobClient:
     def get(self, digest: str) -> bytes:
         """Download a blob and verify its digest."""
         for _ in range(2):  # the first copy may have been damaged in transit
-            data = self._request("GET", digest).body
+            data = self._request("GET", _route(digest), {}).body
             if hashlib.sha256(data).hexdigest() == digest:
                 return data
         raise Refusal(
@@ -103,13 +103,16 @@ class BlobClient:
             hint="ask the operator to restore or delete it, and then upload it or run the task that made it again",
         )
 
-    def _request(self, method: str, digest: str, body: bytes | None = None, is_manifest: bool = False) -> _Response:
+    def fetch(self, route: str, query: Mapping[str, str]) -> bytes:
+        """Return the body of another GET route, with the same retries as for a blob."""
+        return self._request("GET", route, query).body
+
+    def _request(self, method: str, route: str, query: Mapping[str, str], body: bytes | None = None) -> _Response:
         """Send a request until it succeeds, is refused, or has been retried for too long."""
-        check_digest(digest)
         delays, failed_at_s = delays_s(), None
         while True:
             try:
-                return self._try(method, digest, body, is_manifest)
+                return self._try(method, route, query, body)
             except Unavailable as error:
                 now_s, delay_s = time.monotonic(), next(delays)
                 failed_at_s = now_s if failed_at_s is None else failed_at_s
@@ -121,23 +124,19 @@ class BlobClient:
                     notice(f"{error.message}; retrying the transfer")
                 time.sleep(delay_s)
 
-    def _try(self, method: str, digest: str, body: bytes | None, is_manifest: bool) -> _Response:
-        query = {"project": self.project}
-        if is_manifest:
-            query["manifest"] = "true"
-        if method == "GET" and not self._may_redirect:
-            query["redirect"] = "false"
-        path = f"/api/v1/blobs/{digest}?{urlencode(query)}"
+    def _try(self, method: str, route: str, query: Mapping[str, str], body: bytes | None) -> _Response:
+        may_redirect = self._may_redirect or method != "GET"
+        path = f"{route}?{urlencode({'project': self.project, **query})}" + ("" if may_redirect else "&redirect=false")
         response = self._ask_daemon(method, path, body)
         if method == "HEAD" and response.status not in (200, 404):  # only a GET response has the error's details
             response = self._ask_daemon("GET", f"{path}&redirect=false", None)
-        if response.status == 307 and self._may_redirect:
+        if response.status == 307 and may_redirect:
             with suppress(*_CONNECTION_ERRORS, ValueError):
                 url = urlsplit(response.location)  # the URL carries its own signature, so no token is sent
                 response = exchange(f"{url.scheme}://{url.netloc}", "GET", f"{url.path}?{url.query}", None, "")
             if response.status != 200:  # a network policy may keep tasks away from the object store
                 self._may_redirect = False
-                return self._try(method, digest, body, is_manifest)
+                return self._try(method, route, query, body)
         if response.status < 300 or (method, response.status) == ("HEAD", 404):
             return response
         raise self._error_of(response)
@@ -159,7 +158,7 @@ class BlobClient:
             problem.update(json.loads(response.body))
         code, message, hint = problem["code"], problem["detail"], problem["hint"]
         if hint == "see /openapi.json":
-            return Refusal("this daemon is too old to store blobs", code="unsupported", hint="upgrade the daemon")
+            return Refusal("this daemon is too old to transfer files", code="unsupported", hint="upgrade the daemon")
         if response.status == 413:  # also sent by proxies, without details
             hint = hint or f"allow request bodies of {MAX_BLOB_BYTES >> 20} MiB in the proxy in front of the daemon"
             return Refusal(message, code="limit", hint=hint, field=problem["field"])
@@ -169,6 +168,10 @@ class BlobClient:
         if code in ("storage_full", "plugin", "internal"):  # what to report if waiting does not help
             error.__cause__ = Refusal(message, code=code, hint=hint)
         return error
+
+
+def _route(digest: str) -> str:
+    return f"/api/v1/blobs/{check_digest(digest)}"
 
 
 def exchange(

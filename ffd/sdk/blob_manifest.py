@@ -80,6 +80,14 @@ def decode_manifest(data: bytes) -> Manifest:
     return manifest
 
 
+def check_entries(entries: list[Entry]) -> None:
+    """Raise `Refusal` unless all paths and links stay inside the tree."""
+    try:
+        _check_paths(entries)
+    except (ValueError, LookupError) as error:
+        raise Refusal(f"invalid file list: {str(error)[:300]}") from None
+
+
 def _check_sizes(manifest: Manifest) -> None:
     for digest, size in manifest.chunks:
         if not _DIGEST.fullmatch(digest) or type(size) is not int or not 0 < size <= MAX_BLOB_BYTES:

@@ -96,7 +96,7 @@ def upload(client: Blobs, path: str | os.PathLike[str], progress: Callable[[int,
     it has a special file or a link that leaves the directory.
     """
     root = os.path.realpath(path)
-    with _file_errors("read", root):
+    with file_errors("read", root):
         entries = _scan(root)
         total, hasher, is_plain = sum(entry.size for entry in entries), hashlib.sha256(), entries[0].kind == FILE
 
@@ -109,7 +109,7 @@ def upload(client: Blobs, path: str | os.PathLike[str], progress: Callable[[int,
                 yield data
 
         chunks, done = [], 0
-        for chunk in _in_parallel(lambda data: Chunk(client.put(data), len(data)), contents()):
+        for chunk in in_parallel(lambda data: Chunk(client.put(data), len(data)), contents()):
             chunks.append(chunk)
             done += chunk.size
             if progress is not None:
@@ -126,7 +126,7 @@ def _scan(root: str) -> list[Entry]:
     entries, pending = [], [""]
     while pending:
         relative = pending.pop()
-        path = _join(root, relative)
+        path = os.path.join(root, relative) if relative else root
         status = os.lstat(path)
         if stat.S_ISDIR(status.st_mode):
             entries.append(Entry(relative, DIRECTORY))
@@ -151,7 +151,7 @@ def _read_chunks(root: str, entries: list[Entry]) -> Iterator[bytes]:
     """Yield the concatenated contents of the files, cut into chunks."""
     pieces, room = [], CHUNK_BYTES
     for entry in (entry for entry in entries if entry.size):
-        path, remaining = _join(root, entry.path), entry.size
+        path, remaining = path_of(root, entry), entry.size
         with open(path, "rb") as file:
             modified_ns = os.fstat(file.fileno()).st_mtime_ns
             while remaining and (piece := file.read(min(remaining, room))):
@@ -190,7 +190,7 @@ def download(
     _refuse_existing(path, overwrite)
     data = client.get(digest)
     manifest = decode_manifest(data) if data.startswith(MAGIC) else None
-    with _file_errors("write", path), partial_download(path, digest, overwrite) as root:
+    with file_errors("write", path), partial_download(path, digest, overwrite) as root:
         if manifest is not None:
             _unpack(client, manifest, root, progress or (lambda done, total: None))
         else:
@@ -203,6 +203,7 @@ def download(
 @contextmanager
 def partial_download(destination: str, digest: str, overwrite: bool) -> Iterator[str]:
     """Yield the temporary path of a download, and move it to `destination` if the block succeeds."""
+    _refuse_existing(destination, overwrite)
     parent, name = os.path.split(destination)
     directory = os.path.join(parent, f".{name[:40]}.{digest[:16]}.partial")
     os.makedirs(parent, exist_ok=True)
@@ -238,11 +239,11 @@ def _refuse_existing(path: str, overwrite: bool) -> None:
         )
 
 
-def _unpack(client: Blobs, manifest: Manifest, root: str, progress: Callable[[int, int], None]) -> None:
-    is_resumed, total = os.path.lexists(root), manifest.size
+def create_tree(root: str, entries: list[Entry]) -> None:
+    """Create the directories and empty files of a tree, keeping those that exist."""
     created = set()
-    for entry in manifest.entries:
-        path = _join(root, entry.path)
+    for entry in entries:
+        path = path_of(root, entry)
         if entry.kind == DIRECTORY:
             os.makedirs(path, exist_ok=True)
         elif entry.kind != LINK:
@@ -252,6 +253,11 @@ def _unpack(client: Blobs, manifest: Manifest, root: str, progress: Callable[[in
             if status.st_ino and (status.st_dev, status.st_ino) in created:  # the file system ignores case
                 raise Refusal(f"cannot write {entry.path}: this file system takes it for another file of the directory")
             created.add((status.st_dev, status.st_ino))
+
+
+def _unpack(client: Blobs, manifest: Manifest, root: str, progress: Callable[[int, int], None]) -> None:
+    is_resumed, total = os.path.lexists(root), manifest.size
+    create_tree(root, manifest.entries)
 
     def fetch(work: tuple[Chunk, list[_Span]]) -> int:
         chunk, spans = work
@@ -268,11 +274,11 @@ def _unpack(client: Blobs, manifest: Manifest, root: str, progress: Callable[[in
 
     done = 0
     progress(done, total)
-    for size in _in_parallel(fetch, _spans_by_chunk(manifest, root)):
+    for size in in_parallel(fetch, _spans_by_chunk(manifest, root)):
         done += size
         progress(done, total)
     for entry in manifest.entries:
-        path = _join(root, entry.path)
+        path = path_of(root, entry)
         if entry.kind == LINK and not os.path.islink(path):
             os.symlink(entry.target, path)
         elif is_resumed and entry.kind in (FILE, EXECUTABLE):
@@ -280,7 +286,7 @@ def _unpack(client: Blobs, manifest: Manifest, root: str, progress: Callable[[in
 
 
 def _spans_by_chunk(manifest: Manifest, root: str) -> Iterator[tuple[Chunk, list[_Span]]]:
-    files = deque(_Span(_join(root, entry.path), 0, entry.size) for entry in manifest.entries if entry.size)
+    files = deque(_Span(path_of(root, entry), 0, entry.size) for entry in manifest.entries if entry.size)
     for chunk in manifest.chunks:
         spans, room = [], chunk.size
         while room:
@@ -304,11 +310,11 @@ def _digest_on_disk(spans: list[_Span]) -> str:
 # ----------------------------------------------------------------------------------------------------------- shared
 
 
-def _join(root: str, relative: str) -> str:
-    return os.path.join(root, relative) if relative else root
+def path_of(root: str, entry: Entry) -> str:
+    return os.path.join(root, entry.path) if entry.path else root
 
 
-def _in_parallel(work: Callable[[T], R], inputs: Iterable[T]) -> Iterator[R]:
+def in_parallel(work: Callable[[T], R], inputs: Iterable[T]) -> Iterator[R]:
     """Yield `work(input)` for each input in order, running a few at once.
 
     The threads are daemon threads, so that Ctrl-C does not wait for a request that is being retried.
@@ -333,7 +339,7 @@ def _in_parallel(work: Callable[[T], R], inputs: Iterable[T]) -> Iterator[R]:
 
 
 @contextmanager
-def _file_errors(action: str, path: str) -> Iterator[None]:
+def file_errors(action: str, path: str) -> Iterator[None]:
     try:
         yield
     except OSError as error:

@@ -13,6 +13,7 @@ from typing import Any, Union
 from urllib.parse import quote
 
 from ffd.errors import FfdError, Refusal
+from ffd.sdk.artifact_download import Artifact, download_artifact, find_artifact
 from ffd.sdk.calls import Calls
 from ffd.sdk.lines import clean
 from ffd.sdk.retry import within
@@ -242,6 +243,18 @@ class RunCalls:
                 f"{self.handle}/{task} has several items; select one item to read its progress", hint=hint, field="item"
             )
         return dict((await self.task(task, item or 0, history=True)).get("progress", {}))
+
+    async def download(
+        self, task: str, item: int | None, name: str, destination: str | os.PathLike[str], overwrite: bool
+    ) -> str:
+        """Download an artifact, and return its absolute path."""
+        page, label = await self.task(task, item), f"{self.handle}/{task}" + ("" if item is None else f"[{item}]")
+        if page.get("fanout"):
+            hint = f'use run["{task}"][0].download(...) for the first item'
+            raise Refusal(f"{label} has several items; select one item to download from", hint=hint, field="item")
+        value = find_artifact(label, page["state"], page.get("outputs", {}), name)
+        artifact = Artifact(self.workflow, task, item or 0, name, value)
+        return await download_artifact(self._calls.blobs, artifact, destination, overwrite)
 
     async def log(self, task: str, item: int | None, last_bytes: int) -> str:
         """Concatenate the last `last_bytes` bytes of each replica's log, with headers if there are several logs."""

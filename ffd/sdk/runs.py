@@ -10,7 +10,9 @@ The client also works in notebooks, where an event loop is already running. `ffd
 from __future__ import annotations
 
 import html
+import os
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
 from ffd.errors import FfdError
@@ -273,6 +275,21 @@ class Task:
     def why(self) -> str:
         """Return a human-readable explanation of why the task is waiting or why it ended."""
         return wait(self._calls.why(self.name, self.item))
+
+    def download(self, name: str, destination: str | os.PathLike[str] = ".", *, overwrite: bool = False) -> Path:
+        """Download the artifact `name`, and return its path. Calling this again resumes an interrupted download.
+
+        For a fan-out, select an item first, e.g. `task[1].download("model")`.
+
+        Args:
+            name: The name of the artifact.
+            destination: The path to create. If it is a directory, the artifact is saved in it as `name`.
+            overwrite: Whether to replace an existing file or directory.
+
+        Raises:
+            Refusal: If the path exists, or the artifact is missing, has changed or cannot be served by the daemon.
+        """
+        return Path(wait(self._calls.download(self.name, self.item, name, destination, overwrite)))
 
     def approve(self, reason: str = "") -> None:
         """Approve a task that is waiting for manual approval, so that it can start.

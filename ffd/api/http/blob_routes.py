@@ -44,7 +44,7 @@ async def download(call: Call, request: web.Request, response: web.StreamRespons
     response.content_type, response.content_length = BINARY_TYPE, size
     if request.method == "HEAD":
         return
-    async with _turn(call.serving.downloads):
+    async with transfer_slot(call.serving.downloads):
         try:
             async for piece in blobs.stream(project, digest, size):
                 with anyio.fail_after(STALL_S):
@@ -61,7 +61,7 @@ async def upload(call: Call, request: web.Request, response: web.StreamResponse)
     project, digest, blobs = await _project(call), call.path["sha256"], call.access.engine.project_blobs()
     if request.content_length is None or request.headers.get("Content-Encoding", "identity") != "identity":
         raise Refusal("a blob must be sent uncompressed, with a Content-Length header", field="body")
-    async with _turn(call.serving.uploads):
+    async with transfer_slot(call.serving.uploads):
         await blobs.write(project, digest, request.content_length, _pieces(request))
     if call.query.manifest:
         await blobs.mark_manifest(project, digest)
@@ -81,7 +81,8 @@ async def _project(call: Call) -> str:
 
 
 @asynccontextmanager
-async def _turn(transfers: anyio.Semaphore) -> AsyncIterator[None]:
+async def transfer_slot(transfers: anyio.Semaphore) -> AsyncIterator[None]:
+    """Wait for one of a limited number of slots, which bound the memory that transfers use."""
     with anyio.move_on_after(QUEUE_S) as waiting:
         await transfers.acquire()
     if waiting.cancelled_caught:

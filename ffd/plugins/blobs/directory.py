@@ -16,7 +16,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import TypeVar
 
 import anyio
 
@@ -44,14 +44,13 @@ class DirectoryBlobStore:
     async def put(self, key: str, data: bytes | AsyncIterable[bytes]) -> None:
         path, incoming = self._root / check_key(key), self._root / INCOMING / secrets.token_hex(16)
         try:
-            file = await self._run(self._create, incoming)
-            # If this task is cancelled, a thread may still be writing. The file is closed with its last reference.
+            await self._run(self._create, incoming)
             if isinstance(data, bytes):
-                await self._run(self._append, file, data)
+                await self._run(self._append, incoming, data)
             else:
                 async for piece in data:
-                    await self._run(self._append, file, piece)
-            await self._run(self._publish, file, incoming, path)
+                    await self._run(self._append, incoming, piece)
+            await self._run(self._publish, incoming, path)
         except BaseException:
             with anyio.move_on_after(CLEANUP_S, shield=True), suppress(FfdError):
                 await self._run(incoming.unlink, True)
@@ -92,7 +91,7 @@ class DirectoryBlobStore:
 
     # ------------------------------------------------------------------------------------------- blocking operations
 
-    def _create(self, incoming: Path) -> _IncomingFile:
+    def _create(self, incoming: Path) -> None:
         _make_directory(incoming.parent)
         if time.monotonic() >= self._next_cleanup_s:
             self._next_cleanup_s = time.monotonic() + ABANDONED_S
@@ -100,17 +99,19 @@ class DirectoryBlobStore:
                 with suppress(FileNotFoundError):
                     if time.time() - other.stat().st_mtime > ABANDONED_S:
                         other.unlink()
-        return _IncomingFile(incoming.open("xb"))
+        incoming.touch(exist_ok=False)
 
-    def _append(self, incoming: _IncomingFile, data: bytes) -> None:
+    def _append(self, incoming: Path, data: bytes) -> None:
+        """Append to an incoming file. No file stays open between calls, because a cancelled task cannot close it."""
         usage = shutil.disk_usage(self._root)
         if usage.total and usage.free - len(data) < min(RESERVED_BYTES, usage.total // 10):
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        incoming.file.write(data)
+        with incoming.open("r+b") as file:
+            file.seek(0, os.SEEK_END)
+            file.write(data)
 
-    def _publish(self, written: _IncomingFile, incoming: Path, path: Path) -> None:
-        with written.file as file:
-            file.flush()
+    def _publish(self, incoming: Path, path: Path) -> None:
+        with incoming.open("r+b") as file:
             os.fsync(file)
         while True:
             try:
@@ -146,17 +147,6 @@ class DirectoryBlobStore:
             if not name.startswith("."):  # such as the files that NFS leaves in place of deleted ones
                 info = self._stat(f"{directory}/{name}")
                 yield from self._walk(f"{directory}/{name}") if info is None else (info,)
-
-
-class _IncomingFile:
-    """An open file that is closed when neither the writing task nor its threads refer to it any longer."""
-
-    def __init__(self, file: BinaryIO) -> None:
-        self.file = file
-
-    def __del__(self) -> None:
-        with suppress(OSError):
-            self.file.close()
 
 
 def _read(path: Path, start: int, end: int | None) -> bytes | None:

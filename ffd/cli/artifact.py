@@ -1,0 +1,112 @@
+"""The `ffd artifact` commands, which list and download the files that tasks produced."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ffd.cli import output, refs
+from ffd.cli.output import Column
+from ffd.cli.session import ClientCommand, Session, pass_session
+from ffd.errors import Refusal
+from ffd.sdk.artifact_download import Artifact, artifacts_among, download_artifact, find_artifact
+from ffd.view import terminal
+
+if TYPE_CHECKING:
+    from ffd.client.client import Client
+
+COLUMNS = (
+    Column("TASK", lambda row: row["task"] + ("" if row["item"] is None else f"[{row['item']}]")),
+    Column("NAME", lambda row: row["name"]),
+    Column("SIZE", lambda row: terminal.size(row["size"]) if type(row["size"]) is int else "", right=True),
+    Column("STORED", lambda row: "yes" if row["stored"] else "no"),
+    Column("URI", lambda row: row["uri"]),
+    Column("SHA256", lambda row: str(row["sha256"] or ""), wide=True),
+)
+
+
+@click.group()
+def artifact() -> None:
+    """List and download the artifacts of a workflow."""
+
+
+@artifact.command("ls", cls=ClientCommand)
+@click.argument("target", type=refs.TARGET, metavar="REF[/TASK]")
+@output.output_option
+@pass_session
+def list_artifacts(session: Session, target: refs.Target, form: str) -> None:
+    """List the artifacts of a workflow, a task or one item of a fan-out."""
+
+    async def work(client: Client) -> list[dict[str, Any]]:
+        selected = await refs.find_selected_item(client, target)
+        if selected is not None:
+            return _rows(selected.workflow, selected.task, selected.item, selected.outputs)
+        pinned = target._replace(workflow=str((await client.get(target.workflow)).id))
+        if target.task:
+            tasks = [await refs.find_task(client, target)]
+        else:
+            tasks = [page async for page in client.all_tasks(pinned.workflow)]
+        rows = []
+        for task in tasks:
+            if not task.fanout:
+                rows += _rows(task.workflow, task.name, None, task.outputs)
+            elif task.counts.get("succeeded"):
+                async for page in client.all_items(pinned.workflow, task.name):
+                    rows += _rows(task.workflow, task.name, page.item, page.outputs)
+        return rows
+
+    def name(row: dict[str, Any]) -> str:
+        return f"{row['workflow']}/{COLUMNS[0].text(row)} {row['name']}"
+
+    output.emit_list(session.read(work), COLUMNS, form, name, "no artifacts")
+
+
+def _rows(workflow: str, task: str, item: int | None, outputs: Mapping[str, Any]) -> list[dict[str, Any]]:
+    source = {"workflow": workflow, "task": task, "item": item}
+    return [
+        {**source, "name": name, "size": None, "sha256": None, **value, "stored": value["uri"].startswith("ffd://")}
+        for name, value in artifacts_among(outputs).items()
+    ]
+
+
+@artifact.command("get", cls=ClientCommand)
+@click.argument("target", type=refs.TARGET, metavar="REF/TASK")
+@click.argument("name")
+@click.argument("destination", metavar="[DEST]", default=".")
+@click.option("-f", "--force", is_flag=True, help="Replace an existing file or directory.")
+@pass_session
+def get_artifact(session: Session, target: refs.Target, name: str, destination: str, force: bool) -> None:
+    """Download the artifact NAME, and print its path.
+
+    DEST is the path to create. If it is a directory, such as the default, the artifact is saved in it as NAME. Repeat
+    the command to resume an interrupted download.
+
+    \b
+      ffd artifact get 'sweep/train[1]' model best.bin
+    """
+    if not target.task:
+        hint = f"specify a task, e.g. {target.workflow}/TASK; `ffd artifact ls {target.workflow}` lists them"
+        raise click.BadParameter(hint, param_hint="REF/TASK")
+    if target.attempt:
+        raise click.BadParameter("only an item's successful attempt has artifacts; omit #N", param_hint="REF/TASK")
+
+    async def work(client: Client) -> str:
+        workflow = await client.get(target.workflow)
+        pinned = target._replace(workflow=str(workflow.id))  # a name could resolve to a newer run in the next call
+        item = await refs.find_selected_item(client, pinned)
+        page = item or await refs.find_task(client, pinned)
+        label = refs.format_ref(workflow.handle, target.task, item.item if item else -1)
+        if getattr(page, "fanout", False):
+            raise Refusal(f"{label} has several items", hint=f"select one, e.g. '{label}[0]'")
+        value = find_artifact(label, page.state, page.outputs, name)
+        found = Artifact(workflow.id, target.task, item.item if item else 0, name, value)
+        try:
+            return await download_artifact(session.blobs, found, destination, force)
+        except Refusal as error:
+            if error.field != "destination":
+                raise
+            raise Refusal(error.message, code=error.code, hint="choose another DEST, or pass --force") from None
+
+    output.write(f"{terminal.cell(session.read(work))}\n")

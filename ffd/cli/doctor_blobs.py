@@ -1,0 +1,46 @@
+"""The blob store's check for `ffd doctor`."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ffd.cli.session import run_async
+from ffd.errors import FfdError
+from ffd.plugins.ports import Finding
+
+if TYPE_CHECKING:
+    from ffd.settings import Settings
+
+
+def check_blobs(settings: Settings) -> list[Finding]:
+    """Check that a configured blob store is usable, and that head nodes which share a store have one."""
+    from ffd.daemon.bootstrap import UNSHARED_BLOBS, UNSHARED_BLOBS_HINT, has_unshared_blobs
+    from ffd.plugins import optional, registry
+    from ffd.plugins.blobs import open_blob_store
+
+    daemon, blobs = settings.daemon, settings.of_plugin("blobs")
+    if not blobs.url:
+        with suppress(FfdError):  # another check reports unknown plugins
+            runtime = registry.find("runtime", daemon.runtime)
+            capabilities = optional.capabilities_of(runtime, settings.of_plugin(daemon.runtime))
+            if has_unshared_blobs(settings, registry.find("store", daemon.store), capabilities):
+                return [Finding("blobs", "warn", UNSHARED_BLOBS, UNSHARED_BLOBS_HINT)]
+        return []
+
+    async def probe() -> None:
+        store, name = open_blob_store(blobs, Path(daemon.state_dir)), secrets.token_hex(8)
+        await store.put(f"doctor/{name}", b"ffd")
+        try:
+            await store.get(f"doctor/{name}")
+            _ = [info async for info in store.list("doctor/")]
+        finally:
+            await store.delete(f"doctor/{name}")
+
+    try:
+        run_async(probe)
+    except FfdError as error:
+        return [Finding("blobs", "fail", error.message, error.hint)]
+    return [Finding("blobs", "ok", f"{blobs.url} can be written, read and listed")]

@@ -1,0 +1,53 @@
+"""Test `ffd artifact` after `ffd run`, without a daemon."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from ffd.sdk.artifact_download import ProgressBar
+
+SWEEP = """
+name: sweep
+tasks:
+  train:
+    foreach: [a, b]
+    run: echo ${{ item }} > "$FFD_ARTIFACT_model"
+    artifacts: {model: {path: "$FFD_RUN_DIR/${{ item }}"}}
+"""
+
+
+def ffd(*arguments, input=""):
+    env = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2])}
+    command = [sys.executable, "-W", "error", "-m", "ffd.cli.main", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=False, env=env, input=input, timeout=120)
+
+
+def test_artifacts_are_listed_and_downloaded_without_a_daemon(home):
+    assert ffd("run", "-", input=SWEEP).returncode == 0
+    rows = json.loads(ffd("artifact", "ls", "sweep", "-o", "json").stdout)
+    assert [(row["task"], row["item"], row["name"], row["size"]) for row in rows] == [
+        ("train", 0, "model", 2),
+        ("train", 1, "model", 2),
+    ]
+    Path("model").write_text("mine")
+    refused = ffd("artifact", "get", "sweep/train[1]", "model")
+    assert refused.returncode == 7 and "--force" in refused.stderr and Path("model").read_text() == "mine"
+    forced = ffd("artifact", "get", "sweep/train[1]", "model", "--force")
+    assert (forced.stdout, forced.stderr) == (f"{Path.cwd() / 'model'}\n", "")
+    assert Path("model").read_text() == "b\n"
+
+
+def test_the_progress_bar_is_drawn_and_erased_on_a_terminal(monkeypatch):
+    terminal = io.StringIO()
+    terminal.isatty = lambda: True
+    monkeypatch.setattr(sys, "stderr", terminal)
+    monkeypatch.setenv("TERM", "xterm")
+    bar = ProgressBar("model")
+    bar.update(1 << 30, 2 << 30)
+    bar.close()
+    assert terminal.getvalue() == f"\rmodel [{'=' * 12:24}] 50% 1.0GiB/2.0GiB\x1b[K\r\x1b[K"
