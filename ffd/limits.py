@@ -28,6 +28,7 @@ class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     # API limits
     message_bytes: int = 4 << 20  # size of a gRPC message, or of an HTTP body other than a workflow file
     document_bytes: int = 16 << 20  # size of a submitted workflow file
+    code_bytes: int = 64 << 20  # total size of the files in a code snapshot, before compression
     params_bytes: int = 256 << 10  # total size of a workflow's parameters, encoded as JSON
     name_chars: int = 512  # length of a reference, project name, key, label or other short string
     labels_count: int = 64  # labels per submission

@@ -69,11 +69,15 @@ class Change(msgspec.Struct, frozen=True):
         spec: The compiled form of the updated workflow file, or None to keep the original definition.
         params: The parameter values supplied with the updated file.
         warnings: Warnings about those values, which the preview shows.
+        code, code_commit, file_digests: The code snapshot for the updated file, if any, as in the `Retry` command.
     """
 
     spec: Spec | None = None
     params: dict[str, Any] = {}
     warnings: tuple[str, ...] = ()
+    code: str = ""
+    code_commit: str = ""
+    file_digests: dict[str, str] = {}
 
 
 class Access(RequestContext, frozen=True):
@@ -256,6 +260,12 @@ class Access(RequestContext, frozen=True):
         arguments: dict[str, Any] = {}
         if change is not None:
             arguments |= {"mended": change.spec, "given": change.params, "may_lose": may_lose}
+            if change.code:
+                arguments |= {
+                    "code": change.code,
+                    "code_commit": change.code_commit,
+                    "file_digests": change.file_digests,
+                }
         if task:
             arguments |= {"task": check_name(task, "task", self.limits), "may_lose": may_lose}
         if keep_checkpoints:
@@ -315,7 +325,9 @@ class Access(RequestContext, frozen=True):
     ) -> RetryPage:
         change = change or Change()
         workflow, name = await self.locate(ref, project, to_change=True), check_name(task, "task", self.limits)
-        page = await self.engine.preview_retry(workflow, change.spec, change.params, name, keep_checkpoints)
+        page = await self.engine.preview_retry(
+            workflow, change.spec, change.params, name, keep_checkpoints, change.code, change.file_digests
+        )
         return msgspec.structs.replace(page, warnings=change.warnings + page.warnings)
 
     # ------------------------------------------------------------------------------------------------ events, queue

@@ -251,6 +251,8 @@ class Engine(Protocol):
         given: Mapping[str, Any],
         task: str = "",
         keep_checkpoints: bool = False,
+        code: str = "",
+        file_digests: Mapping[str, str] | None = None,
     ) -> RetryPage:
         """Report which tasks would run again if the user retried the workflow, without changing anything.
 
@@ -260,7 +262,7 @@ class Engine(Protocol):
         Args:
             workflow: The workflow's ID.
             mended: The compiled form of the edited file, or None to keep the original definition.
-            task, keep_checkpoints: As in the `Retry` command.
+            task, keep_checkpoints, code, file_digests: As in the `Retry` command.
             given: The parameter values that the user supplied with the edited file.
         """
         ...

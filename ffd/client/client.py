@@ -12,6 +12,7 @@ from typing import Any, Self, TypeVar
 import msgspec
 
 from ffd.client.cluster_client import ClusterCalls, new_key
+from ffd.client.code_client import with_snapshot
 from ffd.client.connection import Connection
 from ffd.client.live_client import LiveCalls, LivePage
 from ffd.client.role_client import RoleCalls
@@ -49,6 +50,7 @@ __all__ = [
     "Submission",
     "SubmitResult",
     "WatchPage",
+    "with_snapshot",
 ]
 
 ONE_MESSAGE_BYTES = 1 << 20  # larger workflow files are streamed in chunks
@@ -705,4 +707,12 @@ def _is_at_or_before(token: str, other: str) -> bool:
 def _result(reply: pb.SubmitReply) -> SubmitResult:
     accepted = reply.accepted
     warnings, code = tuple(reply.warnings), from_proto(CodeRequest, reply.code) if reply.HasField("code") else None
-    return SubmitResult(accepted.workflow, accepted.handle, accepted.project, accepted.duplicate, warnings, code)
+    return SubmitResult(
+        accepted.workflow,
+        accepted.handle,
+        accepted.project,
+        accepted.duplicate,
+        warnings,
+        code,
+        tuple(reply.python_modules),
+    )

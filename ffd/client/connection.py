@@ -142,6 +142,10 @@ class Connection:
         """
         return RetryBudget(self, math.inf if lasts and self.waits_out_outages else self._timeout_s)
 
+    def credentials(self) -> tuple[str, Callable[[], str]]:
+        """Return the daemon's current address and a function that returns the token, for requests over HTTP."""
+        return str(self._address), self.tokens.token
+
     async def aclose(self) -> None:
         """Close the connection; a later call opens it again."""
         self._close_channel()

@@ -105,6 +105,7 @@ class AttemptPage(Page, frozen=True, kw_only=True):
         state: The item's state while the attempt is active, and the attempt's outcome afterward.
         started_at_ms: When all replicas were running, or 0 if that never happened.
         progress: The last progress and metrics that a finished attempt reported.
+        code: The digest of the code snapshot that the attempt ran, or "".
     """
 
     attempt: int
@@ -115,6 +116,7 @@ class AttemptPage(Page, frozen=True, kw_only=True):
     ended_at_ms: int = 0
     cause: Cause | None = None
     progress: dict[str, Any] = {}
+    code: str = ""
 
 
 class ItemPage(Page, frozen=True, kw_only=True):
@@ -302,6 +304,7 @@ class RetryPage(Page, frozen=True, kw_only=True):
         lost_checkpoints: Unsuccessful tasks that would restart without their checkpoints for the same reasons.
         resumable: The tasks in `lost_checkpoints` that would resume if the retry kept checkpoints.
         warnings: Other consequences, e.g. for approvals.
+        older_code: Tasks that would keep results or checkpoints that an older code snapshot made.
     """
 
     workflow: str
@@ -312,6 +315,7 @@ class RetryPage(Page, frozen=True, kw_only=True):
     lost_checkpoints: tuple[str, ...] = ()
     resumable: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    older_code: tuple[str, ...] = ()
 
 
 MAX_RETRY_PREVIEW_TASKS = 1_000

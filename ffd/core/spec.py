@@ -317,6 +317,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 SEMANTICS_VERSION: Final = 2
+WHOLE_SNAPSHOT: Final = "."  # the entry of `Workflow.file_digests` that covers all files of a code snapshot
 SUBWORKFLOW_SEPARATOR: Final = "__"  # joins the name of a `use` task and a task of its sub-workflow, e.g. train__fit
 
 _EMPTY: dict[str, Any] = {}

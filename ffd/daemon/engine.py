@@ -172,7 +172,10 @@ class DaemonEngine:
             if command.workflow not in term.state.workflows:
                 await term.commits.wait_durable()
                 rows = await self._read_ended(command.workflow)
-                digests = await self._current_file_digests(_row_of(command.workflow, rows), command.mended)
+                row = _row_of(command.workflow, rows)
+                digests = (
+                    command.file_digests if command.code else await self._current_file_digests(row, command.mended)
+                )
                 command = msgspec.structs.replace(command, rows=rows, file_digests=digests)
             answer = await term.inbox.ask(command, attachment)
         assert isinstance(answer, Done)
@@ -193,6 +196,8 @@ class DaemonEngine:
 
         An unreadable file gets an empty digest, so the tasks that list it run again.
         """
+        if row is not None and row.code:
+            return row.file_digests  # a snapshot cannot change
         if row is None or not row.base_dir:
             return {}
         digests: dict[str, str] = {}
@@ -318,6 +323,8 @@ class DaemonEngine:
         given: Mapping[str, Any],
         task: str = "",
         keep_checkpoints: bool = False,
+        code: str = "",
+        file_digests: Mapping[str, str] | None = None,
     ) -> RetryPage:
         reads = self.require_leader().reads
         row = await reads.read(workflow, lambda state: state.workflows[workflow].row)
@@ -325,7 +332,8 @@ class DaemonEngine:
             workflow=workflow,
             mended=mended,
             given=dict(given),
-            file_digests=await self._current_file_digests(row, mended),
+            file_digests=dict(file_digests or {}) if code else await self._current_file_digests(row, mended),
+            code=code,
             task=task,
             keep_checkpoints=keep_checkpoints,
         )

@@ -45,20 +45,23 @@ async def runs(name: str = "", *, state: str = "", limit: int = 100) -> list[Run
     return await connect().runs(name, state=state, limit=limit)
 
 
-def connect(address: str = "", *, token: str = "", project: str = "", no_cache: bool = False) -> Daemon:
+def connect(
+    address: str = "", *, token: str = "", project: str = "", no_cache: bool = False, code: str | os.PathLike[str] = ""
+) -> Daemon:
     """Create an asyncio client for a specific daemon. See `ffd.connect` for the arguments.
 
     The connection is opened on the first request, so call this function without `await`.
     """
-    return Daemon(calls_to(address, token, project), no_cache)
+    return Daemon(calls_to(address, token, project), no_cache, code)
 
 
 class Daemon:
     """An asyncio client for one daemon. Use `ffd.aio.connect` to create it."""
 
-    def __init__(self, calls: Calls, no_cache: bool = False) -> None:
+    def __init__(self, calls: Calls, no_cache: bool = False, code: str | os.PathLike[str] = "") -> None:
         self._calls = calls
         self._no_cache = no_cache
+        self._code = os.path.abspath(code) if code else ""
 
     async def submit(
         self,
@@ -73,7 +76,9 @@ class Daemon:
         """Submit a workflow to this daemon. See `ffd.submit` for the arguments."""
         all_params = {**(params or {}), **more_params}
         return Run(
-            await join(run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache))
+            await join(
+                run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache, self._code)
+            )
         )
 
     async def run(self, ref: str | int) -> Run:

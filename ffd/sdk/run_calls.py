@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Union
 from urllib.parse import quote
@@ -25,6 +26,7 @@ ENDED = ("succeeded", "failed", "cancelled")
 PAGE_COUNT = 1_000
 LOG_BYTES = 1 << 20
 OPTION_DEFAULTS: dict[str, Any] = {"project": "", "priority": None, "labels": {}}  # options that could be params
+_CODE_KEY = re.compile(r"""\bcode["']?\s*:""")  # a workflow without a match has no `code` field
 Page = dict[str, Any]
 Source = Union[str, bytes, "os.PathLike[str]", Mapping[str, Any]]
 
@@ -62,6 +64,7 @@ async def submit(
     priority: int | None,
     labels: Mapping[str, str] | None,
     no_cache: bool = False,
+    code: str = "",
 ) -> RunCalls:
     """Submit a workflow with its sub-workflow files. If it is invalid, raise `Refusal` with all validation errors."""
     text, filename, source_format = read_source(source)
@@ -83,7 +86,15 @@ async def submit(
     for option, default in OPTION_DEFAULTS.items():
         if request[option] != default and option not in params and option in text:
             await _refuse_if_param(calls, request, option)
+    if code or _CODE_KEY.search(text):
+        from ffd.sdk.code_upload import with_snapshot
+
+        request = await with_snapshot(calls, request, code)
     accepted = await calls.ask("POST", WORKFLOWS, request)
+    if accepted.get("warnings") or accepted.get("python_modules"):
+        from ffd.sdk.code_upload import warn_of_missing_code
+
+        warn_of_missing_code(accepted, filename)
     return RunCalls(calls, accepted["workflow"], accepted["handle"])
 
 

@@ -83,7 +83,9 @@ def runs(name: str = "", *, state: str = "", limit: int = 100) -> list[Run]:
     return connect().runs(name, state=state, limit=limit)
 
 
-def connect(address: str = "", *, token: str = "", project: str = "", no_cache: bool = False) -> Daemon:
+def connect(
+    address: str = "", *, token: str = "", project: str = "", no_cache: bool = False, code: str | os.PathLike[str] = ""
+) -> Daemon:
     """Create a client for a specific daemon. The connection is opened on the first request.
 
     The address, token and project default to the values that the `ffd` command would use.
@@ -93,19 +95,21 @@ def connect(address: str = "", *, token: str = "", project: str = "", no_cache: 
         token: A user's authentication token.
         project: The project for looking up workflows, and the default project for submitting them.
         no_cache: If true, workflows submitted through this client run every task instead of using cached results.
+        code: A directory to send with each workflow submitted through this client, in place of the workflow's `code`.
 
     Raises:
         Refusal: If the address or token is malformed.
     """
-    return Daemon(calls_to(address, token, project), no_cache)
+    return Daemon(calls_to(address, token, project), no_cache, code)
 
 
 class Daemon:
     """A client for one daemon. Use `ffd.connect` to create it."""
 
-    def __init__(self, calls: Calls, no_cache: bool = False) -> None:
+    def __init__(self, calls: Calls, no_cache: bool = False, code: str | os.PathLike[str] = "") -> None:
         self._calls = calls
         self._no_cache = no_cache
+        self._code = os.path.abspath(code) if code else ""
 
     def __repr__(self) -> str:
         return f"<ffd daemon at {self._calls.address}>"
@@ -122,7 +126,11 @@ class Daemon:
     ) -> Run:
         """Submit a workflow to this daemon. See `ffd.submit` for the arguments."""
         all_params = {**(params or {}), **more_params}
-        return Run(wait(run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache)))
+        return Run(
+            wait(
+                run_calls.submit(self._calls, source, all_params, project, priority, labels, self._no_cache, self._code)
+            )
+        )
 
     def run(self, ref: str | int) -> Run:
         """Look up an existing workflow on this daemon. See `ffd.run` for the accepted references."""

@@ -397,6 +397,8 @@ class ScriptedEngine:
         given: Mapping[str, Any],
         task: str = "",
         keep_checkpoints: bool = False,
+        code: str = "",
+        file_digests: Mapping[str, str] | None = None,
     ) -> RetryPage:
         names = [task.name for task in mended.tasks] if mended else [page.name for page in self.task_pages[workflow]]
         again = tuple(RetryTaskPage(task=name, state="failed") for name in names)

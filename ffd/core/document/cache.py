@@ -28,6 +28,7 @@ from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
 
 PER_RUN_NAMES = ("run.id", "run.handle")  # Expression variables that differ in every run.
 ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory deleted with the workflow.
+ADD_CODE_HINT = ", or add `code: .` to the workflow"  # Ends the hint of each warning that a snapshot resolves.
 _PROGRAM = re.compile(
     r"(?<![\w./$}~-])((?:\./)?[\w-][\w./-]*\.(?:py|sh|bash|R|jl|pl|lua|js|ipynb|ya?ml|toml|cfg|ini))\b"
 )
@@ -173,7 +174,7 @@ def outputs_read(task: Task, parent: Task) -> list[str]:
 # ------------------------------------------------------------------------------------------------------------- Warnings
 
 
-def check_caches(tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None:
+def check_caches(tasks: Sequence[Task], path: Path, faults: Diagnostics, has_code: bool = False) -> None:
     """Warn about tasks that could reuse a stale cached result or can never get a cache hit."""
     if not any(task.cache is not None for task in tasks):
         return
@@ -199,7 +200,8 @@ def check_caches(tasks: Sequence[Task], path: Path, faults: Diagnostics) -> None
             hint = "write results to a permanent location, or set `cache.key` to the values that determine the result"
             faults.add(task_path, message, hint=hint, key=True, warning=True)
         _check_needs(task, by_name, task_path, faults)
-        _check_files(task, task_path, faults)
+        if task.cache.files or not has_code:  # otherwise, the key covers the whole snapshot
+            _check_files(task, task_path, faults, has_code)
 
 
 def _check_needs(task: Task, tasks: Mapping[str, Task], where: Path, faults: Diagnostics) -> None:
@@ -224,13 +226,13 @@ def warn_of_uncached_dependency(task: Task, need: Need, where: Path, faults: Dia
     faults.add(where, message, hint=hint, key=True, warning=True)
 
 
-def _check_files(task: Task, where: Path, faults: Diagnostics) -> None:
+def _check_files(task: Task, where: Path, faults: Diagnostics, has_code: bool = False) -> None:
     """Warn if the task appears to use local scripts that are missing from `cache.files`.
 
     The task's image and its `files` field are already part of the cache key.
     """
     assert task.cache is not None
-    if task.image:
+    if task.image and not has_code:
         return
     directory = task.workdir if isinstance(task.workdir, str) else ""
     names = [name for name in dict.fromkeys(_programs(task)) if name not in task.files]
@@ -239,6 +241,7 @@ def _check_files(task: Task, where: Path, faults: Diagnostics) -> None:
     if missing:
         message = f"changes to {' and '.join(missing)} will not invalidate this task's cached result"
         hint = f"write cache: {{files: [{', '.join((*task.cache.files, *missing))}]}} and add the scripts' imports"
+        hint += "" if task.cache.files else ADD_CODE_HINT
         faults.add(where, message, hint=hint, key=True, warning=True)
 
 

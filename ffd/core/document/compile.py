@@ -13,7 +13,7 @@ import msgspec
 from msgspec import UNSET
 
 from ffd.core.document.cache import check_caches
-from ffd.core.document.code import read_code
+from ffd.core.document.code import MainCode, check_subworkflow_code, read_code
 from ffd.core.document.cycles import check_cycles
 from ffd.core.document.decoding import read_as, read_document
 from ffd.core.document.defaults import with_defaults
@@ -135,6 +135,7 @@ class _Compiler:
         self.place = place or Place(Library())
         self.budget = budget or Budget(limits)
         self.by_params = False
+        self.main_code: MainCode | None = None
 
     def run(self, default_name: str) -> Compiled:
         """Compile the file and collect its errors. `LimitExceeded` is left to the caller, since it ends all files."""
@@ -191,8 +192,13 @@ class _Compiler:
         check_cycles(final_tasks, self._final_path(raw), self.faults)
         check_joins(tasks, ("tasks",), self.faults)
         check_joins(final_tasks, self._final_path(raw), self.faults)
-        check_caches(tasks, ("tasks",), self.faults)
         check_staging(tasks, final_tasks, self._final_path(raw), self.faults)
+        code = None if raw.code is UNSET else read_code(raw.code, self.faults)
+        if code is not None and self.place.trail:
+            check_subworkflow_code(code, self.place.file, self.main_code, self.faults)
+        elif code is not None:
+            self.main_code = MainCode.of(code, self.place.file)
+        check_caches(tasks, ("tasks",), self.faults, has_code=self.main_code is not None)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
         subworkflow_reader = self._subworkflow_reader(raw, finals, params)
         subworkflows: dict[str, Subworkflow] = {}
@@ -243,6 +249,7 @@ class _Compiler:
             return Compiled(None)  # Parsing failed, and the caller reports the parser's errors.
         faults = Diagnostics(text.locate, self.limits.faults_count)
         compiler = _Compiler(text.mapping, faults, self.limits, text.locate, given, document.place, self.budget)
+        compiler.main_code = self.main_code
         return compiler.run("workflow")
 
     # --- defaults -----------------------------------------------------------------------------------------------------
@@ -348,7 +355,7 @@ class _Compiler:
             ttl_success_ms=success_ms,
             ttl_failure_ms=failure_ms,
             rules=SEMANTICS_VERSION,
-            code=None if raw.code is UNSET else read_code(raw.code, self.faults),
+            code=self.main_code.code if self.main_code else None,
         )
 
     def _name(self, raw: RawDocument, default_name: str) -> str:

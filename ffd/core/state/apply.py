@@ -170,6 +170,8 @@ class State(NodeState):
             ("has_older_code", e.older_code),
         ):
             for name in names:
+                if live.tasks[name].row is WAITING:
+                    live.tasks[name].row = Task()
                 setattr(live.tasks[name].row, flag, True)
                 self._dirty_tasks[(row.id, name)] = live.tasks[name].row
         for name in e.asks:
