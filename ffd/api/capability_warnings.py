@@ -21,11 +21,13 @@ class CapabilityCheck(NamedTuple):
         is_asked: Returns whether a task uses the feature.
         is_there: Returns whether the runtime supports the feature.
         warning: The message to show if the feature is used but not supported.
+        unless_code: Whether a code snapshot makes the feature work on every runtime.
     """
 
     is_asked: Callable[[Task], bool]
     is_there: Callable[[Capabilities], bool]
     warning: str
+    unless_code: bool = False
 
 
 CAPABILITY_CHECKS = (
@@ -38,13 +40,15 @@ CAPABILITY_CHECKS = (
         lambda task: isinstance(task.workdir, str) and task.workdir[:1] not in ("", "/", "$"),
         lambda capabilities: capabilities.has_files,
         "a relative `workdir` refers to a directory in the image: tasks on this daemon cannot access the files "
-        "next to the workflow file",
+        "next to the workflow file unless it has `code`",
+        unless_code=True,
     ),
     CapabilityCheck(
         lambda task: task.cache is not None and bool(task.cache.files),
         lambda capabilities: capabilities.has_files,
-        "tasks with `cache.files` are never cached: this daemon cannot read your local files (for files inside an "
-        "image, the image name is already part of the cache key)",
+        "tasks with `cache.files` are never cached: this daemon cannot read your local files unless the workflow has "
+        "`code` (for files inside an image, the image name is already part of the cache key)",
+        unless_code=True,
     ),
     CapabilityCheck(
         lambda task: task.cache is not None and has_file_artifacts(task),
@@ -92,6 +96,7 @@ CAPABILITY_CHECKS = (
         "gangs with `launcher: mpi` will fail: this daemon supports MPI only on a single node",
     ),
 )
+RESOLVED_BY_CODE = frozenset(check.warning for check in CAPABILITY_CHECKS if check.unless_code)
 
 
 def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ...]:

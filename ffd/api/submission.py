@@ -24,10 +24,13 @@ import anyio.to_thread
 import msgspec
 
 from ffd.api.access import Access, Change
-from ffd.api.capability_warnings import capability_warnings, shared_files_warnings
+from ffd.api.capability_warnings import RESOLVED_BY_CODE, capability_warnings, shared_files_warnings
+from ffd.api.code_snapshots import SnapshotReader, check_code_fields, code_request, missing_snapshot_error
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
+from ffd.api.local_files import LocalFiles, local_files
 from ffd.core.commands import Accepted, Submit
 from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params
+from ffd.core.document.cache import ADD_CODE_HINT
 from ffd.core.document.params import number_warnings
 from ffd.core.spec import Spec
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
@@ -35,7 +38,7 @@ from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import Capabilities
 from ffd.protocol.problem import DocumentRefusal
-from ffd.protocol.shapes import Submission, SubmitResult
+from ffd.protocol.shapes import PENDING_CODE, Submission, SubmitResult
 from ffd.source import compile_source, compile_worker
 
 _EXPANDS = re.compile(rb"""\buse["']?\s*:|[\s\[{,]&\w|^\xff\xfe|^\xfe\xff""")  # `use`, a YAML anchor or UTF-16
@@ -43,7 +46,13 @@ DEFAULT_PROJECT = "default"
 STORED_BYTES = DocumentLimits().stored_bytes
 SMALL_SPEC_BYTES = 32 << 10  # a larger spec is always submitted with its encoded form, so that its size is known
 FORMATS = ("auto", "yaml", "json")
-NO_BASE_DIR_WARNING = "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files"
+NO_BASE_DIR_WARNING = (
+    "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files; "
+    "add `code: .` to send them"
+)
+SAME_CODE_WARNING = (
+    "the updated file has no `code`, so the workflow keeps its code snapshot; to send your edits, use --code"
+)
 
 
 class _Compiled(msgspec.Struct, frozen=True):
@@ -57,6 +66,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     asked: tenant_policy.RequestedResources  # resources that the project needs permission to use
     cache_files: tuple[str, ...]
     shared_dir_warnings: tuple[str, ...]  # apply only if tasks run in the submit directory
+    local_files: LocalFiles  # applies only if tasks have neither the submit directory nor a snapshot
     row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
 
 
@@ -74,6 +84,7 @@ class Submitter:
             is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)
         }
         self._team_locks: WeakValueDictionary[tuple[bool, tuple[str, ...]], anyio.Lock] = WeakValueDictionary()
+        self._snapshots = SnapshotReader(limits)
         self._cached_bytes = 0
         self._compiled: OrderedDict[tuple[str, ...], _Compiled] = OrderedDict()
 
@@ -98,21 +109,32 @@ class Submitter:
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(_project_of(submission, compiled.spec))
         self._check_policy(access, compiled, project)
-        warnings = tuple(render(warning, None, submission.filename) for warning in compiled.warnings) + compiled.lacking
+        has_code = bool(submission.code) or compiled.spec.code is not None
+        if has_code and not submission.code and not submission.dry_run:
+            raise missing_snapshot_error()
+        base_dir = submission.base_dir if self._capabilities.has_files and not has_code else ""
+        faults = [fault for fault in compiled.warnings if not (has_code and fault.hint.endswith(ADD_CODE_HINT))]
+        warnings = tuple(render(fault, None, submission.filename) for fault in faults)
+        warnings += tuple(warning for warning in compiled.lacking if not (has_code and warning in RESOLVED_BY_CODE))
         if compiled.asked.secrets:
             warnings += tuple(await access.engine.secret_warnings(sorted(compiled.asked.secrets)))
         warnings += number_warnings(compiled.spec, submission.params_text)
-        has_files = self._capabilities.has_files
-        if has_files and submission.base_dir:
+        digests: dict[str, str] = {}
+        modules: tuple[str, ...] = ()
+        if submission.code not in ("", PENDING_CODE):
+            digests = await self._snapshots.digests(access.engine, project, submission.code, compiled.cache_files)
+        elif base_dir:
             warnings += compiled.shared_dir_warnings
-        digests = {}
-        if compiled.cache_files and has_files and submission.base_dir:
-            digests = await access.engine.file_digests(submission.base_dir, compiled.cache_files)
-        elif compiled.cache_files and has_files:
-            warnings += (NO_BASE_DIR_WARNING,)
-        result = SubmitResult(0, "", project, warnings=warnings)
+            if compiled.cache_files:
+                digests = await access.engine.file_digests(base_dir, compiled.cache_files)
+        elif not has_code:
+            warnings, modules = warnings + compiled.local_files.warnings, compiled.local_files.modules
+            if compiled.cache_files and self._capabilities.has_files:
+                warnings += (NO_BASE_DIR_WARNING,)
+        result = SubmitResult(0, "", project, warnings=warnings, python_modules=modules)
         if submission.dry_run:
-            return result, None
+            code = code_request(compiled.spec, self._limits) if has_code else None
+            return msgspec.structs.replace(result, code=code), None
         command = Submit(
             by=access.principal.name,
             project=project,
@@ -122,7 +144,7 @@ class Submitter:
             spec_digest=compiled.spec_digest,
             params=params,
             priority=submission.priority,
-            base_dir=submission.base_dir if has_files and not submission.code else "",
+            base_dir=base_dir,
             code=submission.code,
             code_commit=submission.code_commit,
             no_cache=submission.no_cache,
@@ -152,14 +174,20 @@ class Submitter:
         compiled = await self._compile(merged, access.projects)
         self._check_policy(access, compiled, owner)
         params = _submitted_params(compiled.spec, submission)
-        return Change(compiled.spec, params, number_warnings(compiled.spec, submission.params_text))
+        warnings = number_warnings(compiled.spec, submission.params_text)
+        code, commit = submission.code, submission.code_commit
+        if not code and compiled.spec.code is not None:
+            raise missing_snapshot_error()
+        if not code and (page := await access.workflow(ref, project)).code:
+            code, commit, warnings = page.code, page.code_commit, (*warnings, SAME_CODE_WARNING)
+        digests = await self._snapshots.digests(access.engine, owner, code, compiled.cache_files) if code else {}
+        return Change(compiled.spec, params, warnings, code, commit, digests)
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
         answer = await access.ask(command)
         assert isinstance(answer, Accepted)
-        return SubmitResult(
-            answer.workflow, answer.handle, answer.project, answer.duplicate, prepared.warnings + answer.warnings
-        )
+        warnings, modules = prepared.warnings + answer.warnings, prepared.python_modules
+        return SubmitResult(answer.workflow, answer.handle, answer.project, answer.duplicate, warnings, None, modules)
 
     def _check_policy(self, access: Access, compiled: _Compiled, project: str) -> None:
         try:
@@ -186,6 +214,7 @@ class Submitter:
         for name, value in submission.labels.items():
             check_name(name, "labels", limits)
             check_name(value, "labels", limits)
+        check_code_fields(submission)
         check_name(submission.key, "key", limits)
         check_name(submission.filename, "filename", limits)
         for path in submission.documents:
@@ -409,6 +438,7 @@ def _compile(
         tenant_policy.requested_resources(spec),
         cache_file_paths(spec),
         shared_files_warnings(spec),
+        local_files(spec, capabilities.runs_images),
         row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
     )
 
@@ -436,7 +466,7 @@ def _payload_digest(submission: Submission, source_digest: str, project: str) ->
         submission.format,
         project,
         submission.priority,
-        submission.base_dir,
+        submission.code or submission.base_dir,
         submission.params,
         submission.params_text,
         submission.labels,

@@ -17,6 +17,7 @@ from ffd.cli.progress import Follower, make_view
 from ffd.cli.run import PRETEND, Run, pretend_usage_error
 from ffd.cli.session import KEY, ClientCommand, Session, pass_session, run_async
 from ffd.cli.source import STDIN, Source, parse_params, read_source, report_rejection
+from ffd.cli.submit import CODE, may_have_code, report_snapshot
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
 
@@ -42,8 +43,11 @@ if TYPE_CHECKING:
     metavar="NAME=VALUE",
     help="Set a parameter of the workflow file given by --with. Can be repeated.",
 )
+@CODE
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would run again.")
-@click.option("--yes", is_flag=True, help="Do not ask before discarding successful results or checkpoints.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask before discarding results or checkpoints, or keeping those of older code."
+)
 @click.option(
     "--keep-checkpoints",
     is_flag=True,
@@ -62,6 +66,7 @@ def retry(
     pretend: str,
     key: str,
     keep_checkpoints: bool = False,
+    code_dir: str = "",
 ) -> int:
     """Rerun failed or cancelled tasks and their downstream tasks.
 
@@ -73,12 +78,17 @@ def retry(
     Use --with to supply an updated workflow file. Changed tasks and their downstream tasks then run again too, and you
     are asked before their results or checkpoints are discarded.
 
+    A workflow with `code` reruns its original snapshot. --with sends a new one, and asks before it keeps results that
+    the older code made.
+
     If no daemon is running, this command starts a temporary daemon and follows the workflow until it finishes.
     """
     if path is None and pairs:
         raise click.UsageError("-p requires --with")
     if path is None and keep_checkpoints:
         raise click.UsageError("--keep-checkpoints requires --with")
+    if path is None and code_dir:
+        raise click.UsageError("--code requires --with")
     for target in targets:
         if target.item >= 0 or target.attempt or target.rank >= 0:
             task = refs.format_ref(target.workflow, target.task)
@@ -91,7 +101,8 @@ def retry(
     async def retry_one(client: Client, target: refs.Target) -> tuple[Done | None, int]:
         """Retry one workflow. Return the daemon's response (None after a dry run or error) and the exit code."""
         try:
-            return await _retry(client, session, target, document, dry_run, yes, keep_checkpoints, key), exit_codes.OK
+            updated = document and await _with_new_snapshot(client, target, document, source, code_dir)
+            return await _retry(client, session, target, updated, dry_run, yes, keep_checkpoints, key), exit_codes.OK
         except Refusal as refusal:
             if document is not None:
                 return None, report_rejection(refusal, source)
@@ -139,6 +150,24 @@ def _submission(source: Source, pairs: tuple[str, ...]) -> Submission:
     )
 
 
+async def _with_new_snapshot(
+    client: Client, target: refs.Target, document: Submission, source: Source, code_dir: str
+) -> Submission:
+    """Upload the code of an updated workflow file, if it has any, to the project of the workflow to retry."""
+    if not code_dir and not may_have_code(source):
+        return document
+    from ffd.cli.code import code_field
+    from ffd.client.code_client import attach_snapshot
+
+    code = code_field(source)
+    if not code_dir and not code.path:
+        return document
+    page = await client.get(target.workflow)
+    document, snapshot = await attach_snapshot(client, document, code, page.project, code_dir)
+    report_snapshot(snapshot)
+    return document
+
+
 async def _retry(
     client: Client,
     session: Session,
@@ -165,7 +194,7 @@ async def _retry(
         may_ask = not yes and session.may_ask()
         if may_ask and page.resumable and click.confirm("keep the checkpoints and resume from them?", err=True):
             keep_checkpoints, page = True, await preview(keep_checkpoints=True)
-        if may_ask and (page.lost or page.lost_checkpoints):
+        if may_ask and (page.lost or page.lost_checkpoints or (document and page.older_code)):
             yes = click.confirm("continue?", err=True)
     # For a repeated idempotency key, the daemon returns the original response regardless of the workflow's state.
     done = await client.retry(

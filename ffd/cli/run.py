@@ -67,6 +67,7 @@ def run(
     state: str,
     pretend: str,
     progress: str,
+    code_dir: str = "",
 ) -> int:
     """Run a workflow and follow its progress.
 
@@ -85,7 +86,12 @@ def run(
     if logs and progress in ("json", "quiet"):
         raise click.UsageError(f"--logs cannot be combined with --progress {progress}")
     request = WorkflowSubmission(
-        read_source(file), *collect_params(pairs, params_file), priority, secrets.token_hex(16), no_cache=no_cache
+        read_source(file),
+        *collect_params(pairs, params_file),
+        priority,
+        secrets.token_hex(16),
+        no_cache=no_cache,
+        code_dir=code_dir,
     )
     wants_logs = False if progress in ("json", "quiet") else logs
 
@@ -94,11 +100,11 @@ def run(
             result = await request.send(client, session)
         except Refusal as refusal:
             return report_rejection(refusal, request.source)
+        for warning in result.warnings:
+            terminal.say(f"warning: {warning}")
         if detach:
             output.write(terminal.cell(result.handle) + "\n")
             return exit_codes.OK
-        for warning in result.warnings:
-            terminal.say(f"warning: {warning}")
         if progress != "quiet":
             terminal.say(f"{result.handle} submitted to project {result.project}")
         document = "" if file == STDIN else file

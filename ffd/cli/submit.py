@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
@@ -16,8 +17,17 @@ from ffd.view import terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, SubmitResult
+    from ffd.sdk.code_upload import Snapshot
 
 PRIORITY = click.IntRange(0, 1000)
+CODE = click.option(
+    "--code",
+    "code_dir",
+    metavar="DIR",
+    default="",
+    help="Send this directory as the workflow's code, in place of the directory in its `code` field.",
+)
+_CODE_KEY = re.compile(rb"""\bcode["']?\s*:|^\xff\xfe|^\xfe\xff""")  # the key `code`, or UTF-16
 
 
 class WorkflowSubmission(NamedTuple):
@@ -30,29 +40,60 @@ class WorkflowSubmission(NamedTuple):
     key: str = ""  # idempotency key
     dry_run: bool = False
     no_cache: bool = False
+    code_dir: str = ""
 
     async def send(self, client: Client, session: Session) -> SubmitResult:
-        """Submit the workflow. If the file is invalid, raise `DocumentRefusal` with the validation errors."""
+        """Submit the workflow with its code. If the file is invalid, raise `DocumentRefusal` with its errors."""
+        from msgspec.structs import replace
+
+        from ffd.client.client import Submission, with_snapshot
+
         config = session.config
         is_local = config.address.text.startswith("unix:")
-        return await client.submit(
-            self.source.data,
-            filename=self.source.filename,
-            params=self.params,
-            params_text=self.params_text,
-            project=session.flags.get("project", ""),
-            priority=self.priority,
-            key=self.key,
-            base_dir=os.getcwd() if is_local else "",
-            dry_run=self.dry_run,
-            no_cache=self.no_cache,
-            documents=self.source.documents,
-        )
+        options: dict[str, Any] = {
+            "filename": self.source.filename,
+            "params": self.params,
+            "params_text": self.params_text,
+            "project": session.flags.get("project", ""),
+            "priority": self.priority,
+            "key": self.key,
+            "base_dir": os.getcwd() if is_local else "",
+            "dry_run": self.dry_run,
+            "no_cache": self.no_cache,
+            "documents": self.source.documents,
+        }
+        if self.code_dir or may_have_code(self.source):
+            submission, snapshot = await with_snapshot(
+                client, Submission(source=self.source.data, **options), self.code_dir
+            )
+            if snapshot is not None:
+                report_snapshot(snapshot, is_uploaded=not self.dry_run)
+                return await client.submit_one(submission)
+        result = await client.submit(self.source.data, **options)
+        if not result.python_modules:
+            return result
+        from ffd.sdk.code_upload import local_module_warnings
+
+        warnings = local_module_warnings(result.python_modules, self.source.filename)
+        return replace(result, warnings=result.warnings + warnings)
+
+
+def may_have_code(source: Source) -> bool:
+    """Return False if the workflow file has no `code` field, without parsing it."""
+    return _CODE_KEY.search(source.data) is not None
+
+
+def report_snapshot(snapshot: Snapshot, is_uploaded: bool = True) -> None:
+    is_known = is_uploaded and not snapshot.sent_bytes
+    terminal.say(snapshot.describe() + ("; already uploaded" if is_known else ""))
+    for warning in snapshot.warnings:
+        terminal.say(f"warning: {warning}")
 
 
 def params_options(command: Any) -> Any:
-    """Add the parameter, priority and cache options that `ffd run` and `ffd submit` share."""
+    """Add the parameter, priority, code and cache options that `ffd run` and `ffd submit` share."""
     for option in (
+        CODE,
         click.option("--no-cache", is_flag=True, help="Run all tasks, even those that have a cached result."),
         click.option(
             "--priority",
@@ -105,6 +146,7 @@ def submit(
     key: str,
     progress: str,
     form: str,
+    code_dir: str = "",
 ) -> int:
     """Submit workflows without waiting for them to finish.
 
@@ -114,7 +156,10 @@ def submit(
     if key and len(files) > 1:
         raise click.UsageError("--idempotency-key can only be used with a single FILE")
     typed, texts = collect_params(pairs, params_file)
-    requests = [WorkflowSubmission(read_source(path), typed, texts, priority, key, dry_run, no_cache) for path in files]
+    requests = [
+        WorkflowSubmission(read_source(path), typed, texts, priority, key, dry_run, no_cache, code_dir)
+        for path in files
+    ]
 
     async def work(client: Client) -> int:
         results, code = await _send_all(client, session, requests, form)

@@ -36,6 +36,7 @@ def _describe(first: LiveWorkflow, command: Submit) -> str:
         "the workflow definition": row.spec != command.spec_digest,
         "the directory that it is submitted from": row.base_dir != command.base_dir,
         f"the value of {', '.join(params[:10])}": bool(params) and not row.mended,  # a retry can change params
+        "the code snapshot": row.code != command.code and not row.mended,
         "the priority": row.priority != priority,
         "the labels": row.labels != {**spec.labels, **command.labels},
         "the use of the cache": row.no_cache != command.no_cache,

@@ -12,6 +12,8 @@ import msgspec
 from ffd.core.pages import EventPage, PublicEvent
 from ffd.protocol.role_shapes import RoleBinding
 
+PENDING_CODE = "pending"  # as `Submission.code` in a dry run, stands for a snapshot that has not been uploaded
+
 
 class Submission(msgspec.Struct, frozen=True, kw_only=True):
     """A workflow file and the options for submitting it.
@@ -31,7 +33,7 @@ class Submission(msgspec.Struct, frozen=True, kw_only=True):
         labels: Labels to attach to the workflow.
         no_cache: If true, run every task even if it has a cached result.
         documents: The contents of the sub-workflow files, keyed by path.
-        code: The digest of the code snapshot, which must already be a blob in the project (see `client.code`).
+        code: The digest of the code snapshot, which must already be a blob in the project (see `with_snapshot`).
         code_commit: The git commit of the snapshot.
     """
 
@@ -74,7 +76,8 @@ class SubmitResult(msgspec.Struct, frozen=True):
         project: The project that owns the workflow.
         duplicate: Whether this repeated an earlier submission with the same idempotency key, so nothing new started.
         warnings: Problems that did not prevent the submission.
-        code: For a dry run, what the client needs to make a code snapshot.
+        code: For a dry run with code, what the client needs to make a code snapshot.
+        python_modules: The modules that tasks run, if they cannot see the client's files and there is no snapshot.
     """
 
     workflow: int
@@ -83,6 +86,7 @@ class SubmitResult(msgspec.Struct, frozen=True):
     duplicate: bool = False
     warnings: tuple[str, ...] = ()
     code: CodeRequest | None = None
+    python_modules: tuple[str, ...] = ()
 
 
 class Caller(msgspec.Struct, frozen=True):

@@ -26,16 +26,25 @@ EXPANDED_BYTES = 1 << 30  # total size of the files, whatever `limits.code_bytes
 FILES_COUNT = 20_000
 PATH_CHARS = 1_024  # length of a path or of a link's target
 LINK_HOPS_COUNT = 40  # links followed while resolving one path
+LINK_STEPS_COUNT = 1_000_000  # path components that following links may add, in total
 CHUNK_BYTES = 1 << 20
 DOCUMENTS = ".ffd-workflow/"
 WHOLE_TREE = "."
+PENDING = "pending"  # in a dry run, stands for a snapshot that has not been uploaded
 _FILE, _EXECUTABLE, _LINK = stat.S_IFREG | 0o644, stat.S_IFREG | 0o755, stat.S_IFLNK | 0o777
 _UNIX = 3  # the zip format's code for entries that have Unix modes
-_ZIP_ERRORS = (zipfile.BadZipFile, zlib.error, EOFError, NotImplementedError, RuntimeError, ValueError, OverflowError)
+_ZIP_ERRORS = (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, ValueError, OverflowError)
+
+
+class ArchiveTooLarge(Exception):
+    """Raised by `pack` if the compressed files do not fit in one blob."""
 
 
 def pack(root: str, paths: Iterable[str], documents: Mapping[str, bytes] | None = None) -> bytes:
-    """Build the archive of the files and links `paths`, which are relative to `root`, and of the workflow files."""
+    """Build the archive of the files and links `paths`, which are relative to `root`, and of the workflow files.
+
+    Raise `ArchiveTooLarge` as soon as it outgrows `ARCHIVE_BYTES`.
+    """
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
 
@@ -43,6 +52,8 @@ def pack(root: str, paths: Iterable[str], documents: Mapping[str, bytes] | None 
             entry = zipfile.ZipInfo(name)
             entry.create_system, entry.external_attr = _UNIX, mode << 16
             archive.writestr(entry, content, zipfile.ZIP_DEFLATED, compresslevel=1)
+            if buffer.tell() > ARCHIVE_BYTES:
+                raise ArchiveTooLarge
 
         for path in sorted(paths):
             full_path = os.path.join(root, path)
@@ -54,6 +65,8 @@ def pack(root: str, paths: Iterable[str], documents: Mapping[str, bytes] | None 
                     add(path, _EXECUTABLE if mode & stat.S_IXUSR else _FILE, file.read())
         for name, content in sorted((documents or {}).items()):
             add(DOCUMENTS + name, _FILE, content)
+    if buffer.tell() > ARCHIVE_BYTES:
+        raise ArchiveTooLarge
     return buffer.getvalue()
 
 
@@ -78,7 +91,7 @@ class Archive:
 
     Attributes:
         paths: The sorted paths of the tree's files and links.
-        size_bytes: The total size of the tree's files.
+        sizes: The size of each of them.
     """
 
     def __init__(self, source: str | bytes) -> None:
@@ -89,13 +102,17 @@ class Archive:
         try:
             self._entries = _checked_entries(self._zip.infolist())
             self.paths = sorted(name for name in self._entries if not name.startswith(DOCUMENTS))
-            self.size_bytes = sum(self._entries[path].file_size for path in self.paths)
+            self.sizes = {path: self._entries[path].file_size for path in self.paths}
+            self._link_steps_count = 0
             self._links = {
                 path: os.fsdecode(b"".join(self._chunks(path))) for path in self.paths if self._mode(path) == _LINK
             }
             for path, target in self._links.items():
                 if not target or "\0" in target or self._resolve(path) is None:
                     raise _invalid(f"the link {path!r} does not lead to a path inside the tree")
+            for name in self._entries.keys() - self.sizes.keys():  # `ffd code get` writes these into the tree
+                if self._resolve(name[len(DOCUMENTS) :]) is None:
+                    raise _invalid(f"{name!r} does not lead to a path inside the tree")
         except BaseException:
             self._zip.close()
             raise
@@ -208,6 +225,9 @@ class Archive:
                 if hops > LINK_HOPS_COUNT or target.startswith("/"):
                     return None
                 pending += target.split("/")[::-1]
+                self._link_steps_count += len(pending) + len(resolved)
+                if self._link_steps_count > LINK_STEPS_COUNT:
+                    raise _invalid("it has too many links, or they are nested too deeply")
         return "/".join(resolved)
 
 

@@ -30,6 +30,8 @@ def describe_workflow(page: WorkflowPage, now_ms: int) -> Facts:
             ("Round", str(page.round) if page.round > 1 else ""),
             ("Labels", ", ".join(f"{key}={value}" for key, value in page.labels.items())),
             ("Params", pairs(page.params)),
+            ("Code", page.code),
+            ("Commit", page.code_commit.replace("-dirty", " with uncommitted changes")),
             ("Accepted", terminal.timestamp(page.accepted_at_ms)),
             ("Took", formatting.took(page.started_at_ms, page.ended_at_ms, now_ms)),
             ("Items", formatting.counts(page.counts)),

@@ -209,7 +209,9 @@ def _submission_or_error(request: pb.SubmitRequest) -> Submission | FfdError:
 def _reply(result: SubmitResult) -> pb.SubmitReply:
     accepted = Accepted(result.workflow, result.handle, result.project, result.duplicate)
     code = None if result.code is None else to_proto(result.code)
-    return pb.SubmitReply(accepted=to_proto(accepted), warnings=result.warnings, code=code)
+    return pb.SubmitReply(
+        accepted=to_proto(accepted), warnings=result.warnings, code=code, python_modules=result.python_modules
+    )
 
 
 def _batch_entry(result: SubmitResult | FfdError) -> pb.SubmitBatchEntry:

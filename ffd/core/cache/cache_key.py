@@ -2,7 +2,8 @@
 
 Items with the same cache key can share a result. The key is a hash of:
 
-* The project, and the submission directory if the runtime can access files there.
+* The project, and the submission directory if the runtime can access files there. A code snapshot replaces the
+  directory: the key has the digest of all its files, or only of those in `cache.files`.
 * The item's work, as `workflow.same_work` defines it. An upstream result is identified by the ID of the attempt that
   produced it, so rerunning a dependency changes the key.
 * Whatever else is needed to tell the item from the other items of its fan-out (see `item_identity`).
@@ -26,7 +27,7 @@ import msgspec
 from ffd.core.cache.item_identity import ItemIdentity, identity_values, item_identity
 from ffd.core.document.cache import RUN_DIR, mentions
 from ffd.core.expr import ExprError
-from ffd.core.spec import Task
+from ffd.core.spec import WHOLE_SNAPSHOT, Task
 from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.same_work import (
@@ -197,7 +198,10 @@ def _digest(live: LiveWorkflow, spec: Task, upstream: list[str], rename: Callabl
         parts: tuple[Any, ...] = ("key", row.project, row.name, rename(spec.name), files)
     else:
         origins = [(rename(name), live.tasks[name].row.state, _origins(live, name)) for name in upstream]
-        parts = ("all", row.project, row.base_dir, *program(spec, rename(spec.name)), files, origins)
+        place: Any = row.base_dir
+        if row.code:
+            place = ("code", "" if files else row.file_digests.get(WHOLE_SNAPSHOT, row.code))
+        parts = ("all", row.project, place, *program(spec, rename(spec.name)), files, origins)
     return blake2b(encode((*parts, VERIFIED_FILES) if files else parts), digest_size=KEY_BYTES).digest()
 
 

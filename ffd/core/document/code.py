@@ -1,17 +1,57 @@
-"""Compile the top-level `code` field, which names the directory that the client sends as a snapshot."""
+"""Compile the top-level `code` field, which names the directory that the client sends as a snapshot.
+
+A workflow has one snapshot, which the main file defines and the tasks of all its sub-workflows share. A sub-workflow
+file may have `code` so that it also runs on its own, but including it never causes more files to be sent.
+"""
 
 from __future__ import annotations
 
 import posixpath
+from typing import Any, NamedTuple
 
 from msgspec import UNSET
 
+from ffd.core.document.decoding import read_as
 from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.raw import RawCode
 from ffd.core.spec import Code
 
 PATTERNS_COUNT = 200  # entries in each of `exclude` and `include`
 PATH_CHARS = 1_024
+
+
+class MainCode(NamedTuple):
+    """The `code` of the main workflow file, and the directory that it names, in the form of the files' own paths."""
+
+    code: Code
+    directory: str
+
+    @classmethod
+    def of(cls, code: Code, file: str) -> MainCode:
+        return cls(code, posixpath.normpath(posixpath.join(posixpath.dirname(file), code.path)))
+
+
+def check_subworkflow_code(code: Code, file: str, main: MainCode | None, faults: Diagnostics) -> None:
+    """Report the ways in which a sub-workflow would not get the files that its own `code` asks for."""
+    if main is None:
+        message = "`code` has no effect in a sub-workflow, and the main workflow file does not have it"
+        faults.add(("code",), message, hint="set `code` in the main workflow file", key=True, warning=True)
+    elif (directory := MainCode.of(code, file).directory) != main.directory:
+        message = f"this sub-workflow's `code` is {quote(directory)}, but its tasks run in the main workflow's code"
+        hint = f"make it name the same directory, {quote(main.directory)}, and give its tasks a `workdir`"
+        faults.add(("code",), message, hint=hint, key=True)
+    elif not (set(code.exclude) <= set(main.code.exclude) and set(code.include) <= set(main.code.include)):
+        message = "`code.exclude` and `code.include` have no effect in a sub-workflow"
+        faults.add(("code",), message, hint="repeat the patterns in the main workflow file", key=True, warning=True)
+
+
+def code_of(mapping: Any, faults: Diagnostics) -> Code | None:
+    """Compile only the `code` field of a parsed workflow file. Return None if it is absent or invalid."""
+    if not isinstance(mapping, dict) or "code" not in mapping:
+        return None
+    value = mapping["code"]
+    raw = value if isinstance(value, str) else read_as(RawCode, value, ("code",), faults)
+    return None if raw is None else read_code(raw, faults)
 
 
 def read_code(raw: str | RawCode, faults: Diagnostics) -> Code:

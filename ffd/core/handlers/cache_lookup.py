@@ -133,14 +133,14 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     """Cache the result of a task instance that ran successfully.
 
     A result that lacks a declared output is not cached, because another run might produce the output. Neither is
-    a result that its key does not describe, because `cache.files` were edited or the item resumed from a checkpoint of
-    other work.
+    a result that its key does not describe, because `cache.files` were edited, the item resumed from a checkpoint of
+    other work, or an older code snapshot contributed to it.
     """
     spec, item, limits = task.vertex.spec, task.items[attempt.item], work.state.limits
     outputs = item.outputs or {}
     if any(name not in outputs for name in spec.outputs):
         return
-    if EDITED_FILES_WARNING in (item.warnings or ()) or task.row.has_outdated_checkpoints:
+    if EDITED_FILES_WARNING in (item.warnings or ()) or task.row.has_outdated_checkpoints or task.row.has_older_code:
         return
     fingerprint = task_fingerprint(live, task)
     key = item_cache_key(

@@ -30,6 +30,7 @@ from ffd.core.quota.tenant_rules import max_priority
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveWorkflow
+from ffd.core.workflow.retry_code import older_code_error, with_downstream
 from ffd.core.workflow.retry_plan import discarded_results_error, not_finished_error, remaining_failure
 from ffd.core.workflow.retry_review import RetryReview, review_retry
 from ffd.errors import Refusal, Unavailable
@@ -141,6 +142,8 @@ def retry(work: StepContext, command: Retry) -> None:
         check_weakened_gates(live, review.weakened_gates, command)
         if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
             raise discarded_results_error(row, plan.lost, plan.lost_checkpoints, review.resumable)
+        if review.older_code and command.mended is not None and not command.may_lose:
+            raise older_code_error(row, review.older_code)
     except Refusal as refusal:
         state.unload_workflow(row.id)
         work.answer(refusal)
@@ -176,6 +179,9 @@ def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: 
         weakened_gates=review.weakened_gates,
         cause=remaining_failure(live, diff.dag, plan) if command.task else None,
         only=command.task,
+        code=command.code,
+        code_commit=command.code_commit,
+        older_code=with_downstream(diff.dag, review.older_code),
     )
     if command.mended is None:
         return event

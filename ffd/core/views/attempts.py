@@ -29,10 +29,13 @@ class Histories:
         self.items = items
         self._attempts: dict[int, dict[int, AttemptPage]] = {}  # by item index, then by attempt number
         self._nodes: dict[AttemptId, list[str]] = {}  # by rank
+        self._code = ""  # the code snapshot of the current round
 
     def note(self, at_ms: int, events: Iterable[ev.AnyEvent]) -> None:
         """Update the histories with the next events from the log, which all have the timestamp `at_ms`."""
         for event in events:
+            if isinstance(event, (ev.WorkflowAccepted, ev.WorkflowReopened)):
+                self._code = event.code or self._code
             attempt = getattr(event, "attempt", None)
             if attempt is None or attempt.task != self.task or attempt.item not in self.items:
                 continue
@@ -41,7 +44,11 @@ class Histories:
             if isinstance(event, ev.ItemAdmitted):
                 nodes = self._nodes[attempt] = [place.node for place in event.places]
                 attempts[attempt.attempt] = AttemptPage(
-                    attempt=attempt.attempt, state="admitted", nodes=tuple(dict.fromkeys(nodes)), admitted_at_ms=at_ms
+                    attempt=attempt.attempt,
+                    state="admitted",
+                    nodes=tuple(dict.fromkeys(nodes)),
+                    admitted_at_ms=at_ms,
+                    code=self._code,
                 )
             elif page is not None and isinstance(event, ev.ReplicaMoved):
                 nodes = self._nodes[attempt]

@@ -288,6 +288,7 @@ def retry_preview(live: LiveWorkflow, command: Retry) -> RetryPage:
         lost_checkpoints=plan.lost_checkpoints[:MAX_RETRY_PREVIEW_TASKS],
         resumable=review.resumable[:MAX_RETRY_PREVIEW_TASKS],
         warnings=review.warnings,
+        older_code=review.older_code[:MAX_RETRY_PREVIEW_TASKS],
     )
 
 

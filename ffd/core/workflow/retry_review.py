@@ -15,6 +15,7 @@ from ffd.core.commands import Retry
 from ffd.core.text import some
 from ffd.core.workflow.approval_gates import outdated_approvals, weakened_gates
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveTask, LiveWorkflow
+from ffd.core.workflow.retry_code import has_new_code, kept_from_older_code
 from ffd.core.workflow.retry_plan import RetryPlan, has_checkpoints, has_results, plan_retry, select_tasks
 from ffd.core.workflow.same_work import Inputs, has_same_checkpoint_path, has_same_files, has_same_items
 from ffd.core.workflow.spec_diff import SpecDiff, diff_spec
@@ -31,6 +32,7 @@ class RetryReview(msgspec.Struct, frozen=True):
         outdated_items: The tasks that keep successful items although their `cache.files` changed.
         outdated_checkpoints: The tasks that resume from checkpoints although their work changed.
         weakened_gates: The tasks whose approval the updated workflow file removes or weakens.
+        older_code: The tasks that keep results or checkpoints that an older code snapshot made.
     """
 
     diff: SpecDiff
@@ -40,6 +42,7 @@ class RetryReview(msgspec.Struct, frozen=True):
     outdated_checkpoints: tuple[str, ...]
     weakened_gates: tuple[str, ...]
     warnings: tuple[str, ...] = ()
+    older_code: tuple[str, ...] = ()
 
 
 def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
@@ -52,8 +55,11 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
     old, new = Inputs(live.dag, row.params, row.file_digests), Inputs(diff.dag, diff.params, command.file_digests)
     only, repeated = select_tasks(live, diff, command.task) if command.task else (None, ())
     changed = diff.changed.union(repeated)
-    reasked = outdated_approvals(live, diff.dag, changed)
     existing = [name for name in diff.dag.names if name in live.tasks]
+    is_new_code = has_new_code(row, command)
+    # An approval does not cover a new snapshot, with which every unsuccessful task runs in this or a later retry.
+    recoded = [name for name in existing if is_new_code and live.tasks[name].row.state in RETRYABLE_STATES]
+    reasked = outdated_approvals(live, diff.dag, changed.union(recoded))
     resumable = [name for name in existing if name in diff.changed and _can_resume(live.tasks[name], old, new)]
 
     def plan_with(resumed: list[str]) -> RetryPlan:
@@ -75,6 +81,7 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
         tuple(name for name in edited if has_results(live.tasks[name])),
         tuple(name for name in resumed if name in partly and has_checkpoints(live.tasks[name], in_any_path=True)),
         tuple(weakened_gates(live.dag, diff.dag)) if command.mended else (),
+        older_code=kept_from_older_code(live, diff.dag, reset, is_new_code),
     )
     return replace(review, warnings=tuple(_warnings(live, review, reasked, old, new)))
 
@@ -101,6 +108,11 @@ def _warnings(live: LiveWorkflow, review: RetryReview, reasked: list[str], old: 
         (
             review.outdated_items,
             "the retry keeps results of {} that came from another version of `cache.files`; use --with to rerun them",
+        ),
+        (
+            review.older_code,
+            "the retry keeps results or checkpoints of {} that an older code snapshot made; "
+            "nothing that is computed from them will be cached",
         ),
         (review.outdated_checkpoints, "{} will resume from checkpoints of an earlier version, and will not be cached"),
         (same_path, "{} may resume from old files in `checkpoint.path`; delete them or change the path to start over"),

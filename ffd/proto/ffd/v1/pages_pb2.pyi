@@ -211,7 +211,7 @@ class ItemPage(_message.Message):
     def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ...) -> None: ...
 
 class AttemptPage(_message.Message):
-    __slots__ = ("attempt", "state", "nodes", "admitted_at_ms", "started_at_ms", "ended_at_ms", "cause", "progress_json")
+    __slots__ = ("attempt", "state", "nodes", "admitted_at_ms", "started_at_ms", "ended_at_ms", "cause", "progress_json", "code")
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -220,6 +220,7 @@ class AttemptPage(_message.Message):
     ENDED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     CAUSE_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_JSON_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
     attempt: int
     state: str
     nodes: _containers.RepeatedScalarFieldContainer[str]
@@ -228,7 +229,8 @@ class AttemptPage(_message.Message):
     ended_at_ms: int
     cause: Cause
     progress_json: bytes
-    def __init__(self, attempt: _Optional[int] = ..., state: _Optional[str] = ..., nodes: _Optional[_Iterable[str]] = ..., admitted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., progress_json: _Optional[bytes] = ...) -> None: ...
+    code: str
+    def __init__(self, attempt: _Optional[int] = ..., state: _Optional[str] = ..., nodes: _Optional[_Iterable[str]] = ..., admitted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., progress_json: _Optional[bytes] = ..., code: _Optional[str] = ...) -> None: ...
 
 class NodePage(_message.Message):
     __slots__ = ("name", "gpu_type", "gpu_count", "gpu_used_count", "cpu_millis", "cpu_used_millis", "memory_bytes", "memory_used_bytes", "slot_count", "slot_used_count", "labels", "state", "why", "until_at_ms", "gpu_free_millis", "mig", "mig_free", "numa", "taints", "others_gpu_count", "others_cpu_millis", "others_memory_bytes", "others_slot_count", "ends_at_ms", "conditions", "drain_at_ms")

@@ -85,14 +85,16 @@ class SubmitPart(_message.Message):
     def __init__(self, header: _Optional[_Union[SubmitRequest, _Mapping]] = ..., source: _Optional[bytes] = ...) -> None: ...
 
 class SubmitReply(_message.Message):
-    __slots__ = ("accepted", "warnings", "code")
+    __slots__ = ("accepted", "warnings", "code", "python_modules")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
+    PYTHON_MODULES_FIELD_NUMBER: _ClassVar[int]
     accepted: _pages_pb2.Accepted
     warnings: _containers.RepeatedScalarFieldContainer[str]
     code: CodeRequest
-    def __init__(self, accepted: _Optional[_Union[_pages_pb2.Accepted, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., code: _Optional[_Union[CodeRequest, _Mapping]] = ...) -> None: ...
+    python_modules: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, accepted: _Optional[_Union[_pages_pb2.Accepted, _Mapping]] = ..., warnings: _Optional[_Iterable[str]] = ..., code: _Optional[_Union[CodeRequest, _Mapping]] = ..., python_modules: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SubmitBatchRequest(_message.Message):
     __slots__ = ("entries",)
@@ -283,7 +285,7 @@ class RetryWithRequest(_message.Message):
     def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ..., document: _Optional[_Union[SubmitRequest, _Mapping]] = ..., may_lose: bool = ..., task: _Optional[str] = ..., keep_checkpoints: bool = ...) -> None: ...
 
 class RetryPage(_message.Message):
-    __slots__ = ("workflow", "again", "again_count", "kept_count", "lost", "lost_checkpoints", "resumable", "warnings")
+    __slots__ = ("workflow", "again", "again_count", "kept_count", "lost", "lost_checkpoints", "resumable", "warnings", "older_code")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     AGAIN_FIELD_NUMBER: _ClassVar[int]
     AGAIN_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -292,6 +294,7 @@ class RetryPage(_message.Message):
     LOST_CHECKPOINTS_FIELD_NUMBER: _ClassVar[int]
     RESUMABLE_FIELD_NUMBER: _ClassVar[int]
     WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    OLDER_CODE_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     again: _containers.RepeatedCompositeFieldContainer[RetryTaskPage]
     again_count: int
@@ -300,7 +303,8 @@ class RetryPage(_message.Message):
     lost_checkpoints: _containers.RepeatedScalarFieldContainer[str]
     resumable: _containers.RepeatedScalarFieldContainer[str]
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, workflow: _Optional[str] = ..., again: _Optional[_Iterable[_Union[RetryTaskPage, _Mapping]]] = ..., again_count: _Optional[int] = ..., kept_count: _Optional[int] = ..., lost: _Optional[_Iterable[str]] = ..., lost_checkpoints: _Optional[_Iterable[str]] = ..., resumable: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    older_code: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, workflow: _Optional[str] = ..., again: _Optional[_Iterable[_Union[RetryTaskPage, _Mapping]]] = ..., again_count: _Optional[int] = ..., kept_count: _Optional[int] = ..., lost: _Optional[_Iterable[str]] = ..., lost_checkpoints: _Optional[_Iterable[str]] = ..., resumable: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., older_code: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RetryTaskPage(_message.Message):
     __slots__ = ("task", "state", "item_count", "total_count")

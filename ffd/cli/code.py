@@ -1,0 +1,145 @@
+"""The `ffd code` commands, which preview a workflow file's code snapshot and restore a workflow's snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ffd.cli import exit_codes, output, refs
+from ffd.cli.session import ClientCommand, Session, pass_session
+from ffd.cli.source import Source, read_source, report_rejection
+from ffd.cli.submit import CODE
+from ffd.core.text import counted
+from ffd.errors import Refusal
+from ffd.view import terminal
+
+if TYPE_CHECKING:
+    from ffd.client.client import Client
+    from ffd.protocol.shapes import CodeRequest
+
+FAULTS_COUNT = 20
+
+
+@click.group()
+def code() -> None:
+    """Preview and restore code snapshots.
+
+    A workflow file with `code: .` sends its directory along, and each task starts in a copy of it.
+    """
+
+
+@code.command("ls")
+@click.argument("file")
+@CODE
+@click.option("-o", "--output", "form", type=click.Choice(("text", "json")), default="text", help="Output format.")
+def ls(file: str, code_dir: str, form: str) -> int:
+    """List the files that submitting FILE would send, and those that are left out and why.
+
+    This command needs no daemon.
+    """
+    from msgspec.structs import asdict
+
+    from ffd.sdk.code_archive import EXPANDED_BYTES
+    from ffd.sdk.code_tree import DEFAULT_BYTES, size_text
+    from ffd.sdk.code_upload import select_tree, tree_warnings
+
+    source = read_source(file)
+    try:
+        request = code_field(source)
+    except Refusal as refusal:
+        return report_rejection(refusal, source)
+    if not request.path and not code_dir:
+        raise Refusal(f"{source.filename} sends no code", hint="add `code: .` to the workflow file, or use --code DIR")
+    tree = select_tree(asdict(request), source.filename, code_dir)
+    files, left_out = sorted(tree.files.items()), sorted(tree.left_out.items())
+    if form == "json":
+        listing: dict[str, Any] = {"directory": tree.root, "commit": tree.commit}
+        listing["files"] = [{"path": _printable(path), "size_bytes": size} for path, size in files]
+        listing["left_out"] = [{"path": _printable(path), "reason": _printable(why)} for path, why in left_out]
+        output.write(output.encode(listing, indent=2) + "\n")
+    else:
+        lines = [f"{size_text(size):>10}  {path}" for path, size in files]
+        lines += [f"{'left out':>10}  {path}  ({reason})" for path, reason in left_out]
+        output.write("".join(terminal.cell(_printable(line)) + "\n" for line in lines))
+    size_bytes = sum(tree.files.values())
+    terminal.say(f"{counted(len(files), 'file')}, {size_text(size_bytes)} in {tree.root}")
+    for warning in tree_warnings(tree):
+        terminal.say(f"warning: {warning}")
+    if size_bytes > DEFAULT_BYTES:
+        terminal.say(f"warning: a daemon accepts {size_text(DEFAULT_BYTES)} unless its limits.code_bytes is raised")
+    tree.check(EXPANDED_BYTES)
+    return exit_codes.OK
+
+
+def _printable(path: str) -> str:
+    return os.fsencode(path).decode(errors="backslashreplace")
+
+
+def code_field(source: Source) -> CodeRequest:
+    """Read a workflow file's `code` without compiling the rest, which may need parameter values.
+
+    Raise `DocumentRefusal` if the field or the file's syntax is invalid.
+    """
+    from ffd.core.document.code import code_of
+    from ffd.core.document.diagnostics import Diagnostics
+    from ffd.protocol.problem import DocumentRefusal
+    from ffd.protocol.shapes import CodeRequest
+    from ffd.sdk.code_archive import EXPANDED_BYTES
+    from ffd.source import parse_source
+
+    parsed = parse_source(source.data, source.filename)
+    faults = Diagnostics(parsed.locate, FAULTS_COUNT)
+    field = code_of(parsed.mapping, faults)
+    if parsed.faults or len(faults):
+        raise DocumentRefusal(parsed.faults or faults.sorted(), source.filename)
+    if field is None:
+        return CodeRequest(max_bytes=EXPANDED_BYTES)
+    return CodeRequest(field.path, field.exclude, field.include, EXPANDED_BYTES)
+
+
+@code.command("get", cls=ClientCommand)
+@click.argument("target", type=refs.TARGET, metavar="REF")
+@click.argument("directory", metavar="DIR")
+@pass_session
+def get(session: Session, target: refs.Target, directory: str) -> None:
+    """Restore a workflow's code and its workflow file into DIR, which must be new or empty."""
+    from ffd.client.code_client import blob_client
+    from ffd.sdk.code_archive import Archive
+
+    if target.task:
+        raise click.BadParameter(f"a snapshot belongs to the whole workflow; use {target.workflow}", param_hint="REF")
+    if os.path.lexists(directory) and (not os.path.isdir(directory) or os.listdir(directory)):
+        raise Refusal(f"{directory} already exists and is not empty", code="conflict", hint="name a new directory")
+
+    async def work(client: Client) -> tuple[str, bytes]:
+        page = await client.get(target.workflow)
+        if not page.code:
+            hint = "only a workflow that was submitted with `code` or --code has one"
+            raise Refusal(f"{page.handle} has no code snapshot", code="not_found", hint=hint)
+        return page.handle, await asyncio.to_thread(blob_client(client, page.project).get, page.code)
+
+    handle, data = session.read(work)
+    with Archive(data) as archive:
+        paths = archive.extract(directory)
+        documents = [_write_new(directory, name, content) for name, content in archive.documents().items()]
+    terminal.say(f"restored {counted(len(paths), 'file')} of {handle} to {directory}")
+    for path in documents:
+        terminal.say(f"the workflow file is {path}")
+
+
+def _write_new(directory: str, name: str, content: bytes) -> str:
+    """Write a file without replacing another one, and return its path. If `name` is taken, it gets a prefix."""
+    path = os.path.join(directory, name)
+    while os.path.lexists(path):
+        if os.path.isfile(path):
+            with open(path, "rb") as existing:
+                if existing.read() == content:
+                    return path
+        path = os.path.join(os.path.dirname(path), f"submitted-{os.path.basename(path)}")
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "xb") as file:
+        file.write(content)
+    return path

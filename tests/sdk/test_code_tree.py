@@ -1,0 +1,166 @@
+"""Tests of which files a code snapshot contains, with real git repositories."""
+
+from __future__ import annotations
+
+import os
+import random
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from ffd.errors import Refusal
+from ffd.sdk import code_archive, code_tree
+from ffd.sdk.code_tree import IGNORED, Pattern, Tree
+from ffd.sdk.code_upload import local_module_warnings, select_tree, take_snapshot
+
+CODE = {"path": ".", "max_bytes": 1 << 20}
+
+
+def write(root: Path, *names: str, content: str = "x") -> None:
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(content)
+
+
+def git(root: Path, *arguments: str) -> str:
+    command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments]
+    return subprocess.run(command, cwd=root, check=True, capture_output=True, text=True).stdout
+
+
+def repository(root: Path, ignored: str = "") -> None:
+    write(root, ".gitignore", content=ignored)
+    git(root, "init", "-q")
+    git(root, "add", ".")
+    git(root, "commit", "-qm", "first")
+
+
+def test_working_tree_is_sent_without_ignored_and_private_files(tmp_path: Path) -> None:
+    write(tmp_path, "train.py", "deleted.py", "tracked.log", ".env.prod", "workflow.yaml")
+    repository(tmp_path)
+    commit = git(tmp_path, "rev-parse", "HEAD").strip()
+    assert Tree(str(tmp_path)).commit == commit
+
+    write(tmp_path, ".gitignore", content="*.log\ndata/")
+    write(tmp_path, "new.py", "out.log", "data/x", "py/pyvenv.cfg", "pkg/__pycache__/a.pyc", "state/ffd.db")
+    (tmp_path / "deleted.py").unlink()
+    os.mkfifo(tmp_path / "pipe")
+    tree = select_tree(CODE, str(tmp_path / "workflow.yaml"))
+    assert sorted(tree.files) == [".gitignore", "new.py", "tracked.log", "train.py"]
+    assert tree.left_out["data/"] == tree.left_out["out.log"] == IGNORED
+    assert {".git/", ".env.prod", "py/", "pkg/__pycache__/", "state/", "pipe", "workflow.yaml"} < set(tree.left_out)
+    assert tree.commit == f"{commit}-dirty"
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_selection_agrees_with_git(tmp_path: Path, seed: int) -> None:
+    rng, names = random.Random(seed), ["a", "b", "c d", "é"]
+    git(tmp_path, "init", "-q")
+    for _ in range(60):
+        directory = Path(*rng.choices(names, k=rng.randrange(4)))
+        write(tmp_path / directory, rng.choice(names) + rng.choice([".py", ".log"]))
+        if rng.random() < 0.15:
+            rules = rng.sample(["*.log", "!a.log", "b/", "/a", "é*", "!b/"], 2)
+            write(tmp_path / directory, ".gitignore", content="\n".join(rules))
+    expected = git(tmp_path, "ls-files", "-zco", "--exclude-standard").split("\0")[:-1]
+    assert sorted(Tree(str(tmp_path)).files) == sorted(expected)
+
+
+def test_nested_repositories_follow_their_own_rules(tmp_path: Path) -> None:
+    for name in ("submodule", "clone"):
+        write(tmp_path / name, "lib.py")
+        repository(tmp_path / name, "*.o")
+        write(tmp_path / name, "lib.o")
+        if name == "submodule":
+            repository(tmp_path)
+    assert [path for path in sorted(Tree(str(tmp_path)).files) if "lib" in path] == ["clone/lib.py", "submodule/lib.py"]
+
+
+def test_project_that_a_surrounding_repository_ignores_is_sent_whole(tmp_path: Path) -> None:
+    repository(tmp_path, "*\n!.gitignore")
+    write(tmp_path, "project/train.py")
+    tree = Tree(str(tmp_path / "project"))
+    assert (list(tree.files), tree.commit) == (["train.py"], "")
+
+
+def test_repository_is_refused_without_git(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    repository(tmp_path)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(Refusal, match="cannot ask git"):
+        Tree(str(tmp_path))
+
+
+def test_include_overrides_every_other_rule_for_what_it_names(tmp_path: Path) -> None:
+    repository(tmp_path, "conf/\nbuild/\ndata/")
+    write(tmp_path, "conf/local.yaml", "conf/key", "build/a.so", "build/.env", "build/b.tmp", ".env", "data/x/a.csv")
+    include = ["conf/local.yaml", "build/", "/.env", "data/*.csv", "absent"]
+    tree = Tree(str(tmp_path), ["*.tmp", ".gitignore"], include)
+    assert sorted(tree.files) == [".env", "build/a.so", "conf/local.yaml", "data/x/a.csv"]
+    assert tree.unmatched == ["absent"]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "matched"),
+    [
+        ("data", ["data/", "src/data/", "x/data"]),
+        ("data/", ["data/", "src/data/"]),
+        ("/data", ["data/"]),
+        ("./data/", ["data/"]),
+        ("*.pt", ["a.pt", "src/b.pt", "src/x/c.pt"]),
+        ("src/*.pt", ["src/b.pt", "src/x/c.pt"]),
+        ("src/**/*.pt", ["src/b.pt", "src/x/c.pt"]),
+        ("**/x/c.pt", ["src/x/c.pt"]),
+    ],
+)
+def test_patterns(pattern: str, matched: list[str]) -> None:
+    paths = ["data/", "src/data/", "x/data", "a.pt", "src/b.pt", "src/x/c.pt"]
+    assert [path for path in paths if Pattern(pattern).matches(path.rstrip("/"), path.endswith("/"))] == matched
+
+
+def test_links(tmp_path: Path) -> None:
+    root = tmp_path / "project"
+    write(root, "conf/a.yaml", ".env")
+    for name, target in {"current": "conf", "secret": ".env", "broken": "absent", "loop": "loop", "data": ".."}.items():
+        (root / name).symlink_to(target)
+    with pytest.raises(Refusal, match=f"leads out of .*: data -> {tmp_path}"):
+        Tree(str(root)).check(1 << 20)
+    tree = Tree(str(root), ["data/"])
+    assert sorted(tree.files) == ["conf/a.yaml", "current"]
+    assert tree.left_out["secret"] == "a link to .env, which is not sent"
+
+
+def test_limits_name_the_largest_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    write(tmp_path, "src/data/a", "src/data/b", content="x" * 2048)
+    write(tmp_path, "src/train.py", "readme")
+    with pytest.raises(
+        Refusal, match=r"has 4 KiB, more than limits.code_bytes \(1 KiB\).* src/data/ \(4 KiB\), readme"
+    ):
+        take_snapshot({**CODE, "max_bytes": 1024}, b"", "<text>", str(tmp_path), None)
+    monkeypatch.setattr(code_archive, "ARCHIVE_BYTES", 100)
+    with pytest.raises(Refusal, match=r"after compression.* src/data/"):
+        take_snapshot(CODE, b"", "<text>", str(tmp_path), None)
+    monkeypatch.setattr(code_tree, "FILES_COUNT", 3)
+    with pytest.raises(Refusal, match=r"more than 3 files.* src/ \(3 files\)"):
+        take_snapshot(CODE, b"", "<text>", str(tmp_path), None)
+
+
+def test_workflow_file_cannot_name_a_directory_outside_its_project(tmp_path: Path) -> None:
+    write(tmp_path, "project/flows/w.yaml", "project/train.py")
+    file = str(tmp_path / "project/flows/w.yaml")
+    (tmp_path / "project/flows/up").symlink_to(tmp_path)
+    for path in ("..", "up", str(tmp_path)):
+        with pytest.raises(Refusal, match="outside the workflow file's repository or directory"):
+            select_tree({"path": path}, file)
+    assert "train.py" in select_tree({"path": "absent"}, file, str(tmp_path / "project")).files
+    repository(tmp_path / "project")
+    assert "train.py" in select_tree({"path": ".."}, file).files
+    with pytest.raises(Refusal, match="outside"):
+        select_tree({"path": "../.."}, file)
+    with pytest.raises(Refusal, match="does not exist"):
+        select_tree({"path": "absent"}, file)
+
+
+def test_only_modules_that_exist_here_cause_a_warning(tmp_path: Path) -> None:
+    write(tmp_path, "w.yaml", "src/digits/__init__.py", "torch/weights.bin")
+    (warning,) = local_module_warnings(["digits", "torch", "pytest"], str(tmp_path / "w.yaml"))
+    assert "module digits, but" in warning and "`code: .`" in warning
