@@ -32,6 +32,7 @@ class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     params_bytes: int = 256 << 10  # total size of a workflow's parameters, encoded as JSON
     name_chars: int = 512  # length of a reference, project name, key, label or other short string
     labels_count: int = 64  # labels per submission
+    schedules_count: int = 10_000  # schedules per top-level project
     submits_count: int = 1_000  # workflow files per SubmitBatch call
     page_count: int = PAGE_COUNT  # entries per page of any list
     reply_bytes: int = 3 << 20  # size of a page of workflows, tasks or items; larger pages are cut and marked

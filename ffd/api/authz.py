@@ -54,6 +54,13 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "preview_retry": "read",
     "set_priority": "write",
     "approve": "read",  # the workflow file further restricts who can approve
+    "set_schedule": "write",
+    "schedules": "read",
+    "get_schedule": "read",
+    "pause_schedule": "write",
+    "resume_schedule": "write",
+    "run_schedule": "write",
+    "remove_schedule": "write",
     "nodes": "read",
     "node": "read",
     "gpus": "read",

@@ -16,6 +16,7 @@ from ffd.api.grpc.cluster import Cluster, Health, Logs
 from ffd.api.grpc.live import Live
 from ffd.api.grpc.login import Login
 from ffd.api.grpc.roles import Roles
+from ffd.api.grpc.schedules import Schedules
 from ffd.api.grpc.server import GrpcServer
 from ffd.api.grpc.tasks import Tasks
 from ffd.api.grpc.workflows import Workflows
@@ -29,7 +30,9 @@ if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
 
 DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True)  # used when the runtime's are not given
-SERVICES = tuple(f"ffd.v1.{name}" for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Login"))
+SERVICES = tuple(
+    f"ffd.v1.{name}" for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Schedules", "Login")
+)
 
 
 class ApiServer:
@@ -70,6 +73,7 @@ class ApiServer:
         self._serving = ServerContext(
             engine, Authenticator(auth, tokens, engine.identify), limits or ApiLimits(), stop, capabilities
         )
+        self.schedules = self._serving.schedules
         self._live = LivePages()
         self._servers: list[GrpcServer | HttpServer] = []
 
@@ -105,6 +109,7 @@ class ApiServer:
             Logs(serving),
             Cluster(serving),
             Roles(serving),
+            Schedules(serving),
             Live(serving, self._live),
             Login(serving, self._issuers),
             Health(serving, SERVICES),

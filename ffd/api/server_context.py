@@ -21,6 +21,7 @@ from ffd.api.members import Members
 from ffd.api.peers import REMOTE, identify
 from ffd.api.permissions import holds
 from ffd.api.refusal_log import RefusalLog
+from ffd.api.schedules import Schedules
 from ffd.api.submission import Submitter
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.errors import Refusal, Unavailable, only_error
@@ -56,6 +57,7 @@ class ServerContext:
         self.refusals = RefusalLog(engine)
         self.uploads, self.downloads = anyio.Semaphore(UPLOADS_COUNT), anyio.Semaphore(DOWNLOADS_COUNT)
         self.members = Members(gate.auth)
+        self.schedules = Schedules(engine, self.submitter, gate.auth, limits, lambda: time.time_ns() // 1_000_000)
         self._gate = gate
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 

@@ -54,6 +54,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "retry": CommandEntry(DAILY, "retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."),
     "set": CommandEntry(DAILY, "control:set_", "Change the priority of an unfinished workflow."),
     "code": CommandEntry(DOCUMENTS, "code:code", "Preview and restore code snapshots."),
+    "schedule": CommandEntry(DAILY, "schedule:schedule", "Run workflows at recurring times."),
     "lint": CommandEntry(DOCUMENTS, "document:lint", "Check workflow files for errors."),
     "explain": CommandEntry(DOCUMENTS, "document:explain", "Show a resolved workflow file and its resource needs."),
     "graph": CommandEntry(DOCUMENTS, "document:graph", "Draw the dependency graph of a workflow file."),

@@ -16,6 +16,7 @@ from ffd.client.code_client import with_snapshot
 from ffd.client.connection import Connection
 from ffd.client.live_client import LiveCalls, LivePage
 from ffd.client.role_client import RoleCalls
+from ffd.client.schedule_client import ScheduleCalls
 from ffd.client.tenant_client import TenantCalls
 from ffd.core.commands import Done
 from ffd.core.model import AttemptId
@@ -62,7 +63,7 @@ TIMEOUT_MS = 30_000
 P = TypeVar("P", WatchPage, EventBatch)
 
 
-class Client(ClusterCalls, TenantCalls, RoleCalls, LiveCalls):
+class Client(ClusterCalls, TenantCalls, RoleCalls, ScheduleCalls, LiveCalls):
     """An asynchronous client for the daemon's gRPC API.
 
     Create a client with `connect`, and close it with `async with` or `aclose`:

@@ -49,6 +49,7 @@ class Submit(Command, frozen=True, kw_only=True):
     given: tuple[str, ...] | None = ()
     code: str = ""
     code_commit: str = ""
+    scheduled_at: str = ""  # as in `Workflow`
 
 
 class Cancel(Command, frozen=True, kw_only=True):

@@ -63,6 +63,7 @@ class WorkflowAccepted(Event, frozen=True, gc=False):
     user_tenant: str = ""
     code: str = ""
     code_commit: str = ""
+    scheduled_at: str = ""
 
 
 class WorkflowStarted(Event, frozen=True, gc=False):

@@ -404,6 +404,7 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     # empty and `file_digests` describes the snapshot's files. Its entry "." covers all of them.
     code: str = ""
     code_commit: str = ""  # the git commit of the snapshot; ends with "-dirty" if there were uncommitted changes
+    scheduled_at: str = ""  # the time for which a schedule started the workflow, in RFC 3339, or ""
 
     @property
     def handle(self) -> str:

@@ -30,6 +30,19 @@ def duration_text(ms: int) -> str:
     return "".join(parts) or "0s"
 
 
+def utc_text(at_ms: int) -> str:
+    """Format a Unix time in RFC 3339, e.g. `2027-01-31T08:00:00+00:00`. The core may not import `datetime`."""
+    days, seconds = divmod(max(at_ms, 0) // 1_000, 86_400)
+    year, month = 1970, 1
+    while True:
+        is_leap = year % 4 == 0 and (year % 100 != 0 or year % 400 == 0)
+        length = 28 + is_leap if month == 2 else 30 if month in (4, 6, 9, 11) else 31
+        if days < length:
+            time = f"{seconds // 3_600:02d}:{seconds // 60 % 60:02d}:{seconds % 60:02d}"
+            return f"{year}-{month:02d}-{days + 1:02d}T{time}+00:00"
+        days, year, month = days - length, year + month // 12, month % 12 + 1
+
+
 def short_duration(ms: int) -> str:
     """Format a duration with at most two units, rounding down, e.g. `850ms`, `12s`, `3m05s` or `4d03h`."""
     if ms < 1_000:

@@ -6,6 +6,7 @@
     │  └─ leader term  runs recovery, then the controller, launcher, watcher and timers
     ├─ retention       deletes expired workflows and logs
     ├─ audit           deletes expired audit entries
+    ├─ schedules       starts the workflows of due schedules
     └─ lag             samples event loop lag
 
 Event subscriptions run in the tasks of their API calls. `bootstrap` creates the plugins and handles signals.
@@ -70,6 +71,7 @@ class Daemon:
         self.entered = asyncio.Event()
         self.failure: Exception | None = None
         self.addresses: list[str] = []
+        self.jobs: list[tuple[str, Callable[[], Awaitable[None]]]] = []  # further named tasks; `make_api` may add some
         self._task_address = ""
         self._starting_term: LeaderTerm | None = None  # a term that is still recovering
         self._deps = parts
@@ -97,7 +99,7 @@ class Daemon:
             self._task_address = self._advertised_address("advertise_to_tasks", daemon.advertise_to_tasks)
             self._log_startup()
             async with anyio.create_task_group() as group:
-                for name, work in self._tasks():
+                for name, work in (*self._tasks(), *self.jobs):
                     group.start_soon(run_guarded, name, work, self._on_failure)
                 await self.stopping.wait()
                 self._deps.log.info("stopping", **self._running_tasks_notice())

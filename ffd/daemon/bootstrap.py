@@ -37,6 +37,7 @@ from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.failpoints import Failpoints
 from ffd.daemon.offline_lease import OfflineLease, hold_offline_lease
+from ffd.daemon.schedule_runner import ScheduleRunner
 from ffd.daemon.telemetry import LibraryLogHandler, make_log, watch_loop
 from ffd.daemon.tls_ca import CaBundle
 from ffd.daemon.token_keys import token_keys
@@ -92,7 +93,7 @@ async def run(settings: Settings) -> int:
     clock, log = SystemClock(), make_log(settings.telemetry.log_level)
     logging.basicConfig(handlers=[LibraryLogHandler(log, clock)], force=True)
     with cancel_on_signals():
-        async with running(settings) as daemon, anyio.create_task_group() as group:
+        async with running(settings, runs_schedules=True) as daemon, anyio.create_task_group() as group:
             group.start_soon(watch_loop, clock, log)
             await daemon.daemon.stopping.wait()
             group.cancel_scope.cancel()
@@ -136,18 +137,28 @@ def cancel_on_signals() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def running(settings: Settings, change: Change | None = None) -> AsyncIterator[Running]:
+async def running(
+    settings: Settings, change: Change | None = None, *, runs_schedules: bool = False
+) -> AsyncIterator[Running]:
     """Run a daemon for the duration of the `async with` block.
 
     The block starts once the daemon has become the leader or a standby. The optional async function `change` receives
     the daemon's `Dependencies` before startup and returns the dependencies to use instead. Raises PluginError if the
-    daemon cannot start or continue.
+    daemon cannot start or continue. Schedules run only if `runs_schedules` is set, because an embedded daemon would
+    exit in the middle of their workflows.
     """
     async with _shielded_exit_stack() as stack:
         deps, tokens = await _open(settings, stack)
         if change is not None:
             deps = await change(deps)
-        daemon = Daemon(deps, lambda engine, stop: _api(settings, engine, tokens, stop))
+
+        def make_api(engine: Engine, stop: Callable[[], None]) -> ApiServer:
+            api = _api(settings, engine, tokens, stop)
+            if runs_schedules:
+                daemon.jobs.append(("schedules", ScheduleRunner(deps, daemon.engine, api.schedules).run))
+            return api
+
+        daemon: Daemon = Daemon(deps, make_api)
         failure: list[Exception] = []
         scope = anyio.CancelScope()
 

@@ -23,8 +23,8 @@ from ffd.core import pages
 from ffd.core.commands import Accepted, Done, NodesMarked, TenantSet
 from ffd.core.model import AttemptId, Cause
 from ffd.errors import Refusal
-from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, roles_pb2, workflows_pb2
-from ffd.protocol import role_shapes
+from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, roles_pb2, schedules_pb2, workflows_pb2
+from ffd.protocol import role_shapes, schedule_shapes
 from ffd.protocol.shapes import (
     BarrierState,
     Caller,
@@ -87,6 +87,10 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     role_shapes.Verdict: roles_pb2.Verdict,
     role_shapes.AuditEntry: roles_pb2.AuditEntry,
     role_shapes.AuditPage: roles_pb2.AuditPage,
+    schedule_shapes.Timetable: schedules_pb2.Timetable,
+    schedule_shapes.ScheduleRun: schedules_pb2.ScheduleRun,
+    schedule_shapes.SchedulePage: schedules_pb2.SchedulePage,
+    schedule_shapes.ScheduleList: schedules_pb2.ScheduleList,
     LogChunk: logs_pb2.LogChunk,
     LogLines: logs_pb2.LogLines,
     LogBatch: logs_pb2.LogBatch,

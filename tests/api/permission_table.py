@@ -14,6 +14,7 @@ FILTER = "filter"  # lists objects; for a project that the caller cannot see, th
 DAEMON = "daemon"  # concerns no project
 
 SOURCE = "tasks: {t: {run: echo}}"
+SCHEDULE = {"id": "nightly", "name": "nightly"}
 
 
 class Case(NamedTuple):
@@ -56,6 +57,13 @@ CASES = {
     "preview_retry": Case(WORKFLOW),
     "set_priority": Case(WORKFLOW, {"priority": 5}),
     "approve": Case(WORKFLOW),
+    "set_schedule": Case(PROJECT, {**SCHEDULE, "source": SOURCE, "cron": "@daily", "timetable": {"cron": "@daily"}}),
+    "schedules": Case(FILTER),
+    "get_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
+    "pause_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
+    "resume_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
+    "run_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
+    "remove_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
     "nodes": Case(DAEMON),
     "node": Case(DAEMON, {"id": "n1", "name": "n1"}),
     "gpus": Case(DAEMON),

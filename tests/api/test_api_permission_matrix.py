@@ -78,6 +78,7 @@ def calls(verb: str) -> Iterator[tuple[str, str]]:
 def standard_fields(verb: str, project: str) -> dict[str, Any]:
     ref = str(PROJECTS.index(project) + 1)
     fields = {"ref": ref, "id": ref, "scope": project, "tenant": "team", "task": "t", "follow": False}
+    fields["submission"] = {"project": project, "source": CASES["submit"].fields["source"].encode()}
     # A workflow's ID is enough to find it, so the check cannot rely on a project in the request.
     return fields | ({} if CASES[verb].scope == WORKFLOW else {"project": project}) | CASES[verb].fields
 
@@ -208,4 +209,4 @@ def test_handlers_make_changes_only_through_the_audited_methods() -> None:
     api = Path(audit.__file__).parent
     direct = re.compile(r"engine\.ask\(|records(\(\))?\.write\(")
     found = {str(path.relative_to(api)) for path in api.rglob("*.py") if direct.search(path.read_text())}
-    assert found == {"request_context.py", "audit.py", "refusal_log.py", "roles.py"}
+    assert found == {"request_context.py", "audit.py", "refusal_log.py", "roles.py", "schedules.py"}

@@ -22,6 +22,7 @@ from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
 from ffd.api.http.role_routes import ROLE_ROUTES
 from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
+from ffd.api.http.schedule_routes import SCHEDULE_ROUTES
 from ffd.api.http.task_routes import TASK_ROUTES
 from ffd.api.http.tenant_routes import TENANT_ROUTES
 from ffd.api.http.validation import validation_error
@@ -407,6 +408,7 @@ ROUTES: tuple[Route, ...] = (
     *BLOB_ROUTES,
     *ARTIFACT_ROUTES,
     *ROLE_ROUTES,
+    *SCHEDULE_ROUTES,
     *TASK_ROUTES,
     Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),
     Route("GET", PREFIX + "/status", "status", "Get the daemon's status", status, DaemonPage),

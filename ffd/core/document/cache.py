@@ -26,7 +26,7 @@ from ffd.core.document.scalars import InvalidScalar, duration_ms, is_file_path
 from ffd.core.expr import references
 from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
 
-PER_RUN_NAMES = ("run.id", "run.handle")  # Expression variables that differ in every run.
+PER_RUN_NAMES = ("run.id", "run.handle", "run.scheduled_at")  # Expression variables that differ in every run.
 ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory deleted with the workflow.
 ADD_CODE_HINT = ", or add `code: .` to the workflow"  # Ends the hint of each warning that a snapshot resolves.
 _PROGRAM = re.compile(

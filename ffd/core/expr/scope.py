@@ -26,6 +26,7 @@ _RUN_FIELDS = {
     "attempt": "int",
     "state": "string",
     "project": "string",
+    "scheduled_at": "string",
 }
 _NEAREST_CANDIDATES = 2_000
 

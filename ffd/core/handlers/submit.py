@@ -69,6 +69,7 @@ def submit(work: StepContext, command: Submit) -> None:
             user_tenant(state.tenancy, command.project, command.by),
             command.code,
             command.code_commit,
+            command.scheduled_at,
         )
     )
     state.prebuilt = None

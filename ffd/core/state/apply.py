@@ -74,6 +74,7 @@ class State(NodeState):
             user_tenant=e.user_tenant,
             code=e.code,
             code_commit=e.code_commit,
+            scheduled_at=e.scheduled_at,
         )
         self.next_workflow = max(self.next_workflow, e.workflow + 1)
         label = f"{e.project}/{e.name}"

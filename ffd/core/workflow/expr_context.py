@@ -25,6 +25,7 @@ from ffd.core.expr import (
     render_text,
 )
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
+from ffd.core.text import utc_text
 from ffd.core.workflow.fanout import binding, item_count
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.subworkflows import run_state
@@ -209,6 +210,8 @@ class ExprContext(Mapping[str, Any]):
         if field == "oom_count":
             return self._live.tasks[self._task.name].items[self._index].oom_count
         row = self._live.row
+        if field == "scheduled_at":
+            return row.scheduled_at or utc_text(row.accepted_at_ms)
         return {
             "id": str(row.id),
             "handle": row.handle,

@@ -1,0 +1,95 @@
+from ffd.proto.ffd.v1 import workflows_pb2 as _workflows_pb2
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class Timetable(_message.Message):
+    __slots__ = ("cron", "timezone", "overlap", "catch_up_ms")
+    CRON_FIELD_NUMBER: _ClassVar[int]
+    TIMEZONE_FIELD_NUMBER: _ClassVar[int]
+    OVERLAP_FIELD_NUMBER: _ClassVar[int]
+    CATCH_UP_MS_FIELD_NUMBER: _ClassVar[int]
+    cron: str
+    timezone: str
+    overlap: str
+    catch_up_ms: int
+    def __init__(self, cron: _Optional[str] = ..., timezone: _Optional[str] = ..., overlap: _Optional[str] = ..., catch_up_ms: _Optional[int] = ...) -> None: ...
+
+class SetScheduleRequest(_message.Message):
+    __slots__ = ("name", "timetable", "submission")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    TIMETABLE_FIELD_NUMBER: _ClassVar[int]
+    SUBMISSION_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    timetable: Timetable
+    submission: _workflows_pb2.SubmitRequest
+    def __init__(self, name: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., submission: _Optional[_Union[_workflows_pb2.SubmitRequest, _Mapping]] = ...) -> None: ...
+
+class ScheduleRequest(_message.Message):
+    __slots__ = ("name", "project", "key")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    project: str
+    key: str
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., key: _Optional[str] = ...) -> None: ...
+
+class ListSchedulesRequest(_message.Message):
+    __slots__ = ("project", "after")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    after: str
+    def __init__(self, project: _Optional[str] = ..., after: _Optional[str] = ...) -> None: ...
+
+class ScheduleRun(_message.Message):
+    __slots__ = ("due_at_ms", "outcome", "workflow", "detail")
+    DUE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    OUTCOME_FIELD_NUMBER: _ClassVar[int]
+    WORKFLOW_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
+    due_at_ms: int
+    outcome: str
+    workflow: str
+    detail: str
+    def __init__(self, due_at_ms: _Optional[int] = ..., outcome: _Optional[str] = ..., workflow: _Optional[str] = ..., detail: _Optional[str] = ...) -> None: ...
+
+class SchedulePage(_message.Message):
+    __slots__ = ("name", "project", "timetable", "owner", "paused", "next_at_ms", "last_workflow_id", "filename", "code", "history", "upcoming_at_ms", "warnings")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TIMETABLE_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    NEXT_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_WORKFLOW_ID_FIELD_NUMBER: _ClassVar[int]
+    FILENAME_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    HISTORY_FIELD_NUMBER: _ClassVar[int]
+    UPCOMING_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    project: str
+    timetable: Timetable
+    owner: str
+    paused: str
+    next_at_ms: int
+    last_workflow_id: int
+    filename: str
+    code: str
+    history: _containers.RepeatedCompositeFieldContainer[ScheduleRun]
+    upcoming_at_ms: _containers.RepeatedScalarFieldContainer[int]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., timetable: _Optional[_Union[Timetable, _Mapping]] = ..., owner: _Optional[str] = ..., paused: _Optional[str] = ..., next_at_ms: _Optional[int] = ..., last_workflow_id: _Optional[int] = ..., filename: _Optional[str] = ..., code: _Optional[str] = ..., history: _Optional[_Iterable[_Union[ScheduleRun, _Mapping]]] = ..., upcoming_at_ms: _Optional[_Iterable[int]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ScheduleList(_message.Message):
+    __slots__ = ("schedules", "next")
+    SCHEDULES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_FIELD_NUMBER: _ClassVar[int]
+    schedules: _containers.RepeatedCompositeFieldContainer[SchedulePage]
+    next: str
+    def __init__(self, schedules: _Optional[_Iterable[_Union[SchedulePage, _Mapping]]] = ..., next: _Optional[str] = ...) -> None: ...

@@ -1,0 +1,203 @@
+"""Test schedules on a real daemon in virtual time. The rule: each scheduled time starts at most one workflow."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from random import Random
+from zoneinfo import ZoneInfo
+
+import anyio
+import pytest
+from world import FaultyStore, World, run
+
+from ffd.api.access import Access
+from ffd.api.schedules import Schedules
+from ffd.api.submission import Submitter
+from ffd.api.timetables import check, times_after
+from ffd.core import events as ev
+from ffd.core.commands import SetTenant
+from ffd.core.text import utc_text
+from ffd.daemon.fsck import check as fsck
+from ffd.daemon.schedule_runner import ScheduleRunner
+from ffd.errors import Refusal
+from ffd.limits import Limits
+from ffd.plugins.ports import Capabilities, Principal
+from ffd.plugins.store.memory import MemoryStore
+from ffd.protocol.schedule_shapes import Timetable
+from ffd.protocol.shapes import Submission
+
+HOUR_MS, DAY_MS = 3_600_000, 86_400_000
+NEW_YEAR_MS = int(datetime(2027, 1, 1, tzinfo=UTC).timestamp()) * 1000
+SHORT = Submission(source=b"{name: w, tasks: {t: {run: a}}}", project="lab")
+LONG = Submission(source=b"{name: w, tasks: {t: {run: a, env: {VIRTUAL_DURATION: 90s}}}}", project="lab")
+
+
+class Users:
+    def __init__(self):
+        self.known = {name: Principal(name, projects=("lab",)) for name in ("first", "second")}
+
+    async def lookup(self, name, groups):
+        return self.known.get(name)
+
+
+class Site(World):
+    """A world with users, whose daemons run schedules."""
+
+    def __init__(self):
+        super().__init__()
+        self.users = Users()
+
+    def set_time(self, at_ms):
+        self.clock.wall_shift_ms += at_ms - self.clock.wall_ms()
+
+    @asynccontextmanager
+    async def serving(self, store=None, limits=None, runs=True):
+        deps, limits = self.deps(store), limits or Limits()
+        async with self.daemon(deps) as daemon, anyio.create_task_group() as group:
+            submitter = Submitter(limits, Capabilities())
+            self.schedules = Schedules(daemon.engine, submitter, self.users, limits, self.clock.wall_ms)
+            self.runner = ScheduleRunner(deps, daemon.engine, self.schedules)
+            self.access = lambda name="first": Access(daemon.engine, self.users.known[name], limits, "set_schedule")
+            if runs:
+                group.start_soon(self.runner.run)
+            yield daemon
+            group.cancel_scope.cancel()
+
+    async def set(self, cron, submission=SHORT, name="s", **options):
+        return await self.schedules.set(self.access(), name, Timetable(cron, **options), submission)
+
+    async def outcomes(self):
+        return [each.outcome for each in (await self.schedules.get(self.access("second"), "s", "")).history][::-1]
+
+    async def events(self, kind):
+        entries = await MemoryStore(self.database).read_story((0, 0), limit=10**6)
+        return [event for entry in entries for event in entry.events if isinstance(event, kind)]
+
+
+@run
+async def test_a_year_with_200_failovers_during_the_commit_starts_365_runs():
+    site, random = Site(), Random(1)
+    site.set_time(NEW_YEAR_MS)
+    failovers = set(random.sample(range(365), 200))
+    async with site.serving(runs=False):
+        due_ms = (await site.set("30 2 * * *", timezone="Europe/Berlin", overlap="allow")).next_at_ms
+    for day in range(365):
+        site.set_time(due_ms + random.choice([0, 1, HOUR_MS // 2]))
+        if day in failovers:
+            store = FaultyStore(site.database)
+            # The daemon stops during the commit of the run. A slow commit is lost, and a quick one is not answered.
+            store.before_commit = lambda batch: anyio.sleep(random.choice([1, 20]) if batch.listings else 0)
+            async with site.serving(store) as daemon:
+                await anyio.sleep(0.5)
+                daemon.stop()
+        async with site.serving(runs=False):
+            assert await site.runner.fire_due() and await site.runner.fire_due()
+            due_ms = (await site.schedules.get(site.access(), "s", "lab")).next_at_ms
+    times = [event.scheduled_at for event in await site.events(ev.WorkflowAccepted)]
+    assert [time[:10] for time in times] == [f"{datetime(2027, 1, 1) + timedelta(day):%F}" for day in range(365)]
+    assert {"2027-03-28T03:00:00+02:00", "2027-10-31T02:30:00+02:00"} <= set(times)
+    assert await fsck(MemoryStore(site.database)) == []
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Santiago", "Australia/Lord_Howe"])
+@pytest.mark.parametrize("cron", ["30 2 * * *", "0 0 * * *", "45 1,23 * * *", "*/20 * * * *"])
+def test_the_next_time_does_not_depend_on_when_it_is_computed(zone, cron):
+    timetable = Timetable(cron, zone)
+    days = [NEW_YEAR_MS + day * DAY_MS for day in range(366)]
+    offsets = [datetime.fromtimestamp(at_ms / 1000, ZoneInfo(zone)).utcoffset() for at_ms in days]
+    changes = [at_ms for at_ms, a, b in zip(days, offsets, offsets[1:], strict=False) if a != b]
+    assert len(changes) == 2
+    for start_ms in changes:
+        expected = list(islice(times_after(timetable, start_ms - DAY_MS), 250))
+        for now_ms in range(start_ms, start_ms + DAY_MS + 3 * HOUR_MS, 600_000):
+            assert next(times_after(timetable, now_ms)) == min(at_ms for at_ms in expected if at_ms > now_ms)
+
+
+@run
+async def test_overlap_policies():
+    for overlap, outcomes, cancelled in (
+        ("skip", ["started", "skipped", "started"], 0),
+        ("allow", ["started"] * 3, 0),
+        ("replace", ["started"] * 3, 2),
+    ):
+        site = Site()
+        site.set_time(NEW_YEAR_MS)
+        async with site.serving():
+            await site.set("* * * * *", LONG, overlap=overlap)
+            await anyio.sleep(190)
+            assert await site.outcomes() == outcomes
+            assert len(await site.events(ev.WorkflowDoomed)) == cancelled
+
+
+@run
+async def test_after_downtime_only_the_latest_time_runs_and_only_within_the_catch_up_period():
+    site = Site()
+    site.set_time(NEW_YEAR_MS)
+    async with site.serving():
+        await site.set("0 2 * * *")
+    for hours, outcomes in ((48 + 9, ["missed", "started"]), (72 + 15, ["missed", "started", "missed"]), (0, None)):
+        site.set_time(NEW_YEAR_MS + hours * HOUR_MS)  # the last case sets the clock back
+        async with site.serving():
+            await anyio.sleep(3 * 3_600 if not hours else 5)
+            assert outcomes is None or await site.outcomes() == outcomes
+    assert [event.scheduled_at for event in await site.events(ev.WorkflowAccepted)] == ["2027-01-03T02:00:00+00:00"]
+
+
+@run
+async def test_a_refusal_skips_one_run_and_a_lost_permission_pauses_the_schedule():
+    site = Site()
+    site.set_time(NEW_YEAR_MS + 30_000)
+    async with site.serving() as daemon:
+        await site.set("* * * * *")
+        for enabled in (False, True):
+            await daemon.engine.ask(SetTenant(tenant="lab", enabled=enabled))
+            await anyio.sleep(60)
+        del site.users.known["first"]
+        await anyio.sleep(180)
+        assert await site.outcomes() == ["refused", "started", "refused"]
+        await site.schedules.resume(site.access("second"), "s", "")
+        await anyio.sleep(60)
+        assert [event.by for event in await site.events(ev.WorkflowAccepted)] == ["first", "second"]
+
+
+@run
+async def test_idle_paused_and_removed_schedules_cause_no_commit():
+    site = Site()
+    site.set_time(NEW_YEAR_MS)
+    async with site.serving(limits=Limits(schedules_count=3)):
+        await site.set("@yearly")
+        for name, action in (("paused", site.schedules.pause), ("removed", site.schedules.remove)):
+            await site.set("* * * * *", name=name)
+            await action(site.access(), name, "")
+        await site.set("@daily", name="third")
+        with pytest.raises(Refusal, match="schedules_count"):
+            await site.set("@daily", name="fourth")
+        await anyio.sleep(1)
+        count = site.database.commits[-1].number
+        await anyio.sleep(3_000)
+        assert site.database.commits[-1].number == count
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *(
+            {"cron": cron}
+            for cron in ("", "* * * *", "* * * * * *", "61 * * * *", "0 0 31 2 *", "*/0 * * * *", "² * * * *")
+        ),
+        *({"timezone": zone} for zone in ("", "Berlin", "../etc/passwd", "Europe", "localtime", "a\0", "zone.tab")),
+        {"overlap": "queue"},
+        {"catch_up_ms": 32 * DAY_MS},
+    ],
+)
+def test_an_invalid_timetable_names_its_field(fields):
+    with pytest.raises(Refusal) as caught:
+        check(Timetable(**{"cron": "@daily", **fields}), NEW_YEAR_MS)
+    assert [caught.value.field] == list(fields)
+
+
+def test_the_core_formats_times_like_datetime():
+    for seconds in Random(0).sample(range(5 * 10**9), 300):
+        assert utc_text(seconds * 1000) == datetime.fromtimestamp(seconds, UTC).isoformat()
