@@ -20,6 +20,7 @@ BENCHES = (
     "idle",  # CPU and memory use of an idle daemon.
     "flood",  # API latency while a task logs 200 MB/s.
     "audit",  # The cost of auditing a submission, and searches in an audit log of 1,000,000 entries.
+    "export",  # Event export against bare clients, and its cost in task throughput. `export 10` runs a tenth.
     "document",  # Workflow file compilation and expression evaluation.
     "expansion",  # Time and memory needed to reject small files that would expand beyond a limit.
     "store",  # Commits, recovery and reads in the SQLite store.

@@ -88,6 +88,8 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "snapshot": "admin",
     "stop": "admin",
     "read_artifact": "read",
+    "sinks": "admin",
+    "replay_sink": "admin",
     "read_blob": "read",
     "write_blob": "write",
     "inputs": "task",
@@ -101,6 +103,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
 }
 # Operations above `read` that write no audit entry. All others must call `Access.ask` or `Access.write`.
 UNAUDITED = {
+    "sinks",
     "audit",
     "roles",
     "snapshot",

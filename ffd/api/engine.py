@@ -37,6 +37,7 @@ from ffd.core.spec import Spec
 from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
+from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 
@@ -378,6 +379,10 @@ class Engine(Protocol):
 
     async def tenant_metrics(self, is_visible: Callable[[str], bool]) -> str:
         """Return the Prometheus metrics of the projects that `is_visible` accepts. A standby returns none."""
+        ...
+
+    def export(self) -> ExportControl | None:
+        """Return the event export of the current leader term, or None if no sinks are configured."""
         ...
 
     def metrics(self) -> str:

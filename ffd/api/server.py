@@ -13,6 +13,7 @@ import anyio
 from ffd.api.authz import Authenticator, TokenMinter
 from ffd.api.engine import Engine
 from ffd.api.grpc.cluster import Cluster, Health, Logs
+from ffd.api.grpc.export import Export
 from ffd.api.grpc.live import Live
 from ffd.api.grpc.login import Login
 from ffd.api.grpc.roles import Roles
@@ -31,7 +32,8 @@ if TYPE_CHECKING:
 
 DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True)  # used when the runtime's are not given
 SERVICES = tuple(
-    f"ffd.v1.{name}" for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Schedules", "Login")
+    f"ffd.v1.{name}"
+    for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Schedules", "Login", "Export")
 )
 
 
@@ -112,6 +114,7 @@ class ApiServer:
             Schedules(serving),
             Live(serving, self._live),
             Login(serving, self._issuers),
+            Export(serving),
             Health(serving, SERVICES),
         )
         return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound))

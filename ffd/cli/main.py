@@ -70,6 +70,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "usage": CommandEntry(CLUSTER, "usage:usage", "Report GPU-hours by project, user or GPU model."),
     "role": CommandEntry(CLUSTER, "roles:role", "Manage the roles of users and groups."),
     "audit": CommandEntry(CLUSTER, "roles:audit", "Show who changed what."),
+    "export": CommandEntry(CLUSTER, "export:export", "Show and replay the delivery of events to sinks."),
     "daemon": CommandEntry(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
     "store": CommandEntry(CLUSTER, "store:store", "Copy the daemon's state between SQLite and Postgres."),
     "fsck": CommandEntry(CLUSTER, "fsck:fsck", "Check the integrity of a stopped daemon's state."),

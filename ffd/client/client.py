@@ -14,6 +14,7 @@ import msgspec
 from ffd.client.cluster_client import ClusterCalls, new_key
 from ffd.client.code_client import with_snapshot
 from ffd.client.connection import Connection
+from ffd.client.export_client import ExportCalls
 from ffd.client.live_client import LiveCalls, LivePage
 from ffd.client.role_client import RoleCalls
 from ffd.client.schedule_client import ScheduleCalls
@@ -63,7 +64,7 @@ TIMEOUT_MS = 30_000
 P = TypeVar("P", WatchPage, EventBatch)
 
 
-class Client(ClusterCalls, TenantCalls, RoleCalls, ScheduleCalls, LiveCalls):
+class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, LiveCalls):
     """An asynchronous client for the daemon's gRPC API.
 
     Create a client with `connect`, and close it with `async with` or `aclose`:

@@ -67,6 +67,7 @@ class Daemon:
     def __init__(self, parts: Dependencies, make_api: MakeApi | None = None) -> None:
         self.metrics = Metrics()
         self.engine = DaemonEngine(parts, self.metrics)
+        self.engine.retention_holds.append(self._hold_for_export)
         self.settled = asyncio.Event()
         self.entered = asyncio.Event()
         self.failure: Exception | None = None
@@ -105,6 +106,8 @@ class Daemon:
                 self._deps.log.info("stopping", **self._running_tasks_notice())
                 if api is not None:
                     await api.aclose()  # finish in-flight calls while the leader term is still running
+                if self.engine.term is not None and self.engine.term.export is not None:
+                    await self.engine.term.export.flush()
                 group.cancel_scope.cancel()
         finally:
             if api is not None:
@@ -172,6 +175,9 @@ class Daemon:
             ("retention", Retention(parts, self.engine).run),
             ("lag", lag.run),
         ]
+
+    async def _hold_for_export(self, term: LeaderTerm) -> int:
+        return await term.export.retention_time_ms() if term.export else self._deps.clock.wall_ms()
 
     def _new_term(self, lease_guard: LeaseGuard, poison: Poison) -> LeaderTerm:
         term = LeaderTerm(

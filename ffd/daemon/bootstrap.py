@@ -149,6 +149,10 @@ async def running(
     """
     async with _shielded_exit_stack() as stack:
         deps, tokens = await _open(settings, stack)
+        if "export" in settings.plugins:
+            from ffd.plugins.sinks.loader import load_sink_types
+
+            deps = msgspec.structs.replace(deps, sink_types=load_sink_types(settings.plugins["export"]))
         if change is not None:
             deps = await change(deps)
 

@@ -5,9 +5,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -19,6 +19,9 @@ from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.blobs.memory import MemoryBlobStore
 from ffd.plugins.ports import LogStore, Runtime, Store
 from ffd.settings import Settings
+
+if TYPE_CHECKING:
+    from ffd.plugins.event_sink import SinkType
 
 
 class Dependencies(msgspec.Struct, frozen=True):
@@ -33,6 +36,7 @@ class Dependencies(msgspec.Struct, frozen=True):
         authority: The CA certificate that tasks use to verify the daemon.
         accepted_loss: The marker file that `--accept-loss` creates when the operator starts a daemon on a store that
             has lost commits. It is deleted once a leader has skipped the IDs of the lost workflows.
+        sink_types: The class of each kind of event sink that is configured.
     """
 
     settings: Settings
@@ -48,3 +52,4 @@ class Dependencies(msgspec.Struct, frozen=True):
     authority: CaBundle | None = None
     accepted_loss: Path | None = None
     blobs: BlobStore = msgspec.field(default_factory=MemoryBlobStore)
+    sink_types: Mapping[str, SinkType] = {}

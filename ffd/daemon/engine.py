@@ -63,6 +63,7 @@ from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
 from ffd.protocol.address import default_state_dir
+from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 T = TypeVar("T")
@@ -610,6 +611,9 @@ class DaemonEngine:
         if self.term is not None:
             return "leader"
         return "standby" if self.leader is not None else "starting"
+
+    def export(self) -> ExportControl | None:
+        return self.require_leader().export
 
     def metrics(self) -> str:
         return self._metrics.text()

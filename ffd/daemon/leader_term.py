@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import anyio
 
@@ -47,6 +47,9 @@ from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Batch, Runtime, TellDemand
 
+if TYPE_CHECKING:
+    from ffd.daemon.export.relay import Relay
+
 CLOSE_S = 10.0
 MIN_PROGRESS_COMMITS = 2  # a term has made progress once it has completed this many commits
 
@@ -73,6 +76,7 @@ class LeaderTerm:
     tenant_metrics: TenantMetrics
     records: StoredRecords
     blobs: StoredProjectBlobs
+    export: Relay | None = None  # None unless event sinks are configured
     demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
 
     def __init__(
@@ -182,6 +186,11 @@ class LeaderTerm:
         store_id = recovery.identify_store(parts, state, runtime, accepts_loss)
         self._recovery_inputs = await recovery.initial_reports(runtime, is_after_loss, self.is_startup, store_id)
         self.attach_state(state, head.number)
+        if parts.sink_types:
+            from ffd.daemon.export.relay import Relay
+
+            self.export = Relay(parts, self.records, self.names, head.number, self._metrics)
+            await self.export.load()
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
         self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
@@ -228,6 +237,8 @@ class LeaderTerm:
         ]
         if self.demand is not None:
             tasks.append(("demand", self.demand.run))
+        if self.export is not None:
+            tasks.append(("export", self.export.run))
         async with anyio.create_task_group() as group:
             self._scope = group.cancel_scope
             for name, work in tasks:
@@ -308,6 +319,8 @@ class LeaderTerm:
             self.names.learn(batch.listings)
             self.reads.invalidate(batch.listings)
             self.publisher.publish(batch)
+            if self.export is not None:
+                self.export.committed(batch)
             self.tenant_metrics.committed(batch)
             for listing in batch.listings:
                 if not listing.live:

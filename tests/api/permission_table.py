@@ -83,6 +83,8 @@ CASES = {
     "roles": Case(PROJECT),
     "audit": Case(PROJECT, {"limit": 1}),
     "can": Case(DAEMON, {"verb": "submit"}),
+    "sinks": Case(DAEMON),
+    "replay_sink": Case(DAEMON, {"id": "bus", "name": "bus"}, fails="not_found"),
     "whoami": Case(DAEMON),
     "status": Case(DAEMON),
     "leader": Case(DAEMON),

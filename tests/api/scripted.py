@@ -533,6 +533,9 @@ class ScriptedEngine:
     async def tenant_metrics(self, is_visible):
         return ""
 
+    def export(self) -> None:
+        return None
+
     def metrics(self) -> str:
         return "ffd_up 1\n"
 

@@ -19,10 +19,12 @@ PUBLIC = (
     "ffd.aio",
     "ffd.client",
     "ffd.errors",
+    "ffd.plugins.event_sink",
     "ffd.plugins.ports",
     "ffd.testing.conformance",
     "ffd.testing.conformance.logs",
     "ffd.testing.conformance.runtime",
+    "ffd.testing.conformance.sink",
     "ffd.testing.conformance.store",
 )
 DATA_TYPES = (

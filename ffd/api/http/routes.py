@@ -20,6 +20,7 @@ from ffd.api.http import schemas as shapes
 from ffd.api.http.artifact_routes import ARTIFACT_ROUTES
 from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
+from ffd.api.http.export_routes import EXPORT_ROUTES
 from ffd.api.http.role_routes import ROLE_ROUTES
 from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
 from ffd.api.http.schedule_routes import SCHEDULE_ROUTES
@@ -405,6 +406,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     *CLUSTER_ROUTES,
     *TENANT_ROUTES,
+    *EXPORT_ROUTES,
     *BLOB_ROUTES,
     *ARTIFACT_ROUTES,
     *ROLE_ROUTES,
