@@ -1,0 +1,40 @@
+"""The API types of event export."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Literal, Protocol
+
+from ffd.core.pages import Page
+
+
+class SinkStatus(Page, frozen=True, kw_only=True):
+    """The progress and problems of one event sink."""
+
+    name: str
+    kind: str
+    state: Literal["idle", "sending", "failing"]
+    server: str = ""  # the scheme and hosts of the URL
+    position: str = ""  # the sink has every event up to this ID; a number without a dot is the end of that commit
+    lag_ms: int = 0  # the age of the oldest event that the sink still needs
+    sent_count: int = 0  # since this daemon became the leader, or since the last replay
+    error_count: int = 0  # likewise
+    last_error: str = ""
+    last_error_at_ms: int = 0
+    skipped_count: int = 0  # events that the server refused
+    shortened_count: int = 0  # events that were sent without their large fields
+    last_refusal: str = ""  # which event was last skipped or shortened, and why
+    gap_count: int = 0  # workflows that retention removed before the sink had all their events
+    last_gap: str = ""
+
+
+class ExportControl(Protocol):
+    """What the API needs from the leader's event export."""
+
+    def statuses(self) -> list[SinkStatus]: ...
+
+    async def replay(
+        self, name: str, after: str, since_at_ms: int, write: Callable[[Mapping[str, bytes | None]], Awaitable[None]]
+    ) -> SinkStatus:
+        """Move a sink's cursor, and store it by calling `write` with the records to change."""
+        ...

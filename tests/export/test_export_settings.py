@@ -1,0 +1,64 @@
+"""Test the `[export]` settings, and that they never reveal credentials."""
+
+from __future__ import annotations
+
+import sys
+
+import pytest
+from click.testing import CliRunner
+
+from ffd import settings
+from ffd.cli.main import main
+from ffd.errors import Refusal, WrongSettings
+from ffd.plugins.sinks.loader import load_sink_types
+
+REDIS = 'kind = "redis"\nurl = "redis://:hunter2@localhost"\n'
+WEBHOOK = 'kind = "webhook"\nurl = "https://localhost/hunter2"\n'
+
+
+def load(text):
+    return settings.load(f'[[export.sinks]]\nname = "bus"\n{text}', "ffd.toml").of_plugin("export")
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ('kind = "redis"', "url: set either url or url_file"),
+        ('kind = "redis"\nurl = "http://:hunter2@h"', "url: expected a URL that starts with redis:// or rediss://"),
+        ('kind = "redis"\nurl = "redis://h?password=hunter2"', "url: unexpected path or query"),
+        ('kind = "redis"\nurl = "redis://a,b"', "url: expected a single host"),
+        ('kind = "redis://:hunter2@h"\nurl = "redis://h"', "kind: expected one of kafka"),
+        ('kind = "clickhouse"\nurl = "http://h"\ntopic = "a`b"', "topic: 'a`b' is not a valid name"),
+        ('kind = "otlp"\nurl = "http://h"\ntypes = ["task.*"]', "types: does not apply"),
+        (REDIS + 'format = "slack"', "format: does not apply"),
+        (REDIS + 'tls_ca = "ca.pem"', "must start with rediss://"),
+        (REDIS + 'types = ["workflow.endd"]', "workflow.ended"),
+        (REDIS + 'types = ["workflow.ended:broken"]', "unknown state"),
+        (REDIS + 'types = ["node.*:failed"]', "have no state"),
+        (REDIS + 'projects = ["research/*"]', "write `research/`"),
+        (REDIS + '[[export.sinks]]\nname = "bus"\n' + REDIS, "more than one sink is named bus"),
+        (WEBHOOK + 'key = "hunter2"', "key: expected whsec_"),
+        (WEBHOOK + 'headers = {a = "hunter2\\n"}', "headers: a name or value"),
+    ],
+)
+def test_invalid_settings_are_named_without_their_secrets(text, error):
+    with pytest.raises(Refusal) as raised:
+        load(text)
+    assert error in raised.value.message and "hunter2" not in raised.value.message
+
+
+def test_config_hides_urls_keys_and_headers(tmp_path):
+    text = f'{WEBHOOK}key = "whsec_{"hunter2x" * 4}"\nheaders = {{authorization = "Bearer hunter2"}}'
+    (tmp_path / "ffd.toml").write_text(f'[[export.sinks]]\nname = "bus"\n{text}')
+    shown = CliRunner().invoke(main, ["config", "daemon", "--config", str(tmp_path / "ffd.toml"), "-o", "json"]).stdout
+    assert '"bus"' in shown and "hunter2" not in shown + repr(load(text))
+
+
+def test_an_unknown_kind_and_a_missing_extra_are_explained(monkeypatch):
+    with pytest.raises(WrongSettings, match="unknown kind 'rediss'"):
+        load_sink_types(load('kind = "rediss"\nurl = "redis://h"'))
+    monkeypatch.delitem(sys.modules, "ffd.plugins.sinks.redis", raising=False)
+    monkeypatch.setitem(sys.modules, "redis.asyncio", None)
+    with pytest.raises(WrongSettings) as raised:
+        load_sink_types(load(REDIS))
+    assert "flowforge-daemon[redis]" in raised.value.hint

@@ -1,0 +1,173 @@
+"""Test each sink against its real server, with TLS and a password where the server has them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections import defaultdict
+from contextlib import ExitStack, suppress
+from functools import cache
+
+import anyio
+import msgspec
+import pytest
+from destinations import BACKENDS, PASSWORD, backend_of
+from harness import RealDaemon
+
+from ffd.errors import Refusal, Unavailable
+from ffd.plugins.event_sink import SinkContext
+from ffd.testing.conformance import sink as suite
+
+KINDS = [pytest.param(kind, marks=() if kind == "webhook" else pytest.mark.server) for kind in BACKENDS]
+PATIENCE_S = 120
+
+
+@pytest.fixture(scope="module")
+def backends(tmp_path_factory):
+    """Return a function that gives the shared server of a kind."""
+    with ExitStack() as stack:
+        yield cache(lambda kind: stack.enter_context(backend_of(kind, tmp_path_factory.mktemp(kind), is_secure=True)))
+
+
+@pytest.mark.parametrize("check", suite.CHECKS)
+@pytest.mark.parametrize("kind", KINDS)
+def test_conformance(backends, kind, check):
+    async def run(backend):
+        await backend.reset()
+        with anyio.fail_after(PATIENCE_S):
+            await check(backend)
+
+    anyio.run(run, backends(kind))
+
+
+async def send(backend, messages, **changes):
+    settings = msgspec.structs.replace(backend.settings, **changes)
+    sink = backend.sink_type(settings, SinkContext(suite.SOURCE, None))
+    try:
+        await sink.connect()
+        await sink.send(messages)
+    finally:
+        await sink.close()
+
+
+@pytest.mark.parametrize("kind", [each for each in KINDS if each.values[0] not in ("clickhouse", "otlp")])
+def test_an_unknown_certificate_is_rejected(backends, kind):
+    backend = backends(kind)
+    anyio.run(backend.reset)
+    with pytest.raises(Exception, match=r"CERTIFICATE_VERIFY_FAILED|Unable to bootstrap") as raised:
+        anyio.run(lambda: send(backend, suite.MESSAGES[:1], tls_ca=""))
+    assert not isinstance(raised.value, Refusal)
+    assert anyio.run(backend.events) == []
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("kind", ["kafka", "nats"])
+def test_nothing_overtakes_a_refused_message(backends, kind):
+    backend, large = backends(kind), suite._message(3, text="x" * 600_000)
+    anyio.run(backend.reset)
+    with pytest.raises(Refusal, match="larger than"):
+        anyio.run(send, backend, [suite.MESSAGES[0], large, suite.MESSAGES[6]])
+    assert anyio.run(backend.received) == [(1, suite.AT_MS)]
+
+
+@pytest.mark.server
+def test_nats_shares_a_stream_with_another_writer_and_names_a_missing_stream(backends):
+    backend = backends("nats")
+
+    async def run():
+        await backend.reset()
+        async with backend.jetstream() as jetstream, anyio.create_task_group() as group:
+
+            async def disturb():
+                while True:
+                    await jetstream.publish(f"{backend.topic}.other", b"")
+
+            group.start_soon(disturb)
+            await send(backend, [suite._message(number) for number in range(300)])
+            group.cancel_scope.cancel()
+        assert [at_ms - suite.AT_MS for _, at_ms in await backend.received()] == list(range(300))
+        with pytest.raises(Unavailable, match="no JetStream stream takes the subject nowhere"):
+            await send(backend, suite.MESSAGES, topic="nowhere")
+
+    anyio.run(run)
+
+
+@pytest.mark.server
+def test_redis_tells_loss_from_trimming(backends):
+    backend = backends("redis")
+
+    async def run():
+        await backend.reset()
+        async with suite._connected(backend) as sink, backend.client() as client:
+            await sink.send(suite.MESSAGES[:2])
+            await client.xtrim(backend.topic, maxlen=0, approximate=False)
+            assert await sink.last_key() == suite.MESSAGES[1].key
+            await client.flushall()
+            with pytest.raises(Unavailable, match="position changed"):
+                await sink.send(suite.MESSAGES[2:])
+            assert (await sink.last_key(), await backend.events()) == ("", [])
+
+    anyio.run(run)
+
+
+# ------------------------------------------------------------------------------------------------------------ kill -9
+
+WORKFLOW = json.dumps({"name": "load", "tasks": {"work": {"run": "true", "foreach": list(range(8))}}}).encode()
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("kind", BACKENDS)
+def test_a_consumer_gets_every_event_although_the_daemon_and_the_server_are_killed(kind, tmp_path):
+    with backend_of(kind, tmp_path / "server") as backend:
+        anyio.run(backend.reset)
+        options = {name: getattr(backend.settings, name) for name in ("name", "kind", "url", "topic", "key")}
+        lines = [f"{name} = {json.dumps(value)}" for name, value in options.items()]
+        (tmp_path / "ffd.toml").write_text("\n".join(["[[export.sinks]]", *lines]))
+        daemon = RealDaemon(tmp_path / "state", "--config", str(tmp_path / "ffd.toml"), "--runtime", "virtual")
+        try:
+            anyio.run(kill_both, daemon, backend)
+        finally:
+            daemon.kill()
+    assert PASSWORD not in "".join(daemon.lines) and "Traceback" not in "".join(daemon.lines)
+
+
+async def kill_both(daemon, backend):
+    await daemon.start()
+    async with daemon.client() as client:
+        await submit_until_more_is_sent(client, 20)
+        daemon.kill()
+    await daemon.start()
+    async with daemon.client() as client:
+        await submit_until_more_is_sent(client, 20)
+        backend.server.kill()
+        for _ in range(10):
+            last = await client.submit(WORKFLOW)
+        async for _ in client.watch(str(last.workflow), token="0.0"):
+            pass
+        backend.server.start()
+        expected = [event async for batch in client.events(token="0.0", follow=False) for event in batch.events]
+        with anyio.fail_after(PATIENCE_S):
+            while (await client.sinks())[0].state != "idle":
+                with suppress(subprocess.TimeoutExpired):
+                    await anyio.to_thread.run_sync(daemon.process.wait, 0.1)
+        assert [(sink.skipped_count, sink.gap_count) for sink in await client.sinks()] == [(0, 0)]
+    if backend.kind == "otlp":
+        ends = {(event.workflow_id, event.at_ms) for event in expected if event.type == "workflow.ended"}
+        assert ends and ends <= set(await backend.received())
+        return
+    wanted, got = defaultdict(list), defaultdict(dict)
+    for event in json.loads(msgspec.json.encode(expected)):
+        wanted[event.get("workflow_id", 0)].append((event["id"], event["type"], event.get("data", {})))
+    for event in await backend.events():
+        got[event.get("workflow_id", 0)].setdefault(event["id"], (event["id"], event["type"], event.get("data", {})))
+    assert {workflow: list(got[workflow].values())[: len(events)] for workflow, events in wanted.items()} == wanted
+
+
+async def submit_until_more_is_sent(client, least_count):
+    """Submit workflows, and return while the sink is in the middle of their events."""
+    with anyio.fail_after(PATIENCE_S):
+        count, sent_count = 0, (await client.sinks())[0].sent_count
+        while count < least_count or (await client.sinks())[0].sent_count == sent_count:
+            await client.submit(WORKFLOW)
+            count += 1
+    await client.submit(WORKFLOW)
