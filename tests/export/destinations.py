@@ -12,8 +12,13 @@ from servers import otlp, webhook
 from servers.certificates import write_certificate
 from servers.lifecycle import free_ports
 
-from ffd import extensions
 from ffd.plugins.event_sink import SinkContext, SinkSettings
+from ffd.plugins.sinks.clickhouse import ClickHouseSink
+from ffd.plugins.sinks.kafka import KafkaSink
+from ffd.plugins.sinks.nats import NatsSink
+from ffd.plugins.sinks.otlp import OtlpSink
+from ffd.plugins.sinks.redis import RedisSink
+from ffd.plugins.sinks.webhook import WebhookSink
 
 PASSWORD = "pa55/w@rd"
 
@@ -24,15 +29,12 @@ class Backend:
     `reset` creates an empty topic and the `settings` for it. `events` reads the topic.
     """
 
-    kind = ""
-
     def __init__(self, stack, directory, is_secure):
         directory.mkdir(exist_ok=True)
         (self.port,) = free_ports(1)
         self.certificate = write_certificate(directory / "server.pem") if is_secure else None
         self.password = PASSWORD if is_secure else ""
         self.tls = ssl.create_default_context(cafile=self.certificate) if is_secure else None
-        self.sink_type = extensions.load(extensions.places("ffd.sink")[self.kind])
         self.server = stack.enter_context(self.make_server(directory))
 
     def configure(self, plain, secure, user="ffd", **more):
@@ -46,7 +48,7 @@ class Backend:
 
 
 class RedisBackend(Backend):
-    kind = "redis"
+    kind, sink_type = "redis", RedisSink
 
     def make_server(self, directory):
         from servers.redis import redis_server
@@ -69,7 +71,7 @@ class RedisBackend(Backend):
 
 
 class NatsBackend(Backend):
-    kind = "nats"
+    kind, sink_type = "nats", NatsSink
 
     def make_server(self, directory):
         from servers.nats import nats_server
@@ -99,7 +101,7 @@ class NatsBackend(Backend):
 
 
 class KafkaBackend(Backend):
-    kind = "kafka"
+    kind, sink_type = "kafka", KafkaSink
     partition_count = 3
 
     def make_server(self, directory):
@@ -138,7 +140,7 @@ class KafkaBackend(Backend):
 
 
 class ClickHouseBackend(Backend):
-    kind = "clickhouse"
+    kind, sink_type = "clickhouse", ClickHouseSink
 
     def make_server(self, directory):
         from servers.clickhouse import clickhouse
@@ -162,7 +164,7 @@ class ClickHouseBackend(Backend):
 
 
 class WebhookBackend(Backend):
-    kind = "webhook"
+    kind, sink_type = "webhook", WebhookSink
 
     def make_server(self, directory):
         return webhook.webhook_server(directory, self.port, certificate=self.certificate)
@@ -176,7 +178,7 @@ class WebhookBackend(Backend):
 
 
 class OtlpBackend(Backend):
-    kind = "otlp"
+    kind, sink_type = "otlp", OtlpSink
 
     def make_server(self, directory):
         return otlp.otlp_server(directory, self.port)
