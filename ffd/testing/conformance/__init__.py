@@ -5,4 +5,4 @@ Each suite has a tuple `CHECKS` of async functions. A check takes an object that
 over `CHECKS`.
 """
 
-__all__ = ["logs", "runtime", "store"]
+__all__ = ["logs", "runtime", "sink", "store"]
