@@ -187,6 +187,7 @@ def document() -> str:
         "checkpoint",
         "cache",
         "artifact",
+        "python",
         "volume",
         "code",
         "ttl",

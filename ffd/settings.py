@@ -81,6 +81,7 @@ class LocalSettings(Group, frozen=True, kw_only=True):
     slot_count: int = 0  # maximum concurrent replicas on this machine; 0 = derive from the CPU count
     allow_shared_store: bool = False  # allow a shared store; all daemons must use the same machine and state_dir
     secrets_dir: str = ""  # directory with a NAME/KEY file per secret; "" = `secrets` in the user's config directory
+    envs_bytes: int = 50 << 30  # unused Python environments are deleted above this total size
 
 
 class Telemetry(Group, frozen=True, kw_only=True):

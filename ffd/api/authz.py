@@ -100,6 +100,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "heartbeat": "task",
     "barrier": "task",
     "report_phase": "task",
+    "provide_uv": "task",
 }
 # Operations above `read` that write no audit entry. All others must call `Access.ask` or `Access.write`.
 UNAUDITED = {

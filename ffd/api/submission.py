@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from hashlib import sha256
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 import anyio
@@ -40,6 +40,9 @@ from ffd.plugins.ports import Capabilities
 from ffd.protocol.problem import DocumentRefusal
 from ffd.protocol.shapes import PENDING_CODE, Submission, SubmitResult
 from ffd.source import compile_source, compile_worker
+
+if TYPE_CHECKING:
+    from ffd.sdk.code_archive import Archive
 
 _EXPANDS = re.compile(rb"""\buse["']?\s*:|[\s\[{,]&\w|^\xff\xfe|^\xfe\xff""")  # `use`, a YAML anchor or UTF-16
 DEFAULT_PROJECT = "default"
@@ -67,6 +70,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     cache_files: tuple[str, ...]
     shared_dir_warnings: tuple[str, ...]  # apply only if tasks run in the submit directory
     local_files: LocalFiles  # applies only if tasks have neither the submit directory nor a snapshot
+    has_python: bool  # whether a task has a Python environment
     row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
 
 
@@ -121,6 +125,8 @@ class Submitter:
         warnings += number_warnings(compiled.spec, submission.params_text)
         digests: dict[str, str] = {}
         modules: tuple[str, ...] = ()
+        if compiled.has_python and (submission.code not in ("", PENDING_CODE) or not has_code):
+            compiled = await self._with_python_files(access, compiled, project, submission.code)
         if submission.code not in ("", PENDING_CODE):
             digests = await self._snapshots.digests(access.engine, project, submission.code, compiled.cache_files)
         elif base_dir:
@@ -180,8 +186,26 @@ class Submitter:
             raise missing_snapshot_error()
         if not code and (page := await access.workflow(ref, project)).code:
             code, commit, warnings = page.code, page.code_commit, (*warnings, SAME_CODE_WARNING)
+        if compiled.has_python:
+            compiled = await self._with_python_files(access, compiled, owner, code)
         digests = await self._snapshots.digests(access.engine, owner, code, compiled.cache_files) if code else {}
         return Change(compiled.spec, params, warnings, code, commit, digests)
+
+    async def _with_python_files(self, access: Access, compiled: _Compiled, project: str, code: str) -> _Compiled:
+        """Add the files of the snapshot `code`, if any, that the workflow's Python requirements refer to."""
+        from ffd.api.python_files import with_python_files  # imported lazily because it loads the SDK
+
+        def complete(snapshot: Archive | None) -> _Compiled:
+            spec = with_python_files(compiled.spec, snapshot)
+            if spec is compiled.spec:
+                return compiled
+            row = msgspec.msgpack.encode(spec)
+            changes = {"spec": spec, "spec_digest": sha256(row).hexdigest(), "row": compiled.row and row}
+            return msgspec.structs.replace(compiled, cache_files=cache_file_paths(spec), **changes)
+
+        if code:
+            return await self._snapshots.inspect(access.engine, project, code, complete)
+        return await anyio.to_thread.run_sync(complete, None)
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
         answer = await access.ask(command)
@@ -439,6 +463,7 @@ def _compile(
         cache_file_paths(spec),
         shared_files_warnings(spec),
         local_files(spec, capabilities.runs_images),
+        any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
         row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
     )
 

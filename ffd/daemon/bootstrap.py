@@ -275,7 +275,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         "is_apart": _has_unshared_logs(settings, store, capabilities),
     }
     logs = await _enter_plugin(stack, registry.make("logs", capabilities.logs, logs_args))
-    runtime_args = {**_plugin_args(settings, runtime_name), "logs": logs}
+    runtime_args = {**_plugin_args(settings, runtime_name), "logs": logs, "python": settings.of_plugin("python")}
     key, *older_keys = token_keys(plugin_args["state_dir"], settings.daemon.token_keys_file, entropy)
     tokens = TokenMinter(key, lambda: clock.wall_ms() / 1000, older_keys)
 

@@ -9,7 +9,7 @@ import os
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from ffd.errors import FfdError
 from ffd.sdk.blobs import download, parse_uri
@@ -17,12 +17,17 @@ from ffd.sdk.code_archive import unpack
 from ffd.sdk.errors import Superseded
 from ffd.sdk.wrapper_daemon import DaemonLink
 
+if TYPE_CHECKING:
+    from ffd.sdk.python_setup import PythonHost
+
 
 class Plan(TypedDict, total=False):
     """The wrapper's instructions, from `ffd.plugins.runtime.staging`."""
 
     code: str  # digest of the code snapshot, or ""
     python: dict[str, Any] | None  # the Python environment
+    python_host: PythonHost  # where environments are kept, and how uv is run
+    sdk: str  # the directory or archive that contains the standalone SDK
     inputs: dict[str, str | list[str]]  # relative path -> URI or URIs
     stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
     workdir: str  # the task's `workdir`
@@ -137,6 +142,13 @@ def unpack_code(setup: Setup) -> None:
     setup.env["PYTHONPATH"] = os.pathsep.join(filter(None, (*roots, setup.env.get("PYTHONPATH"))))
 
 
+def provide_python(setup: Setup) -> None:
+    if python := setup.plan["python"]:
+        from ffd.sdk.python_setup import set_up_python
+
+        set_up_python(setup, python)
+
+
 def enter_directory(setup: Setup) -> None:
     workdir = setup.plan["workdir"]
     with failing_as("cannot create the working directory"):
@@ -178,4 +190,4 @@ def _clear(setup: Setup, path: str) -> None:
         os.unlink(path)
 
 
-STEPS: tuple[Callable[[Setup], None], ...] = (unpack_code, enter_directory, fetch_inputs)
+STEPS: tuple[Callable[[Setup], None], ...] = (unpack_code, provide_python, enter_directory, fetch_inputs)

@@ -49,7 +49,9 @@ def locate_artifacts(setup: Setup) -> list[Artifact]:
         path = "".join(setup.env[part] if index % 2 else part for index, part in enumerate(parts))
         path = setup.env[f"{ARTIFACT}{name}"] = os.path.abspath(path)
         with failing_as(f"artifact {name}: cannot read {path}"):
-            before = signatures(path) if setup.plan["ranks"] == 1 else {}  # other replicas may be writing already
+            # Other replicas may be writing already, and the lock of a Python environment is written during set-up.
+            is_untouched = setup.plan["ranks"] == 1 and "request" not in (setup.plan["python"] or ())
+            before = signatures(path) if is_untouched else {}
         artifacts.append(Artifact(name, path, destination, before))
     return artifacts
 

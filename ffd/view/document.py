@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from ffd.view import terminal
@@ -24,10 +25,22 @@ def readable(value: Any) -> Any:
     if isinstance(parts, list | tuple):
         return "".join(f"${{{{ {part} }}}}" if index % 2 else str(part) for index, part in enumerate(parts))
     if isinstance(value.get("env"), dict) and "kind" in value:
-        value = _with_artifacts(value)
+        value = _with_artifacts(_with_python(value))
     value = {key: True if entry == {} and key in SWITCHES else entry for key, entry in value.items()}
     shown = {key: entry for key, entry in value.items() if entry != {} and key not in INTERNAL_FIELDS}
     return {key.rstrip("_"): readable(entry) for key, entry in shown.items()}
+
+
+def _with_python(task: dict[str, Any]) -> dict[str, Any]:
+    """Return a compiled task with a `python` field in place of the entry of `env` that describes its environment."""
+    from ffd.core.spec import PYTHON_LOCK, PYTHON_REQUEST
+
+    env = dict(task["env"])
+    if PYTHON_REQUEST in env:
+        return {**task, "python": json.loads(env.pop(PYTHON_REQUEST)), "env": env}
+    if PYTHON_LOCK in env:
+        return {**task, "python": {"lock": f"${{{{ {env.pop(PYTHON_LOCK)['parts'][1]} }}}}"}, "env": env}
+    return task
 
 
 def _with_artifacts(task: dict[str, Any]) -> dict[str, Any]:

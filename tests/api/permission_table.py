@@ -102,5 +102,6 @@ CASES = {
     "progress": Case(DAEMON, fails="invalid"),
     "heartbeat": Case(DAEMON),
     "report_phase": Case(DAEMON, fails="invalid"),
+    "provide_uv": Case(DAEMON, fails="unsupported"),
     "barrier": Case(DAEMON, {"name": "b"}),
 }

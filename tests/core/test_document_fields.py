@@ -60,6 +60,7 @@ TASK: Samples = {
     "template": ("rdma", {"template"}),
     "secrets": ({"KEY": "wandb"}, {"secrets"}),
     "cache": (True, {"cache"}),
+    "python": ({"requirements": ["numpy"]}, {"env", "needs"}),  # Also adds a task.
     "approve": (["user:ann", "group:leads"], {"approve"}),
     "artifacts": ({"m": {"path": "m.bin"}}, {"env", "outputs"}),  # Adds a path variable and an output.
 }
@@ -139,7 +140,7 @@ def compile_part(shape: type, fields: dict[str, Any]) -> msgspec.Struct:
     if shape is RawDocument:
         return compiled({}, **fields)
     if shape is RawTask:
-        return compiled(fields).tasks[0]
+        return compiled(fields).tasks[-2]
     key, attribute = NESTED_FIELDS[shape]
     task: Task = compiled({key: fields}).tasks[0]
     return getattr(task, attribute)

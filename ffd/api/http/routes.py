@@ -26,6 +26,7 @@ from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
 from ffd.api.http.schedule_routes import SCHEDULE_ROUTES
 from ffd.api.http.task_routes import TASK_ROUTES
 from ffd.api.http.tenant_routes import TENANT_ROUTES
+from ffd.api.http.uv_route import UV_ROUTE
 from ffd.api.http.validation import validation_error
 from ffd.api.inflight import closing
 from ffd.api.limits import limit_exceeded, page_size
@@ -409,6 +410,7 @@ ROUTES: tuple[Route, ...] = (
     *EXPORT_ROUTES,
     *BLOB_ROUTES,
     *ARTIFACT_ROUTES,
+    UV_ROUTE,
     *ROLE_ROUTES,
     *SCHEDULE_ROUTES,
     *TASK_ROUTES,

@@ -194,8 +194,10 @@ def _digest(live: LiveWorkflow, spec: Task, upstream: list[str], rename: Callabl
     """Hash everything that the items of a task have in common. `rename` gives the name under which a task is hashed."""
     assert spec.cache is not None
     row, files = live.row, declared_files(spec, live.row.file_digests)
-    if spec.cache.key:
-        parts: tuple[Any, ...] = ("key", row.project, row.name, rename(spec.name), files)
+    if spec.resolves_python:  # all workflows of a project share a lock
+        parts: tuple[Any, ...] = ("python", row.project, files)
+    elif spec.cache.key:
+        parts = ("key", row.project, row.name, rename(spec.name), files)
     else:
         origins = [(rename(name), live.tasks[name].row.state, _origins(live, name)) for name in upstream]
         place: Any = row.base_dir

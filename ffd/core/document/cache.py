@@ -75,7 +75,8 @@ def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -
 
 def cache_file_paths(spec: Spec) -> tuple[str, ...]:
     """Return the paths that the workflow's tasks list in `cache.files`, without duplicates."""
-    return tuple(dict.fromkeys(path for task in spec.tasks if task.cache is not None for path in task.cache.files))
+    tasks = (*spec.tasks, *spec.finally_tasks)  # The resolver of a Python environment is cached in both sections.
+    return tuple(dict.fromkeys(path for task in tasks if task.cache is not None for path in task.cache.files))
 
 
 def tasks_with_files(spec: Spec) -> tuple[str, ...]:

@@ -24,6 +24,7 @@ from ffd.core.document.interpolation import TextReader
 from ffd.core.document.joins import check_joins
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.params import Given, compile_params
+from ffd.core.document.python_envs import add_resolvers
 from ffd.core.document.raw import RawDocument, RawTask, RawTtl
 from ffd.core.document.scalars import (
     NAME,
@@ -213,11 +214,12 @@ class _Compiler:
         check_expressions(spec, reader.texts.sites, self.faults, self.limits)
         if subworkflow_reader is not None and not len(self.faults):
             subworkflow_reader.check_deferred_params(spec, subworkflows)
-        return (
-            spec
-            if not subworkflows or len(self.faults)
-            else inline_subworkflows(spec, subworkflows, self.faults, self.limits, self.budget)
-        )
+        if subworkflows and not len(self.faults):
+            spec = inline_subworkflows(spec, subworkflows, self.faults, self.limits, self.budget)
+        if not self.place.trail and not len(self.faults):
+            spec = add_resolvers(spec)
+            self.too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
+        return spec
 
     def _subworkflow_reader(
         self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]

@@ -121,6 +121,16 @@ class RawArtifact(Raw, frozen=True, gc=False):
     store: bool | UnsetType = UNSET
 
 
+class RawPython(Raw, frozen=True, gc=False):
+    """A Python virtual environment, which ffd resolves once and installs wherever the task runs."""
+
+    requirements: str | list[str] | UnsetType = UNSET
+    project: str | UnsetType = UNSET
+    extras: list[str] | UnsetType = UNSET
+    version: str | UnsetType = UNSET
+    system_packages: bool | UnsetType = UNSET
+
+
 class RawVolume(Raw, frozen=True, gc=False):
     """A persistent volume claim and the path where tasks mount it."""
 
@@ -163,6 +173,7 @@ class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
     use: str | dict[str, Any] | UnsetType = UNSET
     preemptible: bool | UnsetType = UNSET
     inputs: dict[str, str | list[str]] | UnsetType = UNSET
+    python: bool | RawPython | UnsetType = UNSET
 
 
 class RawCode(Raw, frozen=True, gc=False):

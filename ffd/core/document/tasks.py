@@ -20,6 +20,7 @@ from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.interpolation import Site, TextReader
 from ffd.core.document.item_requests import split_request_fields
 from ffd.core.document.limits import DocumentLimits
+from ffd.core.document.python_envs import read_python
 from ffd.core.document.raw import RawCache, RawTask, Scalar
 from ffd.core.document.resources import ResourceReader
 from ffd.core.document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
@@ -86,6 +87,7 @@ class TaskReader:
             artifacts = read_artifacts(name, raw.artifacts, (*path, "artifacts"), self.texts)
             env, outputs = {**env, **artifacts}, self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
         env = env if raw.inputs is UNSET else {**env, **read_inputs(name, raw, path, self.texts)}
+        env = env if raw.python is UNSET else {**env, **read_python(raw.python, (*path, "python"), self.faults)}
         files = _EMPTY if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
         file_names = _EMPTY if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
         workdir = "" if raw.workdir is UNSET else self.texts.text(name, raw.workdir, (*path, "workdir"))

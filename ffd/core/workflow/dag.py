@@ -258,12 +258,14 @@ class Dag:
     def after_failure(self, name: str) -> frozenset[str]:
         """Return the tasks that still run when a failure of this task aborts the workflow.
 
-        These are the tasks with a `failed` or `done` dependency on it, and their downstream tasks.
+        These are the tasks with a `failed` or `done` dependency on it, their downstream tasks, and the tasks that
+        resolve the Python environments of all of those.
         """
         if name not in self._after_failure:
             reached = dict.fromkeys(child for child, ends in self.vertices[name].children if "failed" in ends)
             self.add_downstream(reached)
-            self._after_failure[name] = frozenset(reached)
+            needs = (need.task for task in reached for need in self.tasks[task].needs)
+            self._after_failure[name] = frozenset((*reached, *(n for n in needs if self.tasks[n].resolves_python)))
         return self._after_failure[name]
 
     def add_downstream(self, names: dict[str, None]) -> None:

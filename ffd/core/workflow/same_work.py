@@ -110,6 +110,8 @@ def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
     while stack:
         need, is_direct = stack.pop()
         parent = live.tasks[need.task]
+        if parent.vertex.spec.resolves_python:
+            continue  # only the lock's content matters, and its checksum is in the task's `env`
         if need.task in found or not (requires_same_result(need, task, live.dag.tasks) or _passes_path(parent, task)):
             continue
         found[need.task] = None

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from ffd.core.document.staging import uri_error
 from ffd.core.effects import Launch, Staging
 from ffd.core.expr import ExprError
-from ffd.core.spec import INPUT, STORE
+from ffd.core.spec import INPUT, PYTHON_LOCK, PYTHON_REQUEST, STORE
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 SHOWN_CHARS: Final = 200
@@ -29,6 +29,7 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
     Raise `ExprError` if an expression gave an invalid input or destination.
     """
     env, inputs, stored = {}, {}, {}
+    python: dict[str, Any] | None = None
     for name, value in launch.env.items():
         if name.startswith(INPUT):
             inputs[name.removeprefix(INPUT)] = _input_uris(name.removeprefix(INPUT), value, launch.project)
@@ -36,11 +37,15 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
             stored[name.removeprefix(STORE)] = value
             if task.vertex.spec.env[name] and (message := uri_error(value, is_destination=True)):
                 raise ExprError(f"artifacts.{name.removeprefix(STORE)}.to: {message}")
+        elif name == PYTHON_REQUEST:
+            python = {"request": msgspec.json.decode(value)}
+        elif name == PYTHON_LOCK:
+            python = dict(zip(("lock", "sha256"), value.split(" "), strict=False))
         else:
             env[name] = value
     if inputs and launch.workdir.startswith("/"):
         raise ExprError(f"a task with `inputs` needs a relative `workdir`, got {launch.workdir[:SHOWN_CHARS]}")
-    staging = Staging(live.row.code, inputs, stored)
+    staging = Staging(live.row.code, inputs, stored, python)
     if staging.is_private and not launch.workdir.startswith("/") and ".." in launch.workdir.split("/"):
         raise ExprError(f"`workdir` leaves the task's private directory: {launch.workdir[:SHOWN_CHARS]}")
     return replace(launch, env=env, staging=staging, base_dir="" if staging.is_private else launch.base_dir)

@@ -39,6 +39,7 @@ def wrap(
     plan = {
         "code": staging.code,
         "python": staging.python,
+        "sdk": sdk,
         "inputs": staging.inputs,
         "stored": stored,
         "workdir": launch.workdir,

@@ -9,11 +9,12 @@ offers further options with `settings.PodTemplate`. A template overrides the def
     $FFD_TOKEN_FILE      /ffd/identity/token  the task's credential, if kubernetes.pod_tokens is set
     $FFD_RUN_DIR         /ffd/run             stored in kubernetes.run_claim, if that is set
     private directory    /ffd/home/work       the working directory of a task with `code` or `inputs`
+    Python environments  /ffd/envs            stored on the node, if kubernetes.envs_dir is set
     SDK                  /ffd/sdk             appended to the image's PYTHONPATH (see `sdk_volume`)
 
 The kubelet reads up to 4 KiB of the termination message, which works with any image. If a program fails without writing
 the file, the kubelet uses the last 2 KiB of the log instead. Tasks can mount the volume claims that their project may
-use, but never host paths.
+use, but cannot name host paths.
 
 A pod's name is derived from its attempt and rank, so it can be created only once. A finalizer keeps the pod until its
 exit is committed. If kubernetes.user_id is above 0, the pod meets the `restricted` Pod Security Standard.
@@ -37,6 +38,7 @@ from ffd.core.workflow.path_claims import volume_of
 from ffd.errors import Refusal
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
+from ffd.plugins.python_envs import PythonSettings, pod_host
 from ffd.plugins.runtime.artifacts import (
     RECORDS_DIR,
     WrapperOptions,
@@ -62,7 +64,7 @@ NODE_PORTS = range(15_000, 29_000)  # With host networking, each attempt hashes 
 GRACE_S = 30  # Kubernetes' default
 NO_TEMPLATE = PodTemplate()
 HOME, OUTPUT, CHECKPOINTS = "/ffd/home", "/ffd/output", "/ffd/checkpoint"
-WORK_DIR = f"{HOME}/work"
+WORK_DIR, ENVS = f"{HOME}/work", "/ffd/envs"
 RUN_DIR, IDENTITY, SHM = "/ffd/run", "/ffd/identity", "/dev/shm"
 TOKEN, TOKEN_S = "token", 3_600  # The token's file name and lifetime. The kubelet renews the token before it expires.
 ARTIFACT_BYTES = 100  # Bytes of $FFD_OUTPUT reserved for each artifact's size, checksum and delimiters.
@@ -147,6 +149,7 @@ def pod_of(
     rank: int,
     credentials: dict[str, str],
     node_labels: Mapping[str, str] | None = None,
+    python: PythonSettings | None = None,
 ) -> dict[str, Any]:
     """Build a replica's pod manifest. The gang backend adds node affinity and scheduling gates afterwards.
 
@@ -166,7 +169,7 @@ def pod_of(
     volumes, mounts = _volumes(settings, order)
     command, plan = _command(settings, order), dict[str, str]()
     if order.staging:
-        command, plan = _stage(settings, order, command, credentials)
+        command, plan = _stage(settings, order, command, credentials, python or PythonSettings())
     container = {
         "name": CONTAINER,
         "image": image,
@@ -316,7 +319,11 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
 
 
 def _stage(
-    settings: KubernetesSettings, launch: Launch, command: list[str], credentials: dict[str, str]
+    settings: KubernetesSettings,
+    launch: Launch,
+    command: list[str],
+    credentials: dict[str, str],
+    python: PythonSettings,
 ) -> tuple[list[str], dict[str, str]]:
     """Return the command that runs `command` in the task wrapper, and the variables that hold the wrapper's plan."""
     assert launch.staging is not None
@@ -335,10 +342,21 @@ def _stage(
         shared=[*_persistent_dirs(settings, launch), *([CHECKPOINTS] if settings.checkpoint_claim else ())],
         forwards_stop=not _has_stop_hook(launch),
         output_bytes=_output_bytes(launch),
+        python_host=pod_host(
+            python,
+            ENVS if _mounts_envs(settings, launch) else f"{HOME}/.envs",
+            settings.envs_bytes,
+            launch.image or settings.image,
+            is_on_node=_mounts_envs(settings, launch),
+        ),
     )
     if exports := _exports(launch):  # They come first, so that the wrapper can put its own directories before them.
         wrapper = ("/bin/sh", "-euc", "\n".join((*exports, 'exec "$@"')), "sh", *wrapper)
     return [*map(_escape, wrapper), *command], plan
+
+
+def _mounts_envs(settings: KubernetesSettings, launch: Launch) -> bool:
+    return bool(settings.envs_dir and launch.staging and launch.staging.python)
 
 
 def _starts_in_private_dir(launch: Launch) -> bool:
@@ -591,6 +609,9 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str,
             yield "checkpoints", CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
         else:
             yield "checkpoints", CHECKPOINTS, {"emptyDir": {}}, {}
+    if _mounts_envs(settings, launch):
+        source = {"hostPath": {"path": settings.envs_dir, "type": "Directory"}}
+        yield "envs", ENVS, source, {"subPath": tenant_policy.tenant_name(launch.project)}
     if settings.run_claim:
         yield "run", RUN_DIR, _claim(settings.run_claim), {"subPath": f"{attempt.workflow}/run"}
         if subdir := launch.run_subdir:  # The kubelet creates a missing `subPath`, so the image needs no shell.

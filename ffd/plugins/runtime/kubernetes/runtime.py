@@ -32,6 +32,7 @@ from ffd.core.model import AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaStarted
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
+from ffd.plugins.python_envs import PythonSettings
 from ffd.plugins.runtime.exit_report import tail_of
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
@@ -88,7 +89,9 @@ class KubernetesRuntime:
         tail_bytes: int = 4096,
         log_bytes: int = 64 << 20,
         logs_dir: Path | None = None,
+        python: PythonSettings | None = None,
     ) -> None:
+        self._python = python
         self._settings = settings or KubernetesSettings()
         self.outlives_store = bool(self._settings.checkpoint_claim or self._settings.run_claim)
         self._root = str(logs_dir or f"{state_dir}/runs")
@@ -421,7 +424,8 @@ class KubernetesRuntime:
     async def _launch(self, launch: Launch, rank: int, credentials: dict[str, str]) -> None:
         key = (launch.attempt, rank)
         try:
-            pod = pod_of(self._settings, launch, rank, credentials, self._nodes.labels_of(launch.places[rank].node))
+            labels = self._nodes.labels_of(launch.places[rank].node)
+            pod = pod_of(self._settings, launch, rank, credentials, labels, self._python)
             self._gangs.prepare(pod, launch, rank)
             await self._create_pod(key, pod, launch.project)
         except Unstartable as invalid:

@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from ffd.plugins.ports import Offer
+from ffd.plugins.python_envs import ENVS_BYTES
 from ffd.plugins.tenant_policy import TENANT, TENANT_CHARS
 
 # `{tenant}` must end the pattern or be followed by a dot. With `{tenant}-*`, project `a` could access the claims and
@@ -127,9 +128,13 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     pools: dict[str, PoolSettings] = {}  # Node pools that the cluster's autoscaler can grow, in order of preference.
     placeholder_namespace: str = "ffd-autoscaling"  # Namespace of the pods that request nodes from the autoscaler.
     placeholder_image: str = "registry.k8s.io/pause:3.10"  # Image of those pods.
+    envs_dir: str = ""  # Directory on every node that keeps Python environments; "" = each pod installs its own.
+    envs_bytes: int = ENVS_BYTES  # Size per project and node above which unused environments are deleted.
 
     def __post_init__(self) -> None:
         errors = _metadata_errors(self.labels, self.annotations, self.env)
+        if self.envs_dir and not self.envs_dir.startswith("/"):
+            errors.append(f"envs_dir: expected an absolute path, got {self.envs_dir!r}")
         if 0 < self.cpu_limit_percent < 100:
             errors.append(f"cpu_limit_percent: expected 0 (no limit) or at least 100, got {self.cpu_limit_percent}")
         for name in ("namespace", "service_account", "queue"):

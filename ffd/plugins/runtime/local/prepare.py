@@ -31,6 +31,7 @@ from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
 from ffd.core.spec import SCHEME, WHOLE_MILLIS
 from ffd.plugins import checksums
+from ffd.plugins.python_envs import ENVS_BYTES, PythonSettings, local_host
 from ffd.plugins.runtime.artifacts import (
     WrapperOptions,
     declared_places,
@@ -103,6 +104,8 @@ class HostContext(msgspec.Struct, dict=True):
     devices: Devices = Devices()
     secrets_dir: Path | None = None
     sdk: SdkCopy = msgspec.field(default_factory=SdkCopy)
+    python: PythonSettings = PythonSettings()
+    envs_bytes: int = ENVS_BYTES
 
     @cached_property
     def shared_files(self) -> SharedFiles:
@@ -284,6 +287,7 @@ def _stage(
         directory=f"{prefix}.work" if launch.staging.is_private else "",
         scratch=f"{prefix}.staging",
         shared=None,
+        python_host=local_host(host.python, f"{os.path.dirname(host.folders.root)}/envs", host.envs_bytes),
     )
     env |= plan
     return command

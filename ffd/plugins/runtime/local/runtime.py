@@ -41,6 +41,7 @@ from ffd.errors import PluginError, Unavailable
 from ffd.plugins import checksums, workflow_directories
 from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
 from ffd.plugins.pretend import parse_pretend
+from ffd.plugins.python_envs import ENVS_BYTES, PythonSettings
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
@@ -86,6 +87,8 @@ class LocalRuntime:
         output_bytes: The maximum size of each replica's output file.
         tail_bytes: The maximum size of the log excerpt in an exit report.
         secrets_dir: The directory that holds one file NAME/KEY per secret.
+        envs_bytes: The size above which unused Python environments are deleted.
+        python: The `[python]` settings.
 
     Raises:
         PluginError: The state directory is not usable.
@@ -108,12 +111,20 @@ class LocalRuntime:
         output_bytes: int = 1 << 20,
         tail_bytes: int = 4 << 10,
         secrets_dir: Path | None = None,
+        envs_bytes: int = ENVS_BYTES,
+        python: PythonSettings | None = None,
     ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
         self._records = Records(self._root)
         self._directories = DirectoryPool(self._root)
         self._pretend = parse_pretend(pretend) if pretend else ()
-        self._host = HostContext(self._directories, inherited(), secrets_dir=secrets_dir)
+        self._host = HostContext(
+            self._directories,
+            inherited(),
+            secrets_dir=secrets_dir,
+            python=python or PythonSettings(),
+            envs_bytes=envs_bytes,
+        )
         self._slot_count = slot_count
         self._output_bytes = output_bytes
         self._tail_bytes = tail_bytes
