@@ -16,6 +16,7 @@ from ffd.cli import output, run_summary
 from ffd.cli.logs import Printer
 from ffd.cli.progress_text import describe_change, reasons
 from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
+from ffd.core.spec import PYTHON_RESOLVER
 from ffd.errors import only_error
 from ffd.view import terminal
 from ffd.view.workflow_tracker import Change, WorkflowTracker
@@ -192,6 +193,7 @@ class Follower:
         self.token = START
         self._wants_logs = logs
         self._printer: Printer | None = None
+        self._logged_task = ""  # the only task whose log is printed, or "" for all
         self._log_cursor = ""  # position from which to resume the log stream
 
     @property
@@ -238,6 +240,9 @@ class Follower:
     async def _begin(self, client: Client) -> None:
         tasks = {page.name: page async for page in client.all_tasks(self.ref)}
         self.board = WorkflowTracker(self.handle, tasks.values())
+        if self._wants_logs is None and len(tasks) == 2 and PYTHON_RESOLVER in tasks:
+            del tasks[PYTHON_RESOLVER]  # The user wrote only the other task.
+            (self._logged_task,) = tasks
         is_single_task = len(tasks) == 1 and not any(page.fanout for page in tasks.values())
         if self._wants_logs or (self._wants_logs is None and is_single_task):
             self._printer = Printer(tasks, is_single_task and all(page.replicas == 1 for page in tasks.values()))
@@ -247,7 +252,7 @@ class Follower:
         """Stream task logs to stdout until the workflow ends."""
         if printer is None:
             return
-        async for batch in client.follow_log(self.ref, cursor=self._log_cursor):
+        async for batch in client.follow_log(self.ref, self._logged_task, cursor=self._log_cursor):
             printer.take(batch.lines)
             self._log_cursor = batch.cursor
         printer.end()

@@ -62,6 +62,7 @@ class Uv:
                     raise
             if process.returncode:
                 error = re.split(r"(?m)^error: ", "".join(lines), maxsplit=1)[-1]
+                error = re.sub(r"\n\s*cause:", ":", error.partition("\nhint: ")[0])  # the log has the hints
                 raise Refusal(" ".join(error.split())[:ERROR_CHARS] or f"uv exited with code {process.returncode}")
             output.seek(0)
             return output.read().decode()

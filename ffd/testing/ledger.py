@@ -246,7 +246,11 @@ class Ledger:
         outcome = self._aborted.get(workflow, "")
         if not outcome or (self._is_finally(workflow, name) and outcome != "cancelled --now"):
             return True
-        return outcome == "failed" and self._spec(workflow).rules > 1 and self._runs_after_failure(workflow, name)
+        tasks, names = self._tasks(workflow), [name]
+        if tasks[name].resolves_python:  # it runs for the sake of the tasks that use its environment
+            names = [task.name for task in tasks.values() if any(need.task == name for need in task.needs)]
+        is_handler = any(self._runs_after_failure(workflow, each) for each in names)
+        return outcome == "failed" and self._spec(workflow).rules > 1 and is_handler
 
     def _reopened(self, e: ev.WorkflowReopened) -> Iterator[str]:
         self._round[e.workflow] += 1
@@ -400,7 +404,7 @@ class Ledger:
         live, _, item = entry or (None, None, None)
         if live is None or item is None or item.state != "succeeded" or item.number != a.attempt:
             yield f"S27 the result of {a.label()} was cached although the attempt did not succeed"
-        elif live.is_finally(a.task):
+        elif live.is_finally(a.task) and not live.dag.tasks[a.task].resolves_python:
             yield f"S27 the result of {a.label()} was cached although it belongs to a `finally` task"
         else:
             self._results[a] = live.row.project, item.outputs

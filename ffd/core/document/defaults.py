@@ -11,6 +11,7 @@ from typing import Any
 from ffd.core.document.scalars import InvalidScalar, gpus
 
 _SHORT_FORMS = {"retry": "max", "gang": "replicas", "timeout": "run", "topology": "level"}
+_PACKAGE_FIELDS = ("requirements", "project", "extras")
 _ACTIONS = ("run", "command", "call")
 _ACTION_FIELDS = (*_ACTIONS, "args", "with")
 
@@ -36,11 +37,18 @@ def _merge(defaults: dict[str, Any], overrides: dict[str, Any]) -> dict[str, Any
             inherited, value = _expand_shorthand(key, inherited), _expand_shorthand(key, value)
         if key == "cache" and value is True and isinstance(inherited, dict):
             value = inherited  # `cache: true` keeps the default cache settings.
+        if key == "python" and isinstance(inherited, dict) and _names_packages(value):
+            inherited = {name: child for name, child in inherited.items() if name not in _PACKAGE_FIELDS}
         if key == "resources":
             inherited, value = _split_gpus(inherited), _split_gpus(value)
             inherited = _without_conflicts(inherited, value)
         merged[key] = _merge(inherited, value) if isinstance(inherited, dict) and isinstance(value, dict) else value
     return merged
+
+
+def _names_packages(python: Any) -> bool:
+    """Return whether a task's `python` field has its own source of packages, which replaces the default one."""
+    return isinstance(python, dict) and ("requirements" in python or "project" in python)
 
 
 def _without_conflicts(inherited: Any, overrides: Any) -> Any:

@@ -79,6 +79,8 @@ def _notes(task: Task) -> list[str]:
     notes: list[str] = ["may fail"] if task.allow_failure else []
     if task.is_workflow:
         notes.append("sub-workflow")
+    elif task.resolves_python:
+        notes.append("Python environment")
     elif task.is_fanout:
         count = items_count(task)
         notes.append("one item per element" if count is None else _count(count, "item"))

@@ -39,7 +39,9 @@ from ffd.core.expr import (
 from ffd.core.spec import Param
 
 DOCUMENT_FIELDS = ("description", "labels", "priority", "max_parallel", "fail_fast", "timeout", "ttl", "storage")
-TASK_FIELDS = ("image", "resources", "gang", "max_parallel", "retry", "timeout", "volumes", "template", "approve")
+TASK_FIELDS = (
+    "image", "resources", "gang", "max_parallel", "retry", "timeout", "volumes", "template", "approve", "python",
+)  # fmt: skip
 GROUPS = ("tasks", "finally", "on_exit")
 
 

@@ -72,16 +72,21 @@ def finally_tasks_to_rerun(live: LiveWorkflow, dag: Dag, rerun: Container[str]) 
     """Return the `finally` tasks of `dag` that a manual retry runs again after the tasks in `rerun`.
 
     These are all `finally` tasks, except those of a sub-workflow that has finished and that the retry does not touch.
+    An unchanged Python environment also keeps its lock.
     """
+    resolvers = {name for name in dag.finally_names if dag.tasks[name].resolves_python}
+    resolved = {name for name in resolvers if name not in rerun and live.tasks[name].row.state == "succeeded"}
     previous = {copy.prefix: copy.tasks for copy in live.dag.spec.subworkflows}
 
     def is_untouched(copy: SubworkflowCopy) -> bool:
         if previous.get(copy.prefix) != copy.tasks or any(name in rerun for name in copy.tasks):
             return False
+        if any(need.task in resolvers - resolved for name in copy.tasks for need in dag.tasks[name].needs):
+            return False
         states = {live.tasks[name].row.state for name in copy.tasks if live.is_finally(name)}
         return states <= {"succeeded", "skipped"} and any(map(_has_started, _main_tasks(live, copy)))
 
-    kept = {name for copy in dag.spec.subworkflows if is_untouched(copy) for name in copy.tasks}
+    kept = resolved | {name for copy in dag.spec.subworkflows if is_untouched(copy) for name in copy.tasks}
     return [name for name in dag.finally_names if name not in kept]
 
 
