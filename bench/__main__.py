@@ -18,6 +18,7 @@ BENCHES = (
     "tui",  # Dashboard startup time, and update and key press latency with 100,000 rows.
     "demo",  # Startup time and CPU use of `ffd demo`.
     "idle",  # CPU and memory use of an idle daemon.
+    "oidc",  # Cost of a call with a single sign-on token, relative to a static token.
     "flood",  # API latency while a task logs 200 MB/s.
     "audit",  # The cost of auditing a submission, and searches in an audit log of 1,000,000 entries.
     "export",  # Event export against bare clients, and its cost in task throughput. `export 10` runs a tenth.

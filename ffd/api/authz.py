@@ -9,6 +9,7 @@ from __future__ import annotations
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Any, Literal
 
@@ -323,6 +324,7 @@ class Authenticator:
         return Principal(name=f"task {attempt.label()}", kind="task", projects=(), attempt=attempt)
 
 
+@lru_cache(maxsize=256)  # users repeat long tokens
 def _audience_of(token: str) -> Any:
     """Return a JWT's unverified `aud` claim, or None if the token cannot be decoded.
 

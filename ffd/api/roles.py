@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import lru_cache
 from hashlib import blake2b
 
 import msgspec
@@ -40,12 +41,17 @@ async def with_stored_roles(records: Records, principal: Principal) -> Principal
     if not view:
         return principal
     grants = [
-        Grant(project, role, f"{STORED} {subject}")
-        for subject in (f"user:{principal.name}", *(f"group:{group}" for group in principal.groups))
-        if ROLES + subject in view
-        for project, role in stored_roles(view, subject)
+        Grant(project, role, f"{STORED} {key.removeprefix(ROLES)}")
+        for key in _role_keys(principal.name, tuple(principal.groups))
+        if key in view
+        for project, role in _PAIRS.decode(view[key])
     ]
     return replace(principal, grants=(*principal.grants, *grants)) if grants else principal
+
+
+@lru_cache(maxsize=1_024)  # a user may be in hundreds of groups
+def _role_keys(name: str, groups: tuple[str, ...]) -> tuple[str, ...]:
+    return (f"{ROLES}user:{name}", *(f"{ROLES}group:{group}" for group in groups))
 
 
 async def remember_groups(records: Records, principal: Principal) -> None:
