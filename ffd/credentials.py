@@ -228,7 +228,8 @@ class TokenSource:
             login = file.read()
             if login is None:
                 return ""
-            if login.token != stale and time.time() < login.expires_at_s:
+            has_just_failed = not is_rejected and time.time() < self._retry_at_s  # in a thread that held the lock
+            if (login.token != stale or has_just_failed) and time.time() < login.expires_at_s:
                 return login.token
             failure: Exception = file.signed_out("your login has expired")
             if login.refresh_token:

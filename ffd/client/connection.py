@@ -294,6 +294,7 @@ class RetryBudget:
             try:
                 if self._has_new_token or not await asyncio.to_thread(self._connection.tokens.renew, error.token):
                     raise error.refusal from None
+                self.renew()
                 self._has_new_token = True
                 return
             except Unavailable as outage:  # of the identity provider

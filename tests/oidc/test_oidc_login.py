@@ -10,6 +10,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
+from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
@@ -198,7 +199,9 @@ def test_parallel_processes_and_threads_refresh_once_with_the_standalone_sdk(iss
 def test_an_outage_of_the_issuer_matters_only_after_expiry_and_keeps_the_login(issuer):
     file, source = log_in(issuer, refresh_at_s=0), TokenSource(ADDRESS)
     before, issuer.is_down = file.read(), True
-    assert source.token() == source.token() == before.token and issuer.requests["/token"] == 2  # with the login's
+    with ThreadPoolExecutor(4) as pool:
+        assert set(pool.map(lambda _: source.token(), range(8))) == {before.token}
+    assert issuer.requests["/token"] == 2  # the login and one refresh
     file.write(before._replace(expires_at_s=0))
     with pytest.raises(Unavailable, match="cannot refresh your login"):
         source.token()
@@ -247,10 +250,17 @@ tasks:
 
 def test_streams_outlive_their_tokens_without_a_gap_or_duplicate(issuer, home):
     issuer.lifetime_s = 2
-    with daemon_with(home, [issuer.entry()], runtime="local") as address, ThreadPoolExecutor() as pool:
+    with daemon_with(home, [issuer.entry()], runtime="local") as address, ThreadPoolExecutor(5) as pool:
         log_in(issuer, address)
         (home / "count.yaml").write_text(COUNTER % (home / "stop"))
         run = connect(address, project=PROJECT).submit(home / "count.yaml")
+
+        command = [sys.executable, "-m", "ffd.cli.main", "--address", address]
+        options = {"capture_output": True, "text": True, "timeout": 2 * WAIT_S, "cwd": Path(__file__).parents[2]}
+        commands = [
+            pool.submit(subprocess.run, [*command, *arguments], **options)
+            for arguments in (["logs", "-f", "count/count"], ["wait", "count"])
+        ]
 
         def stop_later():
             try:
@@ -282,6 +292,8 @@ def test_streams_outlive_their_tokens_without_a_gap_or_duplicate(issuer, home):
     count = len(grpc_log) - 1
     assert count > 5 and grpc_log == [*map(str, range(count)), f"total {count}"]
     assert grpc_log == dashboard_log == asyncio_log == [line.rstrip("\n") for line in blocking_log]
+    logs, wait = (each.result() for each in commands)
+    assert (logs.returncode, logs.stdout.splitlines(), logs.stderr, wait.returncode) == (0, grpc_log, "", 0)
     assert events == history[-len(events) :] and not waits
 
 

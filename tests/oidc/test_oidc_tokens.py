@@ -8,11 +8,15 @@ import hmac
 import json
 import os
 import random
+import ssl
 import time
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from fake_issuer import WRITERS, FakeIssuer, public_jwk
 
@@ -206,6 +210,31 @@ async def test_discovery_must_name_the_issuer_and_secure_urls(issuer):
         "https://[",
     ]
     assert not any(map(oauth.is_secure, insecure)) and oauth.is_secure("http://[::1]:1/x")
+
+
+def test_an_https_issuer_needs_a_trusted_certificate(home, monkeypatch):
+    name, now = x509.Name.from_rfc4514_string("CN=test"), datetime.now(UTC)
+    builder = x509.CertificateBuilder(name, name, STRANGER.public_key(), 1, now - timedelta(1), now + timedelta(1))
+    builder = builder.add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), False)
+    pem, path = serialization.Encoding.PEM, home / "issuer.pem"
+    key = STRANGER.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    path.write_bytes(builder.sign(STRANGER, hashes.SHA256()).public_bytes(pem) + key)
+    context, issuer = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), FakeIssuer()
+    context.load_cert_chain(path)
+    issuer.socket, issuer.url = context.wrap_socket(issuer.socket, True), issuer.url.replace("http", "https")
+    with issuer:
+        with pytest.raises(Unavailable, match="certificate is not trusted"):
+            keys.fetch_keys(issuer.url)
+        monkeypatch.setenv("SSL_CERT_FILE", str(path))
+        assert len(keys.fetch_keys(issuer.url)) == 1
+
+
+def test_redirects_and_oversized_responses_are_not_accepted(issuer, monkeypatch):
+    with pytest.raises(Unavailable, match="HTTP status 302"):
+        oauth.get(f"{issuer.url}/auth?code_challenge=x&state=x&redirect_uri={issuer.url}/keys")
+    monkeypatch.setattr(oauth, "MAX_RESPONSE_BYTES", 10)
+    with pytest.raises(Unavailable, match="exceeds MAX_RESPONSE_BYTES"):
+        oauth.discover(issuer.url)
 
 
 async def test_issuers_static_tokens_and_local_users_are_never_confused(issuer, home):

@@ -1,0 +1,97 @@
+"""Both login flows, refresh, logout and key rotation against a real Keycloak."""
+
+from __future__ import annotations
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import jwt
+import pytest
+from fake_issuer import WRITERS, daemon_with, ffd
+from servers import keycloak as keycloak_server
+
+from ffd import connect, oauth
+from ffd.credentials import LoginFile, TokenSource
+from ffd.errors import Refusal
+
+pytestmark = pytest.mark.server
+
+
+@pytest.fixture(scope="module")
+def keycloak(tmp_path_factory):
+    with keycloak_server.running(tmp_path_factory.mktemp("keycloak")) as server:
+        yield server
+
+
+@pytest.fixture
+def address(keycloak, home, monkeypatch):
+    monkeypatch.setattr(oauth, "TIMEOUT_S", 120.0)  # a new JVM answers its first requests slowly
+    issuer = {"issuer": keycloak.issuer, "audience": "ffd", "client_id": "ffd-cli", "user_claim": "preferred_username"}
+    ci = {"claims": {"azp": "ffd-ci"}, "project": "ci", "role": "write"}
+    with daemon_with(home, [issuer], [WRITERS, ci]) as address:
+        monkeypatch.setenv("FFD_ADDRESS", address)
+        monkeypatch.setattr("webbrowser.open", lambda url: keycloak_server.browse(url, "member"))
+        yield address
+
+
+def whoami():
+    result = ffd("whoami", "-o", "json")
+    assert result.exit_code == 0, result.stderr
+    return json.loads(result.stdout)
+
+
+def make_stale(address):
+    file = LoginFile(address)
+    file.write(file.read()._replace(refresh_at_s=0, expires_at_s=0))
+    return file
+
+
+def test_browser_login_parallel_refresh_and_logout(address):
+    assert "logged in as sso:member" in ffd("login", "--browser").stderr
+    assert sorted(whoami()["groups"]) == ["sso:/operators", "sso:/research/llm"]
+    assert whoami()["projects"] == ["research/llm"]
+    for _ in range(3):  # if a refresh token were used twice, the next round would fail
+        stale = make_stale(address).read().token
+        with ThreadPoolExecutor(8) as pool:
+            (token,) = set(pool.map(lambda _: TokenSource(address).token(), range(8)))
+        assert token != stale and connect(address, project="research/llm").runs() == []
+    saved = LoginFile(address).read()
+    assert ffd("logout").stderr == f"logged out of {address}\n"
+    with pytest.raises(oauth.OAuthError, match="invalid_grant"):
+        saved.exchange({"grant_type": "refresh_token", "refresh_token": saved.refresh_token})
+
+
+def test_device_login_and_a_session_that_the_provider_ends(address, monkeypatch):
+    monkeypatch.setattr("ffd.cli.login._show_code", lambda url, code: keycloak_server.browse(url, "outsider"))
+    result = ffd("login", "--device")
+    assert "logged in as sso:outsider" in result.stderr and "you have no role" in result.stderr
+    assert ffd("ls").exit_code == 4
+    saved = make_stale(address).read()
+    oauth.post(saved.revocation_endpoint, {"token": saved.refresh_token, **saved.client()})
+    result = ffd("whoami")
+    assert result.exit_code == 4 and f"run `ffd login {address}`" in result.stderr
+
+
+def test_a_service_account_and_tokens_that_are_not_for_ffd(keycloak, address):
+    job = keycloak.tokens(grant_type="client_credentials", client_id="ffd-ci", client_secret="test")
+    assert connect(address, token=job["access_token"], project="ci").runs() == []
+    plain = keycloak.tokens(grant_type="password", client_id="plain", username="member", password="test")
+    for field, advice in (("access_token", "Audience mapper"), ("refresh_token", "access token")):
+        with pytest.raises(Refusal) as raised:
+            connect(address, token=plain[field]).runs()
+        assert advice in raised.value.hint
+
+
+def test_new_keys_of_each_type_work_without_a_restart(keycloak, address):
+    assert ffd("login", "--browser").exit_code == 0
+    seen = {jwt.get_unverified_header(LoginFile(address).read().token)["kid"]}
+    (client,) = keycloak.admin("GET", "/clients?clientId=ffd-cli")
+    for provider, algorithm in (("rsa", "RS256"), ("ecdsa", "ES256"), ("eddsa", "EdDSA")):
+        keycloak.add_signing_key(f"{provider}-generated", 200)
+        client["attributes"]["access.token.signed.response.alg"] = algorithm
+        keycloak.admin("PUT", f"/clients/{client['id']}", client)
+        file = make_stale(address)
+        assert whoami()["name"] == "sso:member"
+        header = jwt.get_unverified_header(file.read().token)
+        assert header["alg"] == algorithm and header["kid"] not in seen
+        seen.add(header["kid"])
