@@ -164,7 +164,7 @@ async def test_a_permanent_error_is_not_retried(connect: Connect, daemon: Served
     assert writes.await_count == 1
 
 
-async def never_answer(request: object) -> None:
+async def never_answer(*arguments: object) -> None:
     await anyio.sleep_forever()
 
 
