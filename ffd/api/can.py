@@ -21,7 +21,7 @@ PERMISSIONS = {"read": "read", "write": "write", "operate": "operate", "admin": 
 # The target of these is a workflow. For all others, it is a project.
 ON_WORKFLOWS = {
     "get", "tasks", "items", "attempts", "spec", "explain", "watch", "story", "read_log", "follow_log", "cancel",
-    "suspend", "resume", "retry", "preview_retry", "set_priority", "approve", *PERMISSIONS,
+    "suspend", "resume", "retry", "preview_retry", "set_priority", "approve", "read_artifact", *PERMISSIONS,
 }  # fmt: skip
 ON_THE_CLUSTER = {"nodes", "node", "gpus", "queue", "tenants", "quotas", "shares", "status", "leader"}
 

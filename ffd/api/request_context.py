@@ -180,9 +180,10 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
 
         `target` and `detail` may contain names, but never a value or free text, which could be a secret.
         """
+        records = self.engine.records()  # the changes were computed in this leader term, so they must not outlive it
         await self.recheck()
         entry = audit.new_entry(self.principal.name, self.source, self.verb, project, target, detail)
-        await self.engine.records().write({**changes, **audit.records_of(entry)})
+        await records.write({**changes, **audit.records_of(entry)})
 
     def refused(self, refusal: Refusal, project: str = "", target: str = "") -> FfdError:
         """Record a refusal in the audit log, and return the error to raise."""

@@ -8,6 +8,11 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from msgspec.msgpack import encode
+
+from ffd.protocol.schedule_shapes import SchedulePage, Timetable
+from ffd.protocol.shapes import Submission
+
 WORKFLOW = "workflow"  # acts on one workflow; in a project that the caller cannot see, it does not exist
 PROJECT = "project"  # acts on the project that the request names
 FILTER = "filter"  # lists objects; for a project that the caller cannot see, the list is empty or forbidden
@@ -24,11 +29,23 @@ class Case(NamedTuple):
         scope: What the operation acts on.
         fields: Values for request fields, query parameters and path parameters, by name.
         fails: The error code that the request gets after it has passed the permission check, if it cannot succeed.
+            A change must succeed, so that its audit entry is checked. Add what it needs to `records_of`.
+        action: The action in the audit entry, if it is not the operation's name.
     """
 
     scope: str
     fields: dict[str, Any] = {}
     fails: str = ""
+    action: str = ""
+
+
+def records_of(project: str) -> dict[str, bytes]:
+    """Return the records that each project has before each call."""
+    schedule = SchedulePage(name="nightly", project=project, timetable=Timetable("@daily"), owner="u", paused="yes")
+    return {
+        f"schedule/{project} nightly": encode(schedule),
+        f"schedule-submission/{project} nightly": encode(Submission(source=SOURCE.encode(), project=project)),
+    }
 
 
 CASES = {
@@ -59,11 +76,11 @@ CASES = {
     "approve": Case(WORKFLOW),
     "set_schedule": Case(PROJECT, {**SCHEDULE, "source": SOURCE, "cron": "@daily", "timetable": {"cron": "@daily"}}),
     "schedules": Case(FILTER),
-    "get_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
-    "pause_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
-    "resume_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
-    "run_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
-    "remove_schedule": Case(PROJECT, {"id": "none", "name": "none"}, fails="not_found"),
+    "get_schedule": Case(PROJECT, SCHEDULE),
+    "pause_schedule": Case(PROJECT, SCHEDULE),
+    "resume_schedule": Case(PROJECT, SCHEDULE),
+    "run_schedule": Case(PROJECT, SCHEDULE, action="submit"),
+    "remove_schedule": Case(PROJECT, SCHEDULE),
     "nodes": Case(DAEMON),
     "node": Case(DAEMON, {"id": "n1", "name": "n1"}),
     "gpus": Case(DAEMON),
@@ -84,7 +101,7 @@ CASES = {
     "audit": Case(PROJECT, {"limit": 1}),
     "can": Case(DAEMON, {"verb": "submit"}),
     "sinks": Case(DAEMON),
-    "replay_sink": Case(DAEMON, {"id": "bus", "name": "bus"}, fails="not_found"),
+    "replay_sink": Case(DAEMON, {"id": "bus", "name": "bus"}),
     "whoami": Case(DAEMON),
     "status": Case(DAEMON),
     "leader": Case(DAEMON),

@@ -16,6 +16,7 @@ import jsonschema
 import pytest
 from http_api import YAML, W, http
 from multidict import CIMultiDict
+from permission_table import records_of
 from scripted import HELLO, ScriptedEngine
 
 from ffd.api.authz import REQUIRED_PERMISSIONS
@@ -454,13 +455,15 @@ async def test_responses_match_the_openapi_schema(tmp_path: Path) -> None:
         api.daemon.engine.add_task(1, "t")
         api.daemon.engine.commit({"kind": "X", "workflow": 1})
         token = {"Authorization": f"Bearer {api.daemon.task_token(AttemptId(1, 't', 0, 1))}"}
+        await api.daemon.engine.stored_records.write(records_of("default"))
         openapi = describe(ROUTES)
         for path, methods in openapi["paths"].items():
             for method, operation in methods.items():
                 content = operation["responses"].get("200", {}).get("content", {})
                 if method != "get" or "application/json" not in content or "/artifact/" in path:  # needs real files
                     continue
-                url = path.replace("{id}", "team" if "tenants" in path else "a.1").replace("{task}", "t")
+                name = "team" if "tenants" in path else "nightly" if "schedules" in path else "a.1"
+                url = path.replace("{id}", name).replace("{task}", "t")
                 body = await api.request("GET", url + _required_query(path), headers=token if "/task/" in path else {})
                 schema = {**content["application/json"]["schema"], "components": openapi["components"]}
                 jsonschema.Draft202012Validator(schema).validate(body)

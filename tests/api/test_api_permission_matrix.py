@@ -10,6 +10,7 @@ import inspect
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import aiohttp
@@ -17,7 +18,7 @@ import msgspec
 import pytest
 from grpclib.client import Channel
 from grpclib.exceptions import GRPCError
-from permission_table import CASES, DAEMON, FILTER, WORKFLOW
+from permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
 from scripted import ScriptedEngine, Served, channel, served
 
 from ffd.api import audit
@@ -27,6 +28,7 @@ from ffd.api.http.routes import ROUTES
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.plugins.ports import INCLUDED, Grant, Principal
+from ffd.protocol.export_shapes import SinkStatus
 from ffd.protocol.problem import from_grpc
 
 pytestmark = pytest.mark.anyio
@@ -98,6 +100,13 @@ class MatrixEngine(ScriptedEngine):
     async def project_of(self, attempt: AttemptId) -> str:
         return self.pages[attempt.workflow].project
 
+    def export(self) -> Any:
+        async def replay(name: str, after: str, since_at_ms: int, write: Any) -> SinkStatus:
+            await write({})
+            return SinkStatus(name=name, kind="webhook", state="idle")
+
+        return SimpleNamespace(statuses=list, replay=replay)
+
     def project_blobs(self) -> None:
         raise Refusal("there is no blob store", code="unsupported")
 
@@ -160,6 +169,7 @@ async def test_every_operation_has_a_case_and_a_route(tmp_path: Path) -> None:
     async with served(tmp_path) as daemon:
         served_verbs = {verb for verb, _ in grpc_methods(daemon).values()} | {route.verb for route in ROUTES}
     assert served_verbs == CASES.keys()
+    assert not [verb for verb, case in CASES.items() if case.fails and is_audited(verb)], "see `Case.fails`"
 
 
 @pytest.mark.parametrize("verb", CASES)
@@ -175,6 +185,7 @@ async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, v
             engine.add_task(workflow, "t")
             engine.attempt_event("AttemptStarted", AttemptId(workflow, "t", 0, 1))
         members = {"role/user:old": msgspec.json.encode([(project, "read") for project in PROJECTS])}
+        stored = {key: value for project in PROJECTS for key, value in records_of(project).items()} | members
         task_token = daemon.task_token(AttemptId(1, "t", 0, 1))
         routes = [
             (path, lambda *args, path=path, handler=handler: call_grpc(connection, path, handler, *args))
@@ -190,7 +201,7 @@ async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, v
         for name, call in routes:
             for caller, project in calls(verb):
                 old_entries = dict.fromkeys(key for key, _ in await records.scan("audit/"))
-                await records.write({**old_entries, **members, "role/user:new": None})
+                await records.write({**old_entries, **stored, "role/user:new": None})
                 engine.commands.clear()
                 outcome, data = await call(task_token if caller == "task" else caller, standard_fields(verb, project))
                 where = f"{name} as {caller} in {project}: {data[:300]!r}"
@@ -198,7 +209,9 @@ async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, v
                 assert "*" in caller or b"hidden-name" not in data, where
                 changes = [entry for entry in (await audit.search(records)).entries if entry.outcome == "ok"]
                 if outcome == "ok" and is_audited(verb):
-                    assert [(entry.user, entry.action) for entry in changes] == [(caller, verb)], where
+                    assert [(entry.user, entry.action) for entry in changes] == [
+                        (caller, CASES[verb].action or verb)
+                    ], where
                     assert changes[0].source and (CASES[verb].scope == DAEMON or changes[0].project == project), where
                 else:
                     assert not changes and not engine.commands, where
