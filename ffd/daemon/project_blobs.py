@@ -100,7 +100,7 @@ class StoredProjectBlobs:
             raise Refusal(
                 f"a blob of {size:,} bytes is larger than the limit of {MAX_BLOB_BYTES >> 20} MiB",
                 code="limit",
-                field="body",
+                field="blob_bytes",
                 hint="split the data into chunks, and list them in a manifest",
             )
         async with self._using(project, digest) as blob, self._charged(blob, size):

@@ -31,6 +31,7 @@ SILENCE_S = 120.0  # timeout for each read from or write to a connection
 CONNECT_S = 10.0
 SEND_BYTES = 1 << 20
 OUTAGE_NOTICE_S = 5.0
+_NEEDS_REPAIR = ("storage_full", "plugin", "internal")  # error codes of problems that only the operator can fix
 _CONNECTION_ERRORS = (OSError, http.client.HTTPException)
 
 
@@ -55,7 +56,8 @@ class BlobClient:
     def __init__(self, address: str, token: str | Callable[[], str], project: str, patience_s: float = 30.0) -> None:
         self.project = project
         self.sent_bytes = 0
-        self._target = Target(address if "://" in address or address.startswith("unix:") else f"grpc://{address}")
+        self._home = address if "://" in address or address.startswith("unix:") else f"grpc://{address}"
+        self._leader = self._home  # where the next request goes
         self._tokens = TokenSource(address, token) if isinstance(token, str) else TokenSource("")
         self._token = self._tokens.token if isinstance(token, str) else token
         self._patience_s = patience_s
@@ -109,50 +111,56 @@ class BlobClient:
 
     def _request(self, method: str, route: str, query: Mapping[str, str], body: bytes | None = None) -> _Response:
         """Send a request until it succeeds, is refused, or has been retried for too long."""
-        delays, failed_at_s = delays_s(), None
+        delays = delays_s()
+        first_failures: dict[bool, float] = {}  # waiting for a daemon does not use up the time for a repair
         while True:
+            target = Target(self._home)  # one for each try, so that threads do not undo each other's redirects
+            target.address = self._leader
             try:
-                return self._try(method, route, query, body)
+                return self._try(target, method, route, query, body)
             except Unavailable as error:
-                now_s, delay_s = time.monotonic(), next(delays)
-                failed_at_s = now_s if failed_at_s is None else failed_at_s
-                patience_s = self._patience_s if error.code in ("unavailable", "fenced") else self._repair_s
+                self._leader = target.address
+                now_s, delay_s, needs_repair = time.monotonic(), next(delays), error.code in _NEEDS_REPAIR
+                failed_at_s = first_failures.setdefault(needs_repair, now_s)
+                patience_s = self._repair_s if needs_repair else self._patience_s
                 if not self._has_connected or now_s + delay_s - failed_at_s > patience_s:
-                    raise error.__cause__ or error from None
+                    raise Refusal(error.message, code=error.code, hint=error.hint) if needs_repair else error from None
                 if not self._has_warned and now_s - failed_at_s >= OUTAGE_NOTICE_S:
                     self._has_warned = True
                     notice(f"{error.message}; retrying the transfer")
                 time.sleep(delay_s)
 
-    def _try(self, method: str, route: str, query: Mapping[str, str], body: bytes | None) -> _Response:
+    def _try(self, target: Target, method: str, route: str, query: Mapping[str, str], body: bytes | None) -> _Response:
         may_redirect = self._may_redirect or method != "GET"
         path = f"{route}?{urlencode({'project': self.project, **query})}" + ("" if may_redirect else "&redirect=false")
-        response = self._ask_daemon(method, path, body)
+        response = self._ask_daemon(target, method, path, body)
         if method == "HEAD" and response.status not in (200, 404):  # only a GET response has the error's details
-            response = self._ask_daemon("GET", f"{path}&redirect=false", None)
+            response = self._ask_daemon(target, "GET", f"{path}&redirect=false", None)
         if response.status == 307 and may_redirect:
             with suppress(*_CONNECTION_ERRORS, ValueError):
                 url = urlsplit(response.location)  # the URL carries its own signature, so no token is sent
                 response = exchange(f"{url.scheme}://{url.netloc}", "GET", f"{url.path}?{url.query}", None, "")
             if response.status != 200:  # a network policy may keep tasks away from the object store
                 self._may_redirect = False
-                return self._try(method, route, query, body)
+                return self._try(target, method, route, query, body)
         if response.status < 300 or (method, response.status) == ("HEAD", 404):
             return response
-        raise self._error_of(response)
+        raise self._error_of(target, response)
 
-    def _ask_daemon(self, method: str, path: str, body: bytes | None, may_renew: bool = True) -> _Response:
+    def _ask_daemon(
+        self, target: Target, method: str, path: str, body: bytes | None, may_renew: bool = True
+    ) -> _Response:
         token = self._token()
         try:
-            response = exchange(self._target.address, method, path, body, token)
+            response = exchange(target.address, method, path, body, token)
         except _CONNECTION_ERRORS as error:
-            raise self._target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
+            raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
         self._has_connected = True
         if response.status == 401 and may_renew and self._tokens.renew(token):
-            return self._ask_daemon(method, path, body, may_renew=False)
+            return self._ask_daemon(target, method, path, body, may_renew=False)
         return response
 
-    def _error_of(self, response: _Response) -> FfdError:
+    def _error_of(self, target: Target, response: _Response) -> FfdError:
         problem = {"code": "unavailable", "detail": f"HTTP status {response.status}", "hint": "", "field": ""}
         with suppress(ValueError, TypeError):
             problem.update(json.loads(response.body))
@@ -162,12 +170,9 @@ class BlobClient:
         if response.status == 413:  # also sent by proxies, without details
             hint = hint or f"allow request bodies of {MAX_BLOB_BYTES >> 20} MiB in the proxy in front of the daemon"
             return Refusal(message, code="limit", hint=hint, field=problem["field"])
-        error = self._target.fault(
-            response.status < 500 or code == "unsupported", code, message, hint, problem["field"]
-        )
-        if code in ("storage_full", "plugin", "internal"):  # what to report if waiting does not help
-            error.__cause__ = Refusal(message, code=code, hint=hint)
-        return error
+        if code in _NEEDS_REPAIR:
+            return Unavailable(message, code=code, hint=hint)
+        return target.fault(response.status < 500 or code == "unsupported", code, message, hint, problem["field"])
 
 
 def _route(digest: str) -> str:
