@@ -20,13 +20,15 @@ import ffd
 import ffd.aio
 from ffd import settings
 from ffd.core.model import AttemptId
+from ffd.daemon import blob_collector
+from ffd.daemon.blob_collector import UNUSED_COUNT
 from ffd.daemon.bootstrap import running
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.auth.tokens import add_token
 from ffd.sdk import blob_client
 from ffd.sdk.blob_client import BlobClient, exchange
 from ffd.sdk.blob_manifest import Chunk, Entry, Manifest
-from ffd.sdk.blobs import download, upload, uri_of
+from ffd.sdk.blobs import download, upload
 from ffd.sdk.errors import Superseded
 
 
@@ -47,7 +49,7 @@ def serving(directory, blobs=None):
 
     started = running(settings.build(tables, "test"), keep)
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(started) as handle:
-        seen.address = handle.address
+        seen.address, seen.engine, seen.call = handle.address, handle.engine, portal.call
         seen.client = lambda user="writer", project="a": BlobClient(seen.address, seen.tokens[user], project, 0)
         seen.connect = lambda user="writer": ffd.connect(seen.address, token=seen.tokens[user], project="a")
         yield seen
@@ -259,8 +261,23 @@ def test_files_outside_the_workflows_directory_are_not_served(daemon, tmp_path):
     assert os.listdir(tmp_path) == ["private"]
 
 
-def test_a_stored_artifact_is_downloaded_from_the_blob_store(daemon, tmp_path):
-    value = json.dumps({"uri": uri_of("a", daemon.client().put(b"weights"))})
-    task = {"run": f"echo 'model={value}' > \"$FFD_OUTPUT\"", "outputs": {"model": "json"}}
-    run = daemon.connect().submit({"tasks": {"t": task}}).wait(check=True)
-    assert run["t"].download("model", tmp_path / "new" / "best.bin").read_bytes() == b"weights"
+def test_real_references_survive_collection(tmp_path):
+    """Follow a code snapshot and a stored directory from a workflow into the result cache, and through a cache hit."""
+    (tmp_path / "project").mkdir()
+    (tmp_path / "project/weights").write_text("weights")
+    task = {"run": "mkdir out; cp weights out", "cache": True, "artifacts": {"model": {"path": "out", "store": True}}}
+    (tmp_path / "project/w.json").write_text(json.dumps({"name": "w", "code": ".", "tasks": {"t": task}}))
+    with serving(tmp_path) as daemon:
+
+        def collect():
+            return sum(daemon.call(daemon.engine.term.blob_collector.collect)[0] for _ in range(2 * UNUSED_COUNT))
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(blob_collector, "EVERY_MS", 0)
+            daemon.connect().submit(tmp_path / "project/w.json").wait(check=True)
+            assert collect() == 0
+            assert daemon.call(daemon.deps.store.sweep, 1 << 50, 1, 1, 10) == [1]
+            assert collect() <= 1  # at most the snapshot
+            run = daemon.connect().submit(tmp_path / "project/w.json").wait(check=True)
+            assert daemon.call(daemon.engine.tasks, 2)[0].reused_from and collect() == 0
+        assert (run["t"].download("model", tmp_path / "new/best") / "weights").read_text() == "weights"

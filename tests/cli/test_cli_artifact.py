@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
 import os
 import subprocess
 import sys
@@ -29,11 +28,7 @@ def ffd(*arguments, input=""):
 
 def test_artifacts_are_listed_and_downloaded_without_a_daemon(home):
     assert ffd("run", "-", input=SWEEP).returncode == 0
-    rows = json.loads(ffd("artifact", "ls", "sweep", "-o", "json").stdout)
-    assert [(row["task"], row["item"], row["name"], row["size"]) for row in rows] == [
-        ("train", 0, "model", 2),
-        ("train", 1, "model", 2),
-    ]
+    assert ffd("artifact", "ls", "sweep", "-o", "name").stdout == "sweep.1/train[0] model\nsweep.1/train[1] model\n"
     Path("model").write_text("mine")
     refused = ffd("artifact", "get", "sweep/train[1]", "model")
     assert refused.returncode == 7 and "--force" in refused.stderr and Path("model").read_text() == "mine"

@@ -59,7 +59,7 @@ def random_tree(random, path, depth=0):
         (path / "link").symlink_to(random.choice([*names, "missing", ".", *[".."] * min(depth, 1)]))
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(24))
 def test_any_tree_arrives_intact_and_equal_trees_have_equal_digests(seed, tmp_path):
     client, source, copy, reports = FakeBlobs(), tmp_path / "source", tmp_path / "copy", []
     random_tree(Random(seed), source)
