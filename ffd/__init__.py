@@ -1,11 +1,12 @@
 """ffd, the FlowForge daemon, runs DAG workflows of multi-node GPU tasks.
 
-This package exports two groups of functions:
+This package exports three groups of functions:
 
 - Any program can submit and monitor workflows, e.g. with `ffd.submit("train.yaml", lr=3e-4)` or `ffd.run("llm.42")`.
+- A Python file can define workflows with `@ffd.task` and `@ffd.workflow`.
 - A running task can exchange data with the daemon, e.g. with `ffd.get_input`, `ffd.set_output` and `ffd.progress`.
 
-`ffd.aio` provides both groups for asyncio. Each group is loaded on first use, so `import ffd` is fast.
+`ffd.aio` has asyncio versions. Each group is loaded on first use, so `import ffd` is fast.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
         should_stop,
         stop_reason,
     )
+    from ffd.sdk.authoring import File, step, task, workflow
     from ffd.sdk.run_calls import RunFailed
     from ffd.sdk.runs import Daemon, Run, Task, connect, run, runs, submit
 
@@ -36,6 +38,7 @@ __version__ = "0.2.0"
 __all__ = [
     "Context",
     "Daemon",
+    "File",
     "Run",
     "RunFailed",
     "Superseded",
@@ -54,8 +57,11 @@ __all__ = [
     "save_checkpoint",
     "set_output",
     "should_stop",
+    "step",
     "stop_reason",
     "submit",
+    "task",
+    "workflow",
 ]
 
 _WORKFLOW_CLIENT_NAMES = ("Daemon", "Run", "RunFailed", "Task", "connect", "run", "runs", "submit")
@@ -71,6 +77,8 @@ def __getattr__(name: str) -> object:
         raise ImportError("ffd needs Python 3.9 or newer")
     if name == "aio":
         value: object = importlib.import_module("ffd.aio")
+    elif name in ("File", "step", "task", "workflow"):
+        value = getattr(importlib.import_module("ffd.sdk.authoring"), name)
     else:
         value = getattr(importlib.import_module("ffd.sdk.runs" if name in _WORKFLOW_CLIENT_NAMES else "ffd.sdk"), name)
     globals()[name] = value

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 STDIN = "-"
 WARNINGS_COUNT = 20  # maximum number of warnings about a parameter file
+PYTHON_SOURCE = re.compile(r"(.+\.py)(?::(\w+))?")
 PARAM_NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 
 
@@ -36,7 +37,8 @@ class Source(NamedTuple):
 
 
 def read_source(path: str) -> Source:
-    """Read a workflow file and its sub-workflow files. The path `-` means stdin.
+    """Read a workflow file and its sub-workflow files. The path `-` means stdin, and `flow.py:NAME` a
+    workflow that is written in Python.
 
     Raise `click.FileError` if a file cannot be read.
     """
@@ -44,6 +46,12 @@ def read_source(path: str) -> Source:
         data = sys.stdin.buffer.read()
         return Source(data, "<stdin>", used_files(data, ""))
     try:
+        if match := PYTHON_SOURCE.fullmatch(path):
+            from ffd.cli.python_source import build_document
+
+            Path(match[1]).open().close()
+            data = build_document(match[1], match[2] or "")
+            return Source(data, f"{match[1]}:{match[2] or 'workflow'}", used_files(data, match[1]))
         data = Path(path).read_bytes()
         return Source(data, path, used_files(data, path))
     except OSError as error:

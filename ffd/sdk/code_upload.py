@@ -97,7 +97,8 @@ def select_tree(code: Mapping[str, Any], filename: str, directory: str = "") -> 
 
     A workflow file may come from someone else, so it can only name a directory in its own repository or directory.
     """
-    base = os.path.realpath(os.path.dirname(filename) if _is_file(filename) else "")
+    is_in_file = _is_file(filename) or _is_file(filename.rpartition(":")[0])  # a Python workflow is FILE:FUNCTION
+    base = os.path.realpath(os.path.dirname(filename) if is_in_file else "")
     root = os.path.realpath(directory or os.path.join(base, code["path"]))
     boundary = repository_of(base) or base
     if not directory and not is_inside(root, boundary):

@@ -117,6 +117,9 @@ def read_source(source: Source) -> tuple[str, str, str]:
 
     A single-line string is treated as a file path unless it is enclosed in braces.
     """
+    if hasattr(source, "source_text"):  # an `authoring.Workflow`
+        text, filename = source.source_text()
+        return text, filename, "auto"
     if isinstance(source, Mapping):
         return to_json(dict(source), "the document"), "<dict>", "json"
     if isinstance(source, bytes):

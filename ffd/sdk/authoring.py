@@ -1,0 +1,311 @@
+"""Write workflows in Python. This is a thin builder of the ordinary workflow document, which the daemon validates.
+
+    @ffd.task(resources={"gpus": 1})              tasks:
+    def train(lr: float) -> float: ...              train:
+                                                      resources: {gpus: 1}
+    @ffd.workflow                                     call: flow:train
+    def sweep():                                      matrix: {lr: [0.1, 0.01]}
+        train.map(lr=[0.1, 0.01])                     with: {lr: "${{ matrix.lr }}"}
+                                                      outputs: {result: float}
+
+The workflow function runs once, on the submitter's machine, with placeholders for its parameters. The document is sent
+as JSON in which each task is on the line of the Python statement that added it, so the daemon's errors have that line.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import json
+import os
+import shutil
+import sys
+import typing
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ffd.sdk.placeholders import AuthoringError, Placeholder, Step, Value, cel, plain, value_of
+
+if TYPE_CHECKING:
+    from ffd.sdk.runs import Run
+
+INPUTS_DIR, OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"  # in the task's private working directory
+_SCALARS: Mapping[Any, str] = {int: "int", float: "float", str: "string", bool: "bool"}
+_PARAM_TYPES: Mapping[Any, str] = {**_SCALARS, list: "list", tuple: "list", dict: "map"}
+
+
+class File(str):
+    """The path of a file or directory that tasks pass to each other through the blob store.
+
+    A task returns `File(path)` for a result that is annotated as `File`. A parameter that is annotated as `File` or
+    `list[File]` receives local copies.
+    """
+
+
+class _Draft(NamedTuple):
+    """The workflow that is being built."""
+
+    function: Callable[..., Any]
+    root: str  # the directory of the code snapshot
+    tasks: dict[str, tuple[int, dict[str, Any]]]  # name -> (line, fields)
+
+
+_draft: ContextVar[_Draft] = ContextVar("ffd_draft")
+
+
+def step(name: str, **fields: Any) -> Step:
+    """Add any task to the workflow that is being built. The keywords are the task's fields in a workflow file.
+
+    Write `with_` for `with`. `needs` takes steps or names.
+    """
+    draft = _current_draft()
+    if name in draft.tasks:
+        raise AuthoringError(f"the workflow already has a task {name!r}", hint='use .options(name="...") to rename one')
+    needs = fields.get("needs")
+    if isinstance(needs, dict):
+        fields["needs"] = {_name_of(need): outcome for need, outcome in needs.items()}
+    elif needs is not None:
+        fields["needs"] = [_name_of(need) for need in (needs if isinstance(needs, (list, tuple)) else [needs])]
+    fields = {key.rstrip("_"): plain(value, f"`{key}` of {name}") for key, value in fields.items()}
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code is not draft.function.__code__:
+        frame = frame.f_back
+    draft.tasks[name] = (frame.f_lineno if frame else 0, fields)
+    return Step(name, fields)
+
+
+def _name_of(need: Any) -> Any:
+    return need._name if isinstance(need, Step) else need
+
+
+def _current_draft() -> _Draft:
+    if (draft := _draft.get(None)) is None:
+        raise AuthoringError("tasks can be added only inside a function that is decorated with @ffd.workflow")
+    return draft
+
+
+class TaskFunction:
+    """A function that `@ffd.task` has decorated. Calling it calls the plain function."""
+
+    def __init__(self, function: Callable[..., Any], fields: Mapping[str, Any]) -> None:
+        functools.update_wrapper(self, function)
+        self._function, self._fields = function, fields
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if any(isinstance(value, Placeholder) for value in (*args, *kwargs.values())):
+            name = self._function.__name__
+            raise AuthoringError(
+                f"{name}(...) would run the function now", hint=f"add it as a task with {name}.step(...)"
+            )
+        return self._function(*args, **kwargs)
+
+    def options(self, **fields: Any) -> TaskFunction:
+        """Return a copy with further task fields, such as `when`, or another `name`."""
+        return TaskFunction(self._function, {**self._fields, **fields})
+
+    def step(self, /, *args: Any, **kwargs: Any) -> Step:
+        """Add a task that calls the function with these arguments."""
+        return self._add(args, kwargs, {})
+
+    def map(self, /, fixed: Mapping[str, Any] | None = None, **lists: Any) -> Step:
+        """Add a task that calls the function once for each combination of the values in `lists`.
+
+        One of the lists may be a parameter or an output. `fixed` has the arguments that all calls share.
+        """
+        fan_out: dict[str, Any] = {}
+        arguments = dict(fixed or {})
+        if not lists or arguments.keys() & lists.keys():
+            raise AuthoringError("map() needs at least one list, and its name must not be in `fixed`")
+        for name, values in lists.items():
+            if not isinstance(values, (Placeholder, list, tuple, range)):
+                hint = f"pass a list, or move it to fixed={{{name!r}: ...}}"
+                raise AuthoringError(f"`{name}` in map() is {type(values).__name__}, not a list", hint=hint)
+            if not isinstance(values, Placeholder) and not any(isinstance(each, Placeholder) for each in values):
+                fan_out.setdefault("matrix", {})[name] = values
+                arguments[name] = Value(f"matrix.{name}")
+            elif "foreach" in fan_out:
+                raise AuthoringError("only one list in map() can depend on parameters or outputs")
+            else:
+                fan_out["foreach"], arguments[name] = Value(cel(values)), Value("item", _is_file(values))
+        return self._add((), arguments, fan_out)
+
+    def _add(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fan_out: Mapping[str, Any]) -> Step:
+        function, fields = self._function, {**self._fields, **fan_out}
+        target, hints = _target_of(function, _current_draft().root), _hints_of(function)
+        signature = inspect.signature(function)
+        try:
+            signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise AuthoringError(f"{function.__name__}{signature}: {error}") from None
+        arguments = {**dict(zip(signature.parameters, args)), **kwargs}
+        inputs = {}
+        for name, value in arguments.items():
+            if _holds_files(hints.get(name)):
+                arguments[name] = f"{INPUTS_DIR}/{name}"
+                inputs[arguments[name]] = value
+            elif _is_file(value):
+                raise AuthoringError(f"`{name}` receives a file", hint="annotate it as ffd.File or list[ffd.File]")
+        results = _results_of(function, hints) if "outputs" not in fields else {}
+        files = {name: {"path": f"{OUTPUTS_DIR}/{name}", "store": True} for name in results if results[name] is File}
+        outputs = {name: _SCALARS.get(kind, "json") for name, kind in results.items() if kind is not File}
+        for key, added in (("with", arguments), ("inputs", inputs), ("outputs", outputs), ("artifacts", files)):
+            if added:
+                fields[key] = {**fields.get(key, {}), **added}
+        name = fields.pop("name", function.__name__)
+        return step(name, call=f"{target}.with_files" if inputs or files else target, **fields)
+
+    def with_files(self, /, **arguments: Any) -> Any:
+        """Call the function in a task, converting between `File` values and the task's inputs and artifacts."""
+        hints = _hints_of(self._function)
+        for name, path in arguments.items():
+            if hints.get(name) is File:
+                arguments[name] = File(os.path.abspath(path))
+            elif _holds_files(hints.get(name)):
+                count = len(os.listdir(path)) if os.path.exists(path) else 0
+                arguments[name] = [File(os.path.abspath(f"{path}/{index}")) for index in range(count)]
+        places = {name: os.path.abspath(path) for name, path in os.environ.items() if name.startswith("FFD_ARTIFACT_")}
+        result = self._function(**arguments)
+        result = asyncio.run(result) if inspect.iscoroutine(result) else result
+        outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
+        for name, kind in _results_of(self._function, hints).items():
+            path = outputs.pop(name, None) if kind is File else None
+            if path is not None and os.environ.get("FFD_RANK", "0") == os.environ.get("LOCAL_RANK", "0") == "0":
+                _copy(os.fspath(path), places[f"FFD_ARTIFACT_{name}"])
+        return outputs
+
+
+def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
+    """Mark a function as a task. The keywords are task fields, such as `resources` or `retry`."""
+    return TaskFunction(function, fields) if function else lambda function: TaskFunction(function, fields)
+
+
+def _copy(source: str, destination: str) -> None:
+    """Copy a file or directory, with hard links where possible."""
+    if os.path.isdir(source):
+        shutil.copytree(source, destination, copy_function=_copy, dirs_exist_ok=True)
+        return
+    os.makedirs(os.path.dirname(destination), exist_ok=True)
+    try:
+        os.link(os.path.realpath(source), destination)
+    except OSError:
+        shutil.copy(source, destination)
+
+
+def _is_file(value: Any) -> bool:
+    if isinstance(value, (list, tuple, dict)):
+        return any(map(_is_file, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, Placeholder) and value_of(value).is_file
+
+
+def _holds_files(hint: Any) -> bool:
+    return hint is File or (typing.get_origin(hint) is list and typing.get_args(hint) == (File,))
+
+
+def _mentions_file(hint: Any) -> bool:
+    return hint is File or any(map(_mentions_file, typing.get_args(hint)))
+
+
+def _hints_of(owner: Any) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(owner)
+    except (NameError, TypeError) as error:
+        raise AuthoringError(f"cannot resolve the annotations of {owner.__name__}: {error}") from None
+
+
+def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the type of each of a function's outputs, according to its return annotation."""
+    kind = hints.get("return", type(None))
+    is_typed_dict = isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__total__")
+    results = _hints_of(kind) if is_typed_dict else {} if kind is type(None) else {"result": kind}
+    hint = "return a number, a string, a list, an ffd.File, or a TypedDict of these"
+    for name, each in results.items():
+        origin = typing.get_origin(each) or each
+        is_json = origin in _PARAM_TYPES or each is Any or not isinstance(origin, type) or hasattr(origin, "__total__")
+        if each is not File and (not is_json or _mentions_file(each) or (origin is dict and not is_typed_dict)):
+            raise AuthoringError(f"ffd cannot store the output `{name}` of {function.__name__}, {each}", hint=hint)
+    return results
+
+
+def _target_of(function: Callable[..., Any], root: str) -> str:
+    """Return the `module:function` under which a task can import the function from the snapshot in `root`."""
+    path, name = os.path.realpath(function.__code__.co_filename), function.__qualname__
+    owner = function.__globals__.get(name)
+    if not os.path.isfile(path) or not isinstance(owner, TaskFunction) or owner._function is not function:
+        hint = "define it with @ffd.task at the top level of a .py file; lambdas, closures and notebooks cannot be sent"
+        raise AuthoringError(f"a task cannot import the function {name}", hint=hint)
+    parts = os.path.splitext(os.path.relpath(path, root))[0].split(os.sep)
+    if function.__module__ != "__main__" and (parts[0] == os.pardir or "site-packages" in parts):
+        return f"{function.__module__}:{name}"  # it is installed
+    parts = [part for part in parts[parts[0] == "src" and len(parts) > 1 :] if part != "__init__"]
+    if not parts or not all(part.isidentifier() for part in parts):
+        hint = "keep it inside the `code` directory, and use only letters, digits and _ in its path"
+        raise AuthoringError(f"a task cannot import {path} from the code snapshot {root}", hint=hint)
+    return f"{'.'.join(parts)}:{name}"
+
+
+class Workflow:
+    """A function that `@ffd.workflow` has decorated. Pass it to `ffd.submit`, or call `submit`."""
+
+    def __init__(self, function: Callable[..., Any], fields: Mapping[str, Any]) -> None:
+        self.__doc__ = function.__doc__
+        self._function, self._fields = function, {"name": function.__name__, "code": ".", **fields}
+
+    def submit(self, /, *args: Any, **kwargs: Any) -> Run:
+        """Submit the workflow. The arguments are those of `ffd.submit`, so keywords set parameters."""
+        from ffd.sdk.runs import submit
+
+        return submit(self, *args, **kwargs)  # type: ignore[arg-type]
+
+    def document(self) -> dict[str, Any]:
+        """Return the equivalent workflow file as a dict."""
+        document: dict[str, Any] = json.loads(self.source_text()[0])
+        return document
+
+    def source_text(self) -> tuple[str, str]:
+        """Build the document. Return it as JSON, and its name for error messages, `FILE:FUNCTION`."""
+        function, code = self._function, self._fields["code"]
+        path = function.__code__.co_filename
+        directory = code.get("path", ".") if isinstance(code, dict) else code
+        draft = _Draft(function, os.path.realpath(os.path.join(os.path.dirname(path), directory)), {})
+        params, values = _params_of(function)
+        token = _draft.set(draft)
+        try:
+            function(**values)
+        finally:
+            _draft.reset(token)
+        if not draft.tasks:
+            raise AuthoringError(f"{function.__name__} adds no task", hint="add tasks with .step(...) or .map(...)")
+        header = plain({**({"params": params} if params else {}), **self._fields}, "a workflow field")
+        dump = functools.partial(json.dumps, ensure_ascii=False)
+        line = function.__code__.co_firstlineno
+        pieces = ["{", "\n" * (line - 1), dump(header)[1:-1], ', "tasks": {']
+        for name, (task_line, fields) in sorted(draft.tasks.items(), key=lambda entry: entry[1][0]):
+            pieces += ["\n" * (task_line - line), f"{dump(name)}: {dump(fields)}", ", "]
+            line = max(line, task_line)
+        return "".join([*pieces[:-1], "}}\n"]), f"{path}:{function.__name__}"
+
+
+def workflow(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
+    """Mark a function as a workflow. Its parameters become the workflow's, and the keywords are workflow fields.
+
+    `code` is relative to the function's file, and is "." by default.
+    """
+    return Workflow(function, fields) if function else lambda function: Workflow(function, fields)
+
+
+def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Value]]:
+    """Return the declaration and the placeholder of each parameter of a workflow function."""
+    hints, params, values = _hints_of(function), {}, {}
+    for name, parameter in inspect.signature(function).parameters.items():
+        is_required = parameter.default is parameter.empty
+        hint = hints.get(name, None if is_required else type(parameter.default))
+        kind = "string" if hint is File else _PARAM_TYPES.get(typing.get_origin(hint) or hint)
+        if kind is None:
+            advice = "annotate it as int, float, str, bool, list, dict or ffd.File"
+            raise AuthoringError(f"the parameter `{name}` of {function.__name__} has no supported type", hint=advice)
+        params[name] = {"type": kind, **({"required": True} if is_required else {"default": parameter.default})}
+        values[name] = Value(f"params.{name}", _holds_files(hint))
+    return params, values

@@ -1,0 +1,163 @@
+"""The placeholders that stand for run-time values while a Python workflow is built. See `authoring`."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Callable, Mapping
+from typing import Any, NoReturn, cast
+
+from ffd.errors import Refusal
+
+
+class AuthoringError(Refusal):
+    """Raised when Python code cannot be expressed as a workflow file."""
+
+    def __str__(self) -> str:
+        return f"{self.message}; {self.hint}" if self.hint else self.message
+
+
+def _operator(form: str) -> Callable[[Value, Any], Value]:
+    return lambda left, right: Value(form.format(left.source, cel(right)))
+
+
+class Placeholder:
+    """The base of `Value` and `Step`. It turns Python's control flow on an unknown value into an error."""
+
+    def _unknown(self, use: str, hint: str) -> NoReturn:
+        raise AuthoringError(f"{self!r} has no value until the workflow runs, so it cannot be used {use}", hint=hint)
+
+    def __bool__(self) -> bool:
+        self._unknown("as a condition", "pass it as `when=`, and combine conditions with &, | and ~")
+
+    def __iter__(self) -> NoReturn:
+        self._unknown("in a loop", "run a task for each element with `.map(...)`")
+
+    def __len__(self) -> int:
+        self._unknown("with len()", "use `.size()`, or run a task for each element with `.map(...)`")
+
+    def __index__(self) -> int:
+        self._unknown("as a number", "pass it to a task, which receives the real value")
+
+
+class Value(Placeholder):
+    """A parameter, an output, or an expression over them. In an f-string it becomes `${{ ... }}`."""
+
+    def __init__(self, source: str, is_file: bool = False) -> None:
+        self.source = source
+        self.is_file = is_file  # whether it is the URI of a stored artifact, or a list of them
+
+    def __repr__(self) -> str:
+        return f"`{self.source}`"
+
+    def __str__(self) -> str:
+        return "${{ " + self.source + " }}"
+
+    def __format__(self, spec: str) -> str:
+        return self._unknown("with a format", "format it inside the task") if spec else str(self)
+
+    def __getitem__(self, key: Any) -> Value:
+        if isinstance(key, int) and key < 0:
+            return Value(f"{self.source}[size({self.source}) - {-key}]", self.is_file)
+        return Value(f"{self.source}[{cel(key)}]", self.is_file)
+
+    def size(self) -> Value:
+        return Value(f"size({self.source})")
+
+    def argmin(self) -> Value:
+        return Value(f"argmin({self.source})")
+
+    def argmax(self) -> Value:
+        return Value(f"argmax({self.source})")
+
+    def min(self) -> Value:
+        return self[self.argmin()]
+
+    def max(self) -> Value:
+        return self[self.argmax()]
+
+    def __invert__(self) -> Value:
+        return Value(f"(!{self.source})")
+
+    __add__, __sub__, __mul__ = _operator("({0} + {1})"), _operator("({0} - {1})"), _operator("({0} * {1})")
+    __radd__, __rsub__, __rmul__ = _operator("({1} + {0})"), _operator("({1} - {0})"), _operator("({1} * {0})")
+    # Python's `/` never rounds, but that of expressions does for integers.
+    __truediv__, __rtruediv__ = _operator("(double({0}) / double({1}))"), _operator("(double({1}) / double({0}))")
+    __lt__, __le__ = _operator("({0} < {1})"), _operator("({0} <= {1})")
+    __gt__, __ge__ = _operator("({0} > {1})"), _operator("({0} >= {1})")
+    __eq__, __ne__ = _operator("({0} == {1})"), _operator("({0} != {1})")  # type: ignore[assignment]
+    __and__, __or__ = _operator("({0} && {1})"), _operator("({0} || {1})")
+
+
+class Step(Placeholder):
+    """A task that was added to the workflow. Read its outputs as `step.loss` or `step["loss"]`.
+
+    The outputs of a fan-out are lists. `step.succeeded` has only the items that succeeded, and `step.state` is the
+    task's final state. A step whose only output is `result` can be passed on as it is.
+    """
+
+    def __init__(self, name: str, fields: Mapping[str, Any], part: str = "") -> None:
+        self._name, self._fields, self._part = name, fields, part
+
+    def __repr__(self) -> str:
+        return f"the task `{self._name}`"
+
+    def __str__(self) -> str:
+        return str(self["result"])
+
+    def __eq__(self, other: object) -> NoReturn:
+        self._unknown("in a comparison", "compare one of its outputs, such as `.result`")
+
+    def __hash__(self) -> int:
+        return hash(self._name)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        if name == "succeeded" and not self._part:
+            return Step(self._name, self._fields, "succeeded.")
+        return Value(f"tasks.{self._name}.state") if name == "state" else self[name]
+
+    def __getitem__(self, name: str) -> Value:
+        prefix, fields = f"tasks.{self._name}.{self._part}", self._fields
+        if name in fields.get("artifacts", ()):
+            return Value(f"{prefix}artifacts.{name}.uri", bool(fields["artifacts"][name].get("store")))
+        if name in fields.get("outputs", ()) or "use" in fields:
+            return Value(f"{prefix}outputs.{name}")
+        if self._part and name in fields.get("matrix", ()):
+            return Value(f"{prefix}matrix.{name}")
+        known = ", ".join([*fields.get("outputs", ()), *fields.get("artifacts", ())])
+        hint = f"its outputs are: {known}" if known else "declare outputs with the function's return annotation"
+        raise AuthoringError(f"{self!r} has no output {name!r}", hint=hint)
+
+
+def value_of(placeholder: Placeholder) -> Value:
+    """Return the placeholder itself, or the output `result` of a step."""
+    return placeholder["result"] if isinstance(placeholder, Step) else cast(Value, placeholder)
+
+
+def cel(value: Any) -> str:
+    """Return the expression for a placeholder or a JSON value."""
+    if isinstance(value, Placeholder):
+        return value_of(value).source
+    if isinstance(value, (list, tuple)):
+        return f"[{', '.join(map(cel, value))}]"
+    if isinstance(value, str) and "${{" in value:
+        raise AuthoringError("an f-string cannot be part of an expression", hint="join the strings with + instead")
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{cel(key)}: {cel(each)}" for key, each in value.items()) + "}"
+    return json.dumps(plain(value, "an expression"), ensure_ascii=False)
+
+
+def plain(value: Any, where: str) -> Any:
+    """Convert a value to JSON data, with `${{ }}` in place of each placeholder. `where` names it in errors."""
+    if isinstance(value, Placeholder):
+        return str(value)
+    if isinstance(value, (list, tuple, range)):
+        return [plain(each, where) for each in value]
+    if isinstance(value, dict) and all(isinstance(key, str) for key in value):
+        return {key: plain(each, where) for key, each in value.items()}
+    if value is None or isinstance(value, (str, int)) or (isinstance(value, float) and math.isfinite(value)):
+        return value
+    hint = "pass numbers, strings, lists and dicts with string keys, or write the data to an ffd.File in another task"
+    raise AuthoringError(f"{where} is not a JSON value: {type(value).__name__} {value!r:.60}", hint=hint)

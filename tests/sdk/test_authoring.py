@@ -1,0 +1,143 @@
+"""Test that a Python workflow compiles to the same spec as its YAML, and that mistakes name their line."""
+
+from __future__ import annotations
+
+import importlib.util
+import subprocess
+import sys
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.sdk.placeholders import AuthoringError
+from ffd.source import compile_source
+
+TASKS = """
+from __future__ import annotations
+from typing import TypedDict
+import ffd
+class Fit(TypedDict):
+    loss: float
+    model: ffd.File
+@ffd.task
+def split(count: int) -> list[int]: return list(range(count))
+@ffd.task(retry=2)
+def square(n: int, scale: float = 1.0) -> float: return n * n * scale
+@ffd.task(resources={"gpus": 0}, allow_failure=True)
+async def train(lr: float) -> Fit:
+    open("m.bin", "w").write(str(lr))
+    return {"loss": lr, "model": ffd.File("m.bin")}
+@ffd.task
+def merge(models: list[ffd.File], best: ffd.File) -> str: return " ".join(open(m).read() for m in [*models, best])
+@ffd.task
+def unstorable() -> bytes: ...
+@ffd.workflow
+def w(n: int = 3, lr=0.5):
+"""
+FIRST_LINE = TASKS.count("\n") + 1
+HEADER = "name: w\ncode: .\nparams: {n: 3, lr: 0.5}\ntasks:\n"
+SQUARE = "retry: 2, call: 'flow:square', outputs: {result: float}"
+SWEEP = "fits = train.map(lr=[0.3, 0.1]).succeeded\nmerge.step(fits.model, fits.model[fits.loss.argmin()])"
+EXAMPLES = {
+    "square.step(n, scale=lr)": f"""
+  square: {{{SQUARE}, with: {{n: "${{{{ params.n }}}}", scale: "${{{{ params.lr }}}}"}}}}""",
+    "square.map(n=split.step(4), scale=(1.0, 2.0))": f"""
+  split: {{call: 'flow:split', with: {{count: 4}}, outputs: {{result: json}}}}
+  square: {{{SQUARE}, foreach: tasks.split.outputs.result, matrix: {{scale: [1.0, 2.0]}},
+    with: {{n: "${{{{ item }}}}", scale: "${{{{ matrix.scale }}}}"}}}}""",
+    SWEEP: """
+  train: {resources: {gpus: 0}, allow_failure: true, call: 'flow:train.with_files', matrix: {lr: [0.3, 0.1]},
+    with: {lr: "${{ matrix.lr }}"}, outputs: {loss: float}, artifacts: {model: {path: ffd-outputs/model, store: true}}}
+  merge:
+    call: flow:merge.with_files
+    with: {models: ffd-inputs/models, best: ffd-inputs/best}
+    outputs: {result: string}
+    inputs:
+      ffd-inputs/models: ${{ tasks.train.succeeded.artifacts.model.uri }}
+      ffd-inputs/best: ${{ tasks.train.succeeded.artifacts.model.uri[argmin(tasks.train.succeeded.outputs.loss)] }}""",
+    "a = ffd.step('a', run=f'x {lr}', gang=n, allow_failure=True)\nffd.step('b', run='y', needs={a: 'failed'})": """
+  a: {run: "x ${{ params.lr }}", gang: 3, allow_failure: true}
+  b: {run: y, needs: {a: failed}}""",
+    "a = square.step(2)\nsquare.options(name='b', when=(a.result / n > 1.0) & ~(n == 2)).step(1)": f"""
+  square: {{{SQUARE}, with: {{n: 2}}}}
+  b: {{{SQUARE}, with: {{n: 1}},
+    when: "(((double(tasks.square.outputs.result) / double(params.n)) > 1.0) && (!(params.n == 2)))"}}""",
+}
+
+
+def write(directory, body):
+    (directory / "flow.py").write_text(TASKS + "".join(f"    {line}\n" for line in body.splitlines()))
+
+
+@pytest.fixture
+def build(tmp_path, monkeypatch):
+    def build(body):
+        write(tmp_path, body)
+        spec = importlib.util.spec_from_file_location("flow", tmp_path / "flow.py")
+        module = importlib.util.module_from_spec(spec)
+        monkeypatch.setitem(sys.modules, "flow", module)
+        spec.loader.exec_module(module)
+        assert module.square(3) == 9
+        return compile_source(module.w.source_text()[0].encode())
+
+    return build
+
+
+def without_lines(spec):
+    return replace(spec, tasks=tuple(replace(task, line=0) for task in spec.tasks))
+
+
+@pytest.mark.parametrize("body", EXAMPLES, ids=range(len(EXAMPLES)))
+def test_python_compiles_to_the_same_spec_as_yaml(build, body):
+    built, written = build(body), compile_source((HEADER + EXAMPLES[body]).encode())
+    assert built.faults == written.faults == () and built.warnings == ()
+    assert without_lines(built.spec) == without_lines(written.spec)
+
+
+def test_a_validation_error_has_the_line_of_the_statement(build):
+    body = "for k in (1, 2):\n  square.options(name=f'a{k}').step(k)\n\n  ffd.step(f'b{k}', run='x', gang=k - 1)"
+    assert [(fault.path, fault.line) for fault in build(body).faults] == [("tasks.b1.gang", FIRST_LINE + 3)]
+
+
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        ("if n > 2: pass", "when="),
+        ("square.step(1) == 2", "compare one of its outputs"),
+        ("for each in split.step(2).result: pass", r"\.map"),
+        ("len(split.step(2))", r"\.size"),
+        ("range(n)", "as a number"),
+        ("f'{lr:.2f}'", "format it inside the task"),
+        ("square(n)", r"square\.step"),
+        ("square(2)", "adds no task"),
+        ("square.step(1); square.step(2)", "options"),
+        ("square.step(m=1)", "missing a required argument"),
+        ("square.step({1})", "not a JSON value: set"),
+        ("square.step(float('nan'))", "not a JSON value"),
+        ("square.step(1).loss", "its outputs are: result"),
+        ("square.step(train.step(1).model)", "annotate it as ffd.File"),
+        ("square.map(n='abc')", "not a list"),
+        ("square.map(n=[n], scale=[lr])", "only one list"),
+        ("ffd.task(lambda: 1).step()", "lambdas"),
+        ("unstorable.step()", "cannot store"),
+    ],
+)
+def test_what_cannot_be_a_workflow_is_refused_with_a_hint(build, body, message):
+    with pytest.raises(AuthoringError, match=message):
+        build(body)
+
+
+def test_the_command_line_runs_files_between_tasks_and_names_the_line_of_an_error(tmp_path):
+    def ffd(*args):
+        env = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+        return subprocess.run([sys.executable, "-m", "ffd.cli.main", *args], capture_output=True, text=True, env=env)
+
+    project = tmp_path / "project"
+    project.mkdir()
+    write(project, SWEEP)
+    done = ffd("run", f"{project}/flow.py:w", "--state", str(tmp_path / "state"))
+    assert done.returncode == 0 and "0.3 0.1 0.1" in done.stderr, done.stderr
+    write(project, "if n: pass")
+    refused = ffd("lint", f"{project}/flow.py")
+    assert refused.returncode and f"flow.py:{FIRST_LINE}: `params.n` has no value" in refused.stderr
+    assert "Traceback" not in refused.stderr
