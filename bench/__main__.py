@@ -26,6 +26,7 @@ BENCHES = (
     "document",  # Workflow file compilation and expression evaluation.
     "expansion",  # Time and memory needed to reject small files that would expand beyond a limit.
     "store",  # Commits, recovery and reads in the SQLite store.
+    "history",  # The tail of a cold log, and `describe` among 100,000 archived workflows. `history 20000` uses fewer.
     "postgres",  # Throughput and step latency. `postgres 10000000` tests a large history.
     "failover",  # Takeover time of a standby with Postgres, and the CPU use of an idle pair of daemons.
     "kubernetes",  # Pod throughput and latency on a real control plane with 1,000 fake nodes.

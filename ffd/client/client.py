@@ -318,6 +318,9 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
         by: str = "",
         before: int = 0,
         limit: int = 100,
+        archived: bool = False,
+        since_at_ms: int = 0,
+        until_at_ms: int = 0,
     ) -> builtins.list[WorkflowPage]:
         """List workflows, newest first. An empty filter matches every workflow.
 
@@ -328,13 +331,19 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
             by: Only include workflows that this user submitted.
             before: Only include workflows with a lower ID. To get the next page, pass the last ID of the previous one.
             limit: The maximum number of workflows to return.
+            archived: List the archive instead. Raises `Refusal` (`unsupported`) if the daemon has none.
+            since_at_ms: Exclude workflows that ended before this time.
+            until_at_ms: Exclude workflows that were submitted after this time.
         """
         pages: list[WorkflowPage] = []
         more = True
         while more:
             remaining = limit and limit - len(pages)
             request = pb.ListRequest(project=project, name=name, states=states, by=by, before=before, limit=remaining)
+            request.archived, request.since_at_ms, request.until_at_ms = archived, since_at_ms, until_at_ms
             reply = await self._call_workflows("List", request)
+            if archived and not all(page.archived for page in reply.workflows):
+                raise Refusal("this daemon's version has no archive", code="unsupported", hint="upgrade the daemon")
             pages += [from_proto(WorkflowPage, page) for page in reply.workflows]
             before, more = pages[-1].id if pages else 0, reply.more
         return pages
@@ -652,6 +661,7 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
         since_at_ms: int = 0,
         follow: bool = True,
         cursor: str = "",
+        until_at_ms: int = 0,
     ) -> AsyncIterator[LogBatch]:
         """Stream the logs of a workflow, task or item until it finishes.
 
@@ -669,6 +679,7 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
                 combined with `offset`.
             follow: If false, stop after the existing output instead of waiting for more.
             cursor: The `cursor` of a previously received batch, to resume after that batch.
+            until_at_ms: Stop at this timestamp. Some later output may be included. Requires `follow=False`.
         """
         budget = self._connection.retry_budget(lasts=follow)
         while True:
@@ -681,6 +692,7 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
                 ranks=ranks or (),
                 offset=offset,
                 since_at_ms=since_at_ms,
+                until_at_ms=until_at_ms,
                 follow=follow,
                 cursor=cursor,
             )

@@ -50,6 +50,7 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     ref: str = ""
     code: str = ""
     code_commit: str = ""
+    archived: bool = False  # whether retention has moved the workflow to the archive
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):

@@ -4,7 +4,8 @@
     ├─ api             serves requests; a standby rejects them with the leader's address
     ├─ leader          acquires and renews the lease, and runs one leader term at a time
     │  └─ leader term  runs recovery, then the controller, launcher, watcher and timers
-    ├─ retention       deletes expired workflows and logs
+    ├─ retention       deletes or archives expired workflows
+    ├─ log shipper     moves logs to the cold store, if there is one
     ├─ audit           deletes expired audit entries
     ├─ schedules       starts the workflows of due schedules
     └─ lag             samples event loop lag
@@ -17,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import anyio
 
@@ -36,6 +37,9 @@ from ffd.daemon.telemetry import LagSampler, Metrics
 from ffd.errors import FfdError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.ports import LeaseInfo
 from ffd.protocol.address import parse_address
+
+if TYPE_CHECKING:
+    from ffd.daemon.log_shipper import LogShipper
 
 
 class Api(Protocol):
@@ -77,6 +81,11 @@ class Daemon:
         self._starting_term: LeaderTerm | None = None  # a term that is still recovering
         self._deps = parts
         self._make_api = make_api
+        self.shipper: LogShipper | None = None
+        if parts.settings.plugins.keys() & {"cold_logs", "archive"}:
+            from ffd.daemon.long_term import make_shipper
+
+            self.shipper = make_shipper(parts, self.engine, self.metrics)
         self.stopping = asyncio.Event()
 
     def stop(self) -> None:
@@ -172,7 +181,8 @@ class Daemon:
         return [
             ("leader", leader.run),
             ("audit", audit),
-            ("retention", Retention(parts, self.engine).run),
+            ("retention", Retention(parts, self.engine, self.shipper).run),
+            *([("log shipper", self.shipper.run)] if self.shipper else []),
             ("lag", lag.run),
         ]
 
@@ -189,12 +199,16 @@ class Daemon:
 
     def _on_term_start(self, term: LeaderTerm) -> None:
         self.engine.term, self.engine.leader, self.engine.obstacle = term, None, ""
+        if self.shipper is not None:
+            self.shipper.change_term(term)
         self._starting_term = None
         self.entered.set()
         self.settled.set()
 
     def _on_term_end(self) -> None:
         self.engine.term = None
+        if self.shipper is not None:
+            self.shipper.change_term(None)
         term, self._starting_term = self._starting_term, None
         if term is not None and isinstance(term.failure, Unavailable):
             self.engine.obstacle = term.failure.message

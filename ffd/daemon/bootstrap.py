@@ -275,6 +275,11 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         "is_apart": _has_unshared_logs(settings, store, capabilities),
     }
     logs = await _enter_plugin(stack, registry.make("logs", capabilities.logs, logs_args))
+    blobs = open_blob_store(settings.of_plugin("blobs"), plugin_args["state_dir"])
+    if "cold_logs" in settings.plugins or "archive" in settings.plugins:
+        from ffd.daemon.long_term import open_logs
+
+        logs = open_logs(settings, store, blobs, logs, stack, log)
     runtime_args = {**_plugin_args(settings, runtime_name), "logs": logs, "python": settings.of_plugin("python")}
     key, *older_keys = token_keys(plugin_args["state_dir"], settings.daemon.token_keys_file, entropy)
     tokens = TokenMinter(key, lambda: clock.wall_ms() / 1000, older_keys)
@@ -295,7 +300,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         log=log,
         authority=CaBundle(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
         accepted_loss=_loss_marker(plugin_args["state_dir"], settings.daemon.accept_loss),
-        blobs=open_blob_store(settings.of_plugin("blobs"), plugin_args["state_dir"]),
+        blobs=blobs,
     )
     return deps, tokens
 

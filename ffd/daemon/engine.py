@@ -17,7 +17,20 @@ import msgspec
 
 import ffd
 from ffd.core.cluster.node_capacity import NodeCapacity
-from ffd.core.commands import Accepted, Answer, AnyCommand, Approve, Done, Retry, Submit
+from ffd.core.commands import (
+    Accepted,
+    Answer,
+    AnyCommand,
+    Approve,
+    Cancel,
+    CancelItem,
+    Done,
+    Resume,
+    Retry,
+    SetPriority,
+    Submit,
+    Suspend,
+)
 from ffd.core.document import cache_file_paths
 from ffd.core.handlers.approval import late_approval_error
 from ffd.core.handlers.preconditions import key_scope
@@ -53,6 +66,7 @@ from ffd.core.workflow.spec_diff import given_params
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
 from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.listing import list_pages
 from ffd.daemon.project_blobs import StoredProjectBlobs
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
 from ffd.daemon.reused_keys import DELETED_WARNING, conflict_error
@@ -67,6 +81,7 @@ from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 T = TypeVar("T")
+CHANGES_TO_WORKFLOWS = (Cancel, CancelItem, Suspend, Resume, SetPriority, Approve)
 MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has more rows than this
 
 
@@ -139,6 +154,8 @@ class DaemonEngine:
         if isinstance(command, Retry):
             return await self._retry(command, attachment)
         term = self.require_leader()
+        if term.archive is not None and isinstance(command, CHANGES_TO_WORKFLOWS):
+            await self._refuse_if_archived(command.workflow)
         try:
             answer = await term.inbox.ask(command, attachment)
         except Refusal as refusal:
@@ -150,6 +167,11 @@ class DaemonEngine:
         if not isinstance(answer, Accepted | Done) or answer.handle:
             return answer
         return await self._with_handle(term, answer)  # a repeated idempotency key for a finished workflow
+
+    async def _refuse_if_archived(self, workflow: int) -> None:
+        term = self.require_leader()
+        if term.archive is not None and workflow not in term.state.workflows:
+            await term.archive.refuse_if_archived(workflow)
 
     async def _reject_late_approval(self, command: Approve) -> None:
         """Raise an error if the task to approve belongs to a workflow that has already finished.
@@ -172,6 +194,7 @@ class DaemonEngine:
             term = self.require_leader()
             if command.workflow not in term.state.workflows:
                 await term.commits.wait_durable()
+                await self._refuse_if_archived(command.workflow)
                 rows = await self._read_ended(command.workflow)
                 row = _row_of(command.workflow, rows)
                 digests = (
@@ -253,11 +276,14 @@ class DaemonEngine:
         return self.require_leader().names.projects()
 
     async def workflow(self, workflow: int) -> WorkflowPage:
-        return await self.require_leader().reads.workflow(workflow)
+        term = self.require_leader()
+        page = await term.reads.workflow(workflow)
+        if term.archive is not None and page.ended_at_ms and await term.archive.archived_as(workflow):
+            return msgspec.structs.replace(page, archived=True)
+        return page
 
     async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
-        term = self.require_leader()
-        return await term.reads.pages(await self._deps.store.list_workflows(query))
+        return await list_pages(self.require_leader(), self._deps.store, query)
 
     async def live_workflows(
         self, query: ListQuery, projects: tuple[str, ...], order: str, skip: int
@@ -303,7 +329,7 @@ class DaemonEngine:
         """Add the list of attempts to each task instance in `pages`. This reads the workflow's entire event log."""
         histories = Histories(task, range(pages[0].item, pages[-1].item + 1))
         after = (0, 0)
-        while entries := await self._deps.store.read_story(after, workflow):
+        while entries := await self.require_leader().history.read_story(after, workflow):
             for entry in entries:
                 histories.note(entry.at_ms, entry.events)
             after = (entries[-1].number, entries[-1].index + len(entries[-1].events))
@@ -327,6 +353,7 @@ class DaemonEngine:
         code: str = "",
         file_digests: Mapping[str, str] | None = None,
     ) -> RetryPage:
+        await self._refuse_if_archived(workflow)
         reads = self.require_leader().reads
         row = await reads.read(workflow, lambda state: state.workflows[workflow].row)
         command = Retry(

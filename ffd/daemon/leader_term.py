@@ -21,6 +21,7 @@ from ffd.core.model import AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.state.apply import State
 from ffd.daemon import recovery
+from ffd.daemon.archive import Archive, History
 from ffd.daemon.artifact_checks import ArtifactChecker
 from ffd.daemon.blob_collector import BlobCollector
 from ffd.daemon.commits import Commits
@@ -45,7 +46,7 @@ from ffd.daemon.timers import Timers
 from ffd.daemon.watcher import Watcher
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
-from ffd.plugins.ports import Batch, Runtime, TellDemand
+from ffd.plugins.ports import Batch, Runtime, TellDemand, WorkflowHistory
 
 if TYPE_CHECKING:
     from ffd.daemon.export.relay import Relay
@@ -75,6 +76,8 @@ class LeaderTerm:
     reads: Reads
     tenant_metrics: TenantMetrics
     records: StoredRecords
+    history: WorkflowHistory  # the store, joined with the archive if there is one
+    archive: Archive | None = None
     blobs: StoredProjectBlobs
     export: Relay | None = None  # None unless event sinks are configured
     demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
@@ -93,6 +96,7 @@ class LeaderTerm:
         self.failure: Exception | None = None
         self.is_startup = True  # whether an error from the runtime may stop the daemon
         self.ephemeral = Ephemeral(parts.settings.limits.barriers_count)
+        self.commit_listeners: list[Callable[[Batch], None]] = []  # called with each durable commit
         self._deps = parts
         self._lease_guard = lease_guard
         self._poison = poison
@@ -214,14 +218,20 @@ class LeaderTerm:
         self.state = state
         self.inbox = Inbox(limits.inbox_count, parts.failpoints)
         self.commits = Commits(number)
-        self.names = RefResolver(state, store)
-        self.reads = Reads(state, self.commits, store, limits)
         self.records = StoredRecords(store, self.inbox)
+        self.history = store
+        if (archive := parts.settings.plugins.get("archive")) and archive.enabled:
+            self.archive = Archive(store, self.records, parts.blobs, lambda name: self.names.projects_of(name))
+            self.history = History(store, self.archive)
+        self.names = RefResolver(state, self.history)
+        self.reads = Reads(state, self.commits, self.history, limits)
         self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
         self.blob_collector = BlobCollector(parts, state, self.commits, self.records, self.blobs)
         series_count = parts.settings.telemetry.task_series_count
         self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count)
-        self.publisher = Publisher(store, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics)
+        self.publisher = Publisher(
+            self.history, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics
+        )
 
     async def _lead(self) -> None:
         tasks: list[tuple[str, Callable[[], Awaitable[None]]]] = [
@@ -321,6 +331,8 @@ class LeaderTerm:
             self.publisher.publish(batch)
             if self.export is not None:
                 self.export.committed(batch)
+            for listener in self.commit_listeners:
+                listener(batch)
             self.tenant_metrics.committed(batch)
             for listing in batch.listings:
                 if not listing.live:

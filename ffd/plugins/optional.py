@@ -15,7 +15,7 @@ import anyio.to_thread
 
 from ffd.core.effects import Artifact, Stop
 from ffd.core.model import AttemptId
-from ffd.errors import Refusal
+from ffd.errors import Refusal, WrongSettings
 from ffd.plugins import checksums, ports
 from ffd.plugins.ports import Capabilities, CopiedStore, Finding, LogStore, Runtime, Store, TellDemand
 
@@ -159,3 +159,21 @@ def require_copyable(store: Store, name: str) -> CopiedStore:
     if not _supports(store, CopiedStore):
         raise Refusal(f"the {name} store does not support copying", hint="use the sqlite or postgres store")
     return store
+
+
+def require_archivable(store: Store, name: str) -> ports.SupportsArchiving:
+    """Return `store` if it supports the archive, and raise WrongSettings otherwise. `name` is its plugin name."""
+    if not _supports(store, ports.SupportsArchiving):
+        hint = "use the sqlite or postgres store, or remove the [archive] table"
+        raise WrongSettings(f"the {name} store does not support archiving", field="archive.enabled", hint=hint)
+    return store
+
+
+def hand_over_of(logs: LogStore) -> ports.SupportsHandOver | None:
+    """Return the log store if it must be told when the collection of a log starts and ends, and otherwise None."""
+    return logs if _supports(logs, ports.SupportsHandOver) else None
+
+
+async def offset_after(logs: LogStore, attempt: AttemptId, rank: int, at_ms: int) -> int | None:
+    """Return an offset that follows all of a replica's output before `at_ms`, or None for the end of the log."""
+    return await logs.offset_after(attempt, rank, at_ms) if _supports(logs, ports.SupportsEndOffsets) else None

@@ -215,6 +215,9 @@ class ListQuery(msgspec.Struct, frozen=True):
         by: The user who submitted the workflow.
         before: An exclusive upper bound on workflow IDs. Pass the last ID of one page to get the next page.
         limit: The maximum number of results.
+        archived: Whether to list the archive instead. The daemon applies this and the next two, and stores ignore them.
+        since_at_ms: Exclude the workflows that ended before this time.
+        until_at_ms: Exclude the workflows that were submitted after this time.
     """
 
     project: str = ""
@@ -224,6 +227,9 @@ class ListQuery(msgspec.Struct, frozen=True):
     by: str = ""
     before: int = 0
     limit: int = 100
+    archived: bool = False
+    since_at_ms: int = 0
+    until_at_ms: int = 0
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -258,8 +264,8 @@ class Store(Protocol):
     A database whose format version is higher than `FORMAT` was written by a newer ffd. Opening it must raise
     `WrongSettings` with the code `newer_format` and a hint for the operator.
 
-    Optional features: `CopiedStore`, `DeclaresDurability`, `DeclaresSharing`, `SupportsChecks`,
-    `SupportsFastTakeover`, `SupportsProjectChecks` and `SupportsRanges`.
+    Optional features: `CopiedStore`, `DeclaresDurability`, `DeclaresSharing`, `SupportsArchiving`,
+    `SupportsChecks`, `SupportsFastTakeover`, `SupportsProjectChecks` and `SupportsRanges`.
 
     Any method may raise `Unavailable` for a temporary failure that the caller should retry, or `PluginError` for a
     problem that the operator must fix.
@@ -367,6 +373,18 @@ class Store(Protocol):
     async def close(self) -> None:
         """Close the store. Later operations raise `Unavailable`."""
         ...
+
+
+class WorkflowHistory(Protocol):
+    """The methods of `Store` that read workflows. With an archive, the daemon's implementation also searches that."""
+
+    async def read_workflow(self, workflow: int) -> Rows: ...
+
+    async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]: ...
+
+    async def list_workflows(self, query: ListQuery) -> list[Listing]: ...
+
+    async def read_story(self, after: tuple[int, int], workflow: int = 0, limit: int = 1000) -> list[StoryEntry]: ...
 
 
 class CopiedStore(Store, Protocol):
@@ -609,7 +627,7 @@ class LogStore(Protocol):
 
     Offsets count bytes from the start of a replica's output. They never change, even if part of the log is dropped.
 
-    Optional feature: `DeclaresSeparateLogs`.
+    Optional features: `DeclaresSeparateLogs`, `SupportsEndOffsets` and `SupportsHandOver`.
     """
 
     async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
@@ -940,6 +958,44 @@ class SupportsRanges(Protocol):
         With `reverse`, start at the highest name. A store with this method should omit the rows whose names start with
         `~` from `load`.
         """
+        ...
+
+
+class SupportsArchiving(Protocol):
+    """A store that can do the two halves of `sweep` separately, so that workflows can be archived in between."""
+
+    async def expired(self, now_ms: int, success_ms: int, failure_ms: int, limit: int, /) -> list[Listing]:
+        """Return the workflows that `sweep` would delete, without deleting them."""
+        ...
+
+    async def remove(self, listings: Sequence[Listing], /) -> list[int]:
+        """Delete these workflows as `sweep` does, and return their IDs.
+
+        Atomically skip each workflow that is live or has another `ended_at_ms` by now, because it was retried.
+        """
+        ...
+
+
+class SupportsEndOffsets(Protocol):
+    """A log store that can find where a period ends in a log. Without this feature, a period includes the rest."""
+
+    async def offset_after(self, attempt: AttemptId, rank: int, at_ms: int, /) -> int | None:
+        """Return the lowest offset known to follow all output written before `at_ms`, or None for the log's end."""
+        ...
+
+
+class SupportsHandOver(Protocol):
+    """A log store that moves logs between head nodes, and must know while a runtime is collecting a log."""
+
+    async def start_collecting(self, attempt: AttemptId, rank: int, /, *, is_last_chance: bool = False) -> None:
+        """Make the end of the log and its `.position` file local. Call this before reading either.
+
+        Raises Unavailable if that is impossible for now, unless `is_last_chance` is set. Safe to call repeatedly.
+        """
+        ...
+
+    async def finish_collecting(self, attempt: AttemptId, rank: int, /) -> None:
+        """Note that the log is complete. Call this before reporting the replica's exit."""
         ...
 
 

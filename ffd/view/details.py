@@ -22,6 +22,7 @@ def describe_workflow(page: WorkflowPage, now_ms: int) -> Facts:
         [
             ("Workflow", page.handle),
             ("State", formatting.state(page.state, page.verdict)),
+            ("Archived", "yes (read-only)" if page.archived else ""),
             ("Project", page.project),
             ("Id", str(page.id)),
             ("Description", page.description),

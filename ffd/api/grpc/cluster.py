@@ -52,6 +52,7 @@ class Logs(logs_grpc.LogsBase):
             ranks=tuple(request.ranks),
             offset=request.offset,
             since_at_ms=request.since_at_ms,
+            until_at_ms=request.until_at_ms,
             follow=request.follow,
             cursor=request.cursor,
         )

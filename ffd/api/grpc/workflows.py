@@ -72,6 +72,9 @@ class Workflows(workflows_grpc.WorkflowsBase):
             by=request.by,
             before=request.before,
             limit=request.limit,
+            archived=request.archived,
+            since_at_ms=request.since_at_ms,
+            until_at_ms=request.until_at_ms,
         )
         pages = await access.workflows(query)
         workflows, more = to_protos_within(pages, access.limits.reply_bytes)

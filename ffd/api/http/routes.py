@@ -90,7 +90,13 @@ async def list_workflows(call: Call) -> shapes.WorkflowList:
     size = page_size(query.limit, call.access.limits)
     pages = await call.access.workflows(
         ListQuery(
-            project=query.project, name=query.name, states=query.state, by=query.by, before=query.before, limit=size
+            project=query.project,
+            name=query.name,
+            states=query.state,
+            by=query.by,
+            before=query.before,
+            limit=size,
+            archived=query.archived,
         )
     )
     pages, more = call.truncate(pages, size)

@@ -53,6 +53,7 @@ class ListWorkflows(Scope):
     by: str = ""
     before: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 0
     limit: Int = DEFAULT_PAGE_COUNT
+    archived: bool = False
 
 
 class ListTasks(Scope):

@@ -3,7 +3,7 @@
 The resume position is saved in `<replica>.position` periodically and at the end of the log. To resume, the collector
 requests the lines since the saved timestamp and skips the data that is already stored (see `log_resume`). Each chunk is
 written at an explicit offset. If a paused leader wakes up after a failover, both daemons therefore write the same bytes
-at the same offsets.
+at the same offsets. With a cold store, the position travels with the shipped bytes (`ports.SupportsHandOver`).
 
 Each streamed log uses one connection. Once the connection limit is reached, further logs wait for a free connection
 or for their replicas to exit. By then the kubelet serves only the newest log file (10 MiB by default), and it serves
@@ -25,7 +25,8 @@ from typing import Literal
 import msgspec
 
 from ffd.core.model import AttemptId
-from ffd.errors import PluginError, Unavailable
+from ffd.errors import FfdError, PluginError, Unavailable
+from ffd.plugins import optional
 from ffd.plugins.file_io import Disk
 from ffd.plugins.ports import LogStore, LogWriter
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
@@ -96,6 +97,7 @@ class LogCollector:
     ) -> None:
         self._api = api
         self._store = store
+        self._hand_over = optional.hand_over_of(store)
         self._root = root
         self._truncator = LogTruncator(log_bytes)
         self._streams = asyncio.Semaphore(streams_count)
@@ -127,15 +129,19 @@ class LogCollector:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         try:
+            if self._hand_over is not None:
+                await self._hand_over.start_collecting(*key, is_last_chance=True)
             if not (await self._load_position(log)).is_end:
                 if not log.is_whole:
                     stored_tail = (await self._store.read(*key, -LAST_BYTES, LAST_BYTES)).data
                     await self._store.write(*key, missing_tail(stored_tail, last.encode()), time.time_ns() // 1_000_000)
                 log.noted = ENDED
                 await self._save_position(log)
-        except OSError as error:
+        except (OSError, FfdError) as error:
             _log.warning("cannot write the end of a replica's log: %s", error)
         await self._disk.run(self._truncator.unwatch, self._path(key, "log"))
+        if self._hand_over is not None:
+            await self._hand_over.finish_collecting(*key)
 
     def _progress(self, log: LogState) -> tuple[int, int]:
         """Return a value that changes when a log grows, or when it moves up in the line for a connection."""
@@ -173,8 +179,10 @@ class LogCollector:
     async def _try_read(self, log: LogState) -> Outcome:
         """Request a pod's log once and store the new lines. If writing to disk fails, tell the caller to retry."""
         try:
+            if self._hand_over is not None:
+                await self._hand_over.start_collecting(*log.key, is_last_chance=log.has_ended.is_set())
             return await self._read(log)
-        except OSError as error:
+        except (OSError, FfdError) as error:
             _log.warning("cannot write a replica's log, retrying: %s", error)
             return "in a while"
 

@@ -30,7 +30,7 @@ import msgspec
 from ffd.core.effects import Launch, Waiting
 from ffd.core.model import AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaStarted
-from ffd.errors import PluginError, Unavailable
+from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
 from ffd.plugins.python_envs import PythonSettings
 from ffd.plugins.runtime.exit_report import tail_of
@@ -326,7 +326,7 @@ class KubernetesRuntime:
         has_failed = outcome.has_run and outcome.exit_code != 0
         await self._collector.finish(replica.key, outcome.output if has_failed else "")
         if has_failed:
-            with contextlib.suppress(OSError):  # The exit must be reported even if the log directory is unavailable.
+            with contextlib.suppress(OSError, FfdError):  # The exit must be reported even if the log is unavailable.
                 tail = tail_of((await self._store.read(*replica.key, -self._tail_bytes, self._tail_bytes)).data)
         self._report_exit(replica, tail)
 

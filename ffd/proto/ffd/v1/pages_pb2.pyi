@@ -42,7 +42,7 @@ class Cause(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ...) -> None: ...
 
 class WorkflowPage(_message.Message):
-    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit")
+    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -79,6 +79,7 @@ class WorkflowPage(_message.Message):
     REF_FIELD_NUMBER: _ClassVar[int]
     CODE_FIELD_NUMBER: _ClassVar[int]
     CODE_COMMIT_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_FIELD_NUMBER: _ClassVar[int]
     id: int
     handle: str
     name: str
@@ -101,7 +102,8 @@ class WorkflowPage(_message.Message):
     ref: str
     code: str
     code_commit: str
-    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ...) -> None: ...
+    archived: bool
+    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ...) -> None: ...
 
 class TaskPage(_message.Message):
     __slots__ = ("workflow", "name", "state", "finally_", "item_count", "fanout", "counts", "needs", "replicas", "attempt", "nodes", "reason", "outputs_json", "opened_at_ms", "started_at_ms", "ended_at_ms", "cause", "warning", "reused_from", "reused_count", "approval")

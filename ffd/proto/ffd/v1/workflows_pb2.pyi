@@ -125,20 +125,26 @@ class GetRequest(_message.Message):
     def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("project", "name", "states", "by", "before", "limit")
+    __slots__ = ("project", "name", "states", "by", "before", "limit", "archived", "since_at_ms", "until_at_ms")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
     BY_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_FIELD_NUMBER: _ClassVar[int]
+    SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     states: _containers.RepeatedScalarFieldContainer[str]
     by: str
     before: int
     limit: int
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., states: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., before: _Optional[int] = ..., limit: _Optional[int] = ...) -> None: ...
+    archived: bool
+    since_at_ms: int
+    until_at_ms: int
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., states: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., before: _Optional[int] = ..., limit: _Optional[int] = ..., archived: bool = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ...) -> None: ...
 
 class ListReply(_message.Message):
     __slots__ = ("workflows", "more")
