@@ -26,7 +26,7 @@ from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import EventPage, TaskPage
 from ffd.core.views.workflows import no_task
 from ffd.errors import FfdError, Refusal, only_error
-from ffd.plugins.optional import is_apart
+from ffd.plugins.optional import is_apart, offset_after
 from ffd.plugins.ports import Chunk
 from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 
@@ -45,6 +45,7 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
         ranks: The replica ranks, or () for all replicas.
         offset: The byte offset to start at in each log. A negative offset counts back from the end.
         since_at_ms: An alternative to `offset`, which starts at the line that was being written at this timestamp.
+        until_at_ms: If nonzero, stop after the output that was written before this timestamp.
         follow: Whether to wait for new output.
         cursor: The position at which to resume an earlier stream with the same query.
     """
@@ -58,6 +59,7 @@ class LogQuery(msgspec.Struct, frozen=True, kw_only=True):
     since_at_ms: int = 0
     follow: bool = True
     cursor: str = ""
+    until_at_ms: int = 0
 
     def wants(self, event: EventPage) -> bool:
         return (
@@ -118,6 +120,10 @@ async def follow(engine: Engine, query: LogQuery, limits: ApiLimits) -> AsyncIte
     """
     if query.since_at_ms < 0 or (query.since_at_ms and query.offset):
         raise Refusal("since_at_ms must not be negative and cannot be combined with offset", field="since_at_ms")
+    if query.until_at_ms and (query.follow or query.until_at_ms < query.since_at_ms):
+        raise Refusal(
+            "until_at_ms must not precede since_at_ms and cannot be combined with follow", field="until_at_ms"
+        )
     cursor = Cursor.decode(query.cursor)
     send, receive = anyio.create_memory_object_stream[_Message](limits.log_buffer_count)
     follower = _Follower(engine, query, limits, Cursor.decode(query.cursor), send)
@@ -274,7 +280,8 @@ class _Follower:
         for event in filter(self._query.wants, events):
             attempt = AttemptId(self._query.workflow, event.task, event.item, event.attempt)
             self._attempt_ended |= self._query.attempt > 0 and self._query.ends_with(event)
-            if self._cursor.is_finished(attempt):
+            is_too_late = 0 < self._query.until_at_ms < event.at_ms and attempt not in self._readings
+            if is_too_late or self._cursor.is_finished(attempt):
                 continue
             reading = self._readings.get(attempt) or self._add_attempt(group, attempt)
             reading.has_run |= event.kind == "AttemptRunning"
@@ -335,10 +342,16 @@ class _Follower:
         logs, attempt, chunk_bytes = self._engine.logs, reading.attempt, self._limits.log_chunk_bytes
         resume_offset = self._cursor.offset(attempt, rank)
         offset = await self._start_offset(attempt, rank) if resume_offset is None else resume_offset
+        until_at_ms = self._query.until_at_ms
+        end = await offset_after(logs, attempt, rank, until_at_ms) if until_at_ms else None
         paused = False
         while True:
             ended = reading.ended  # check before reading, so that an empty read is known to be final
             chunk = await logs.read(attempt, rank, offset, chunk_bytes)
+            if end is not None and (last := _up_to_line_end(chunk, end)) is not None:
+                if lines := _complete_lines(attempt, rank, last, include_partial=True):
+                    await self._send.send(lines)
+                return
             lines = _complete_lines(attempt, rank, chunk, include_partial=ended or paused)
             if lines is not None:
                 await self._send.send(lines)
@@ -391,6 +404,14 @@ class _Follower:
                 finally:
                     reading.waits.discard(scope)
         return grew
+
+
+def _up_to_line_end(chunk: Chunk, end: int) -> Chunk | None:
+    """Cut a chunk after the line that holds the last byte before `end`. Return None if that line ends later."""
+    size = 0 if chunk.offset >= end else chunk.data.find(b"\n", end - 1 - chunk.offset) + 1
+    if not size and chunk.offset < end:
+        return None
+    return Chunk(chunk.offset, chunk.data[:size], chunk.offset + size, chunk.dropped_bytes, eof=True)
 
 
 def _complete_lines(attempt: AttemptId, rank: int, chunk: Chunk, *, include_partial: bool) -> LogLines | None:

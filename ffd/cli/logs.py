@@ -28,6 +28,8 @@ LINE = re.compile(rb"[^\n]*\n|[^\n]+")
 FIRST_FAIL = "first-fail"
 MAX_LINE_BYTES = 64 << 10  # longer lines are printed in pieces to limit memory use
 BAR_SECONDS = 1.0  # minimum interval between progress bar updates on a terminal
+SEARCH_PERIOD_MS = 86_400_000
+SEARCH_MATCHES_COUNT = 1_000
 LINE_GUESS_BYTES = 256
 LINE_GUESS_GROWTH = 16
 COLOURS = ("36", "35", "33", "32", "34", "31")
@@ -72,7 +74,7 @@ class PatternType(click.ParamType["re.Pattern[bytes]"]):
 
 
 @click.command(cls=ClientCommand)
-@click.argument("target", type=refs.TARGET, metavar="REF")
+@click.argument("target", type=refs.TARGET, metavar="[REF]", required=False)
 @click.option("-f", "--follow", is_flag=True, help="Stream new output until the workflow or task finishes.")
 @click.option(
     "--tail",
@@ -87,6 +89,13 @@ class PatternType(click.ParamType["re.Pattern[bytes]"]):
     default=None,
     help="Show only output newer than this duration, e.g. 30s, 5m or 2h.",
 )
+@click.option(
+    "--until",
+    "until_ms",
+    type=DurationType(),
+    default=None,
+    help="Show only output older than this duration.",
+)
 @click.option("--grep", type=PatternType(), default=None, help="Show only lines that match this regular expression.")
 @click.option(
     "--rank",
@@ -96,21 +105,31 @@ class PatternType(click.ParamType["re.Pattern[bytes]"]):
     help="Show only replicas with these ranks, e.g. 0,7. Use first-fail for the replica that failed first.",
 )
 @click.option("--attempt", type=click.IntRange(1), default=None, help="Show only the attempt with this number.")
+@click.option(
+    "--max-count",
+    type=click.IntRange(1),
+    default=None,
+    help=f"Without REF, stop the search after this many matching lines. The default is {SEARCH_MATCHES_COUNT}.",
+)
 @pass_session
 def logs(
     session: Session,
-    target: refs.Target,
+    target: refs.Target | None,
     follow: bool,
     tail: int | None,
     since_ms: int | None,
     grep: re.Pattern[bytes] | None,
     ranks: tuple[int, ...] | str | None,
     attempt: int | None,
+    until_ms: int | None = None,
+    max_count: int | None = None,
 ) -> None:
-    """Print the logs of a workflow, task, item or replica.
+    """Print the logs of a workflow, task, item or replica, or search those of a project.
 
     If there are several logs, each line is prefixed with its source. Control characters are escaped on a terminal, but
     written unchanged to pipes and files.
+
+    Without REF, --grep searches all workflows in the project, by default over the last 24 hours.
 
     \b
     Examples:
@@ -118,12 +137,33 @@ def logs(
       ffd logs train/eval           one task
       ffd logs 'train/eval[2]'      one item
       ffd logs 'train/eval[2].0'    one replica, by rank
+      ffd logs --grep 'NaN|OOM'     all workflows of the project
     """
+    now_ms = terminal.now_ms()
+    until_at_ms = 0 if until_ms is None else max(1, now_ms - until_ms)
+    if until_ms is not None and (follow or tail is not None):
+        raise click.UsageError("--until cannot be combined with --follow or --tail")
+    if until_ms is not None and since_ms is not None and until_ms >= since_ms:
+        raise click.UsageError("--since must be longer than --until, as in --since 3d --until 2d")
+    if target is None:
+        if grep is None:
+            raise click.UsageError("specify a workflow (REF), or search the whole project with --grep")
+        if follow or (tail, ranks, attempt) != (None, None, None):
+            raise click.UsageError("--follow, --tail, --rank and --attempt require a workflow (REF)")
+        from ffd.cli import log_search
+
+        back_ms = (until_ms or 0) + SEARCH_PERIOD_MS if since_ms is None else since_ms
+        project, count = session.config.project.text, max_count or SEARCH_MATCHES_COUNT
+        search = log_search.Search(grep, project, max(0, now_ms - back_ms), until_at_ms, count)
+        session.read(lambda client: log_search.run(client, search))
+        return
+    if max_count is not None:
+        raise click.UsageError("--max-count applies only to a search without REF")
     selected_ranks = (target.rank,) if ranks is None and target.rank >= 0 else ranks
-    since_at_ms = 0 if since_ms is None else terminal.now_ms() - since_ms
+    since_at_ms = 0 if since_ms is None else max(1, now_ms - since_ms)
 
     async def work(client: Client) -> None:
-        query = Query(client, target, (), attempt or target.attempt, since_at_ms)
+        query = Query(client, target, (), attempt or target.attempt, since_at_ms, until_at_ms)
         if isinstance(selected_ranks, str):
             query = await _first_fail(query)
         elif selected_ranks:
@@ -145,7 +185,11 @@ def logs(
             elif origin:
                 terminal.say(terminal.cell(f"-- no output: a cached result was used; see the logs of {origin} --"))
             else:
-                terminal.say("-- no output --" if since_ms is None else "-- no output in the requested period --")
+                terminal.say(
+                    "-- no output --"
+                    if since_ms is None and not until_at_ms
+                    else "-- no output in the requested period --"
+                )
 
     session.read(work)
 
@@ -169,6 +213,7 @@ class Query(NamedTuple):
         ranks: The replica ranks to include. An empty tuple selects all replicas.
         attempt: The attempt number, or 0 for all attempts.
         since_at_ms: The timestamp to start from, or 0 to read from the beginning.
+        until_at_ms: The timestamp to stop at, or 0 to read to the end.
     """
 
     client: Client
@@ -176,6 +221,7 @@ class Query(NamedTuple):
     ranks: tuple[int, ...]
     attempt: int
     since_at_ms: int = 0
+    until_at_ms: int = 0
 
     def batches(self, *, follow: bool, offset: int = 0, cursor: str = "") -> AsyncIterator[LogBatch]:
         """Stream batches of log data, starting at the byte `offset` in each log or resuming after `cursor`.
@@ -190,6 +236,7 @@ class Query(NamedTuple):
             ranks=self.ranks,
             offset=offset,
             since_at_ms=self.since_at_ms,
+            until_at_ms=self.until_at_ms,
             follow=follow,
             cursor=cursor,
         )

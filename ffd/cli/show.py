@@ -86,6 +86,7 @@ async def fetch_pending_reasons(client: Client, pages: Iterable[WorkflowPage]) -
     help="Filter by workflow label. Repeat to require several labels.",
 )
 @click.option("-A", "--all-projects", is_flag=True, help="List workflows in all projects.")
+@click.option("--archived", is_flag=True, help="List the workflows that retention has moved to the archive.")
 @click.option(
     "-n",
     "--limit",
@@ -105,6 +106,7 @@ def ls(
     all_projects: bool,
     limit: int,
     form: str,
+    archived: bool = False,
 ) -> None:
     """List workflows, newest first.
 
@@ -117,7 +119,9 @@ def ls(
         before = 0
         while len(pages) < limit:
             batch_size = PAGE_SIZE if labels else min(limit - len(pages), PAGE_SIZE)
-            batch = await client.list(project=project, name=name, states=states, by=by, before=before, limit=batch_size)
+            batch = await client.list(
+                project=project, name=name, states=states, by=by, before=before, limit=batch_size, archived=archived
+            )
             pages += [page for page in batch if labels.items() <= page.labels.items()]
             if len(batch) < batch_size:
                 break
@@ -137,10 +141,10 @@ def ls(
         return page.ref or page.handle if not current_project else str(page.id)
 
     pages, reasons = session.read(work)
-    empty = "no workflows"
+    empty = "no archived workflows" if archived else "no workflows"
     if project:
         subproject_hint = "" if project.endswith("/") else f"--project {project}/ to include subprojects, or "
-        empty = f"no workflows in project {project}; use {subproject_hint}-A to include all projects"
+        empty = f"{empty} in project {project}; use {subproject_hint}-A to include all projects"
     output.emit_list(pages, workflow_columns(reasons), form, name_of, empty)
 
 

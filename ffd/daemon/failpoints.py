@@ -25,6 +25,8 @@ NAMES = (
     "forget.before",
     "report.before",  # the runtime has sent reports that are not in the inbox yet
     "retention.before",
+    "archive.uploaded",  # expired workflows are in the blob store, but not in the archive's index
+    "archive.indexed",  # they are in the archive, and still in the store
 )
 
 Action = Callable[[], Awaitable[None]]

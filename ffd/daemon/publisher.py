@@ -29,7 +29,7 @@ from ffd.daemon.clock import Alarm, Clock
 from ffd.daemon.ref_resolver import NO_OWNER, Owner, RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Refusal, copy_of
-from ffd.plugins.ports import Batch, Store, StoryEntry, is_within
+from ffd.plugins.ports import Batch, StoryEntry, WorkflowHistory, is_within
 from ffd.protocol.shapes import EventBatch, WatchPage
 
 Position = tuple[int, int]  # an event's commit number and its index in that commit
@@ -192,7 +192,7 @@ class Publisher:
     """
 
     def __init__(
-        self, store: Store, names: RefResolver, number: int, limit_count: int, clock: Clock, metrics: Metrics
+        self, store: WorkflowHistory, names: RefResolver, number: int, limit_count: int, clock: Clock, metrics: Metrics
     ) -> None:
         self.number = number
         self._store = store

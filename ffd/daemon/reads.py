@@ -22,7 +22,7 @@ from ffd.core.state.reload import load_ended, view_and_free
 from ffd.core.views.workflows import page_of, workflow_page
 from ffd.daemon.commits import Commits
 from ffd.errors import Refusal
-from ffd.plugins.ports import Store
+from ffd.plugins.ports import WorkflowHistory
 
 T = TypeVar("T")
 MAX_CACHED_WORKFLOWS = 8  # size of the LRU cache of finished workflows, which are often read several times in a row
@@ -38,7 +38,7 @@ _decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
 class Reads:
     """The leader's query interface for workflow and cluster state, with caches for finished workflows."""
 
-    def __init__(self, state: State, commits: Commits, store: Store, limits: Limits) -> None:
+    def __init__(self, state: State, commits: Commits, store: WorkflowHistory, limits: Limits) -> None:
         self._state = state
         self._commits = commits
         self._store = store

@@ -21,7 +21,7 @@ from ffd.core.model import Listing
 from ffd.core.state.apply import State
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
-from ffd.plugins.ports import ListQuery, Store, is_within
+from ffd.plugins.ports import ListQuery, WorkflowHistory, is_within
 
 HANDLE = re.compile(r"(?P<name>.+)\.(?P<number>[1-9]\d{0,17})")
 LATEST = "@latest"
@@ -57,7 +57,7 @@ class RefResolver:
     Active and recently finished workflows are indexed in memory to avoid store queries.
     """
 
-    def __init__(self, state: State, store: Store) -> None:
+    def __init__(self, state: State, store: WorkflowHistory) -> None:
         self._state = state
         self._store = store
         self._owners: dict[int, Owner] = {}
@@ -125,6 +125,10 @@ class RefResolver:
     def projects(self) -> tuple[str, ...]:
         """Return every project that has ever had a workflow."""
         return tuple(self._projects)
+
+    def projects_of(self, name: str) -> tuple[str, ...]:
+        """Return every project that has ever had a workflow with this name, or with any name if it is empty."""
+        return tuple(self._projects_of.get(name, ()) if name else self._projects)
 
     # ---------------------------------------------------------------------------------------------------- resolving
 

@@ -2,19 +2,24 @@
 
 Only the leader runs this cleanup, which is called a sweep. The first sweep runs shortly after startup. Later sweeps run
 hourly, or more often if a retention period is shorter than ten hours. A sweep continues until no workflow is due, in
-batches that grow with the backlog, so it keeps up with any submit rate.
+batches that grow with the backlog, so it keeps up with any submit rate. With an archive, `archiver` moves each batch
+there instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
-import anyio
-
+from ffd.daemon.archiver import Archiver
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.leader_term import LeaderTerm
-from ffd.errors import Refusal, Unavailable, only_error
+from ffd.errors import PluginError, Refusal, Unavailable
+from ffd.plugins.concurrency import for_each
+
+if TYPE_CHECKING:
+    from ffd.daemon.log_shipper import LogShipper
 
 FIRST_MS = 10_000  # sweep early, so that a short-lived daemon embedded in `ffd run` also cleans up
 EVERY_MS = 3_600_000
@@ -29,38 +34,41 @@ LOG_REMOVERS_COUNT = 16  # workflows whose files are deleted concurrently
 class Retention:
     """The background job that deletes expired workflows and their logs."""
 
-    def __init__(self, parts: Dependencies, engine: DaemonEngine) -> None:
+    def __init__(self, parts: Dependencies, engine: DaemonEngine, shipper: LogShipper | None = None) -> None:
+        self._shipper = shipper
         self._deps = parts
         self._engine = engine
+        archive = parts.settings.plugins.get("archive")
+        self._archive_ttl_ms: int = archive.ttl_ms if archive else 0
 
     async def run(self) -> None:
         """Delete expired workflows periodically until cancelled."""
         policy, pause_ms = self._deps.settings.retention, FIRST_MS
-        shortest_ms = min((kept_ms for kept_ms in (policy.success_ms, policy.failure_ms) if kept_ms), default=0)
+        shortest_ms = min(filter(None, (policy.success_ms, policy.failure_ms, self._archive_ttl_ms)), default=0)
         interval_ms = max(FIRST_MS, min(EVERY_MS, shortest_ms // SWEEPS_PER_PERIOD)) if shortest_ms else EVERY_MS
         while True:
             await self._deps.clock.sleep_ms(pause_ms)
             pause_ms = interval_ms
             try:
                 removed = await self.sweep()
-            except (Unavailable, Refusal) as error:
+            except (Unavailable, Refusal, PluginError) as error:
                 self._deps.log.warning("retention cleanup failed; retrying at the next interval", reason=error.message)
             else:
                 if removed:
                     self._deps.log.info("swept", workflows=removed)
 
     async def sweep(self) -> int:
-        """Delete all expired workflows and their logs, and return the number of workflows deleted.
+        """Delete or archive all expired workflows, and return their number.
 
         A crash during a sweep can leave orphaned logs, which use disk space but are never shown.
         """
         removed, batches, limit = 0, 0, SWEEP_BATCH_SIZE
         while (term := self._engine.term) is not None:
             await self._deps.failpoints.reach("retention.before")
-            deleted_ids = await self._delete_batch(term, limit)
-            await self._remove_logs(deleted_ids)
+            deleted_ids = await self._remove_batch(term, limit)
             removed, batches = removed + len(deleted_ids), batches + 1
             if len(deleted_ids) < limit:
+                await self._expire_archive(term)
                 break
             if batches % MAX_SWEEP_BATCHES == 0:
                 self._deps.log.info("still sweeping", workflows=removed)
@@ -72,24 +80,37 @@ class Retention:
         """Return the time by which a workflow must have expired. It is the present unless a hold delays retention."""
         return min([self._deps.clock.wall_ms(), *[await hold(term) for hold in self._engine.retention_holds]])
 
-    async def _delete_batch(self, term: LeaderTerm, limit: int) -> list[int]:
+    async def _remove_batch(self, term: LeaderTerm, limit: int) -> list[int]:
         policy, cutoff_ms = self._deps.settings.retention, await self._cutoff_ms(term)
-        async with self._engine.sweeping:
-            deleted_ids = await self._deps.store.sweep(cutoff_ms, policy.success_ms, policy.failure_ms, limit)
-        for workflow in deleted_ids:
-            term.reads.drop(workflow)
-            term.names.drop(workflow)
-        return deleted_ids
+        if term.archive is None:
+            async with self._engine.sweeping:
+                deleted_ids = await self._deps.store.sweep(cutoff_ms, policy.success_ms, policy.failure_ms, limit)
+            await self._forget(term, deleted_ids)
+            return deleted_ids
+        archiver = Archiver(self._deps, self._engine, term, term.archive)
+        moved_ids = await archiver.move_batch(cutoff_ms, limit, self._shipper)
+        if self._shipper is not None:  # otherwise the log store has the only copy, until the archive's TTL passes
+            await for_each(self._deps.logs.remove, moved_ids, LOG_REMOVERS_COUNT)
+        return moved_ids
 
-    async def _remove_logs(self, workflows: Sequence[int]) -> None:
-        async def remove(pending: Iterator[int]) -> None:
-            for workflow in pending:
-                await self._deps.logs.remove(workflow)
+    async def _expire_archive(self, term: LeaderTerm) -> None:
+        if term.archive is not None:
+            archiver = Archiver(self._deps, self._engine, term, term.archive)
+            async for expired in archiver.expired_batches(self._deps.clock.wall_ms(), self._archive_ttl_ms):
+                workflows = [each.listing.workflow for each in expired]
+                await self._forget(term, workflows)
+                await term.archive.delete(expired)
+                _drop_cached(term, workflows)  # they may have been read again in the meantime
 
-        pending = iter(workflows)
-        try:
-            async with anyio.create_task_group() as group:
-                for _ in range(min(LOG_REMOVERS_COUNT, len(workflows))):
-                    group.start_soon(remove, pending)
-        except BaseExceptionGroup as errors:
-            raise only_error(errors) from None
+    async def _forget(self, term: LeaderTerm, workflows: Sequence[int]) -> None:
+        """Delete the logs and cached data of workflows that are gone for good."""
+        _drop_cached(term, workflows)
+        if self._shipper is not None:
+            await self._shipper.queue_deletion(term, workflows)
+        await for_each(self._deps.logs.remove, workflows, LOG_REMOVERS_COUNT)
+
+
+def _drop_cached(term: LeaderTerm, workflows: Sequence[int]) -> None:
+    for workflow in workflows:
+        term.reads.drop(workflow)
+        term.names.drop(workflow)

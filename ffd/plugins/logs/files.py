@@ -44,13 +44,13 @@ class FileLogs:
 
     def __init__(self, state_dir: Path, logs_dir: Path | None = None, is_apart: bool = False) -> None:
         self.is_apart = is_apart
-        self._root = os.path.abspath(logs_dir or f"{state_dir}/runs")
-        self._disk = Disk(is_shared=logs_dir is not None)
+        self.root = os.path.abspath(logs_dir or f"{state_dir}/runs")
+        self.disk = Disk(is_shared=logs_dir is not None)
         self._uses_inotify = logs_dir is None  # inotify does not report writes from other machines.
         self._watcher: FileWatcher | None = None  # Created on first use.
 
     async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
-        return await self._disk.run(read, self._path(attempt, rank), offset, limit_bytes)
+        return await self.disk.run(read, self.path(attempt, rank), offset, limit_bytes)
 
     async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int, offset: int = -1) -> None:
         """Write `data` to a replica's log at `offset`, or append it if `offset` is -1.
@@ -58,16 +58,16 @@ class FileLogs:
         An explicit offset makes the write safe to repeat. During a failover, the old and the new leader may both
         collect the same log. They write the same bytes at the same offset, so no output is duplicated.
         """
-        path = f"{self._path(attempt, rank)}.log"
-        await self._disk.run(_write, path, data, at_ms, offset)
+        path = f"{self.path(attempt, rank)}.log"
+        await self.disk.run(_write, path, data, at_ms, offset)
 
     async def wait(self, attempt: AttemptId, rank: int, offset: int, timeout_ms: int) -> bool:
-        path = f"{self._path(attempt, rank)}.log"
-        if await self._disk.run(_size, path) > offset:
+        path = f"{self.path(attempt, rank)}.log"
+        if await self.disk.run(_size, path) > offset:
             return True
         try:
             async with asyncio.timeout(timeout_ms / 1000):
-                while await self._disk.run(_size, path) <= offset:
+                while await self.disk.run(_size, path) <= offset:
                     await self._wait_for_change(path, offset)
         except TimeoutError:
             return False
@@ -87,7 +87,7 @@ class FileLogs:
             await changed
 
     async def ranks(self, attempt: AttemptId) -> list[int]:
-        return await self._disk.run(self._ranks, attempt)
+        return await self.disk.run(self._ranks, attempt)
 
     def _ranks(self, attempt: AttemptId) -> list[int]:
         """Return the ranks of the attempt's replicas that have a log file.
@@ -95,39 +95,44 @@ class FileLogs:
         Rank 0 logs to `<attempt path>.log`. The other ranks of a gang log to `<attempt path>/<rank>.log`. That
         directory may not exist if the attempt has only one replica.
         """
-        first = [0] if os.path.exists(f"{self._path(attempt, 0)}.log") else []
+        first = [0] if os.path.exists(f"{self.path(attempt, 0)}.log") else []
         try:
-            names = os.listdir(f"{self._root}/{attempt.path()}")
+            names = os.listdir(f"{self.root}/{attempt.path()}")
         except FileNotFoundError:
             return first
         stems = (name.removesuffix(".log") for name in names if name.endswith(".log"))
         return first + sorted(int(stem) for stem in stems if stem.isdecimal())
 
     async def offset_at(self, attempt: AttemptId, rank: int, at_ms: int) -> int:
-        return await self._disk.run(_offset_at, self._path(attempt, rank), at_ms)
+        return await self.disk.run(_offset_at, self.path(attempt, rank), at_ms)
+
+    async def offset_after(self, attempt: AttemptId, rank: int, at_ms: int) -> int | None:
+        times = await self.disk.run(timestamp_index, self.path(attempt, rank))
+        return min((int(size) for sampled_at_ms, size in times if int(sampled_at_ms) >= at_ms), default=None)
 
     async def touched_at_ms(self, attempt: AttemptId) -> int:
-        return await self._disk.run(self._touched_at_ms, attempt)
+        return await self.disk.run(self._touched_at_ms, attempt)
 
     def _touched_at_ms(self, attempt: AttemptId) -> int:
         newest = 0
         for rank in self._ranks(attempt):
             try:
-                newest = max(newest, os.stat(f"{self._path(attempt, rank)}.log").st_mtime_ns // 1_000_000)
+                newest = max(newest, os.stat(f"{self.path(attempt, rank)}.log").st_mtime_ns // 1_000_000)
             except FileNotFoundError:
                 continue
         return newest
 
     async def remove(self, workflow: int) -> None:
-        await anyio.to_thread.run_sync(workflow_directories.remove, self._root, workflow)
+        await anyio.to_thread.run_sync(workflow_directories.remove, self.root, workflow)
 
     async def close(self) -> None:
         if self._watcher is not None:
             self._watcher.close()
             self._watcher = None
 
-    def _path(self, attempt: AttemptId, rank: int) -> str:
-        return f"{self._root}/{attempt.replica_path(rank)}"
+    def path(self, attempt: AttemptId, rank: int) -> str:
+        """Return the path of a replica's files, without a suffix."""
+        return f"{self.root}/{attempt.replica_path(rank)}"
 
 
 def read(path: str, offset: int, limit_bytes: int) -> Chunk:
@@ -144,11 +149,11 @@ def read(path: str, offset: int, limit_bytes: int) -> Chunk:
         status = os.fstat(fd)
         size = status.st_size if stat.S_ISREG(status.st_mode) else 0
         requested = offset if offset >= 0 else max(0, size + offset)
-        dropped = _dropped_range(path)
+        dropped = dropped_range(path)
         while True:
             begin, length = _readable_range(requested, limit_bytes, dropped)
             data = os.pread(fd, length, begin) if begin < size else b""
-            before, dropped = dropped, _dropped_range(path)
+            before, dropped = dropped, dropped_range(path)
             if dropped == before:
                 break
     finally:
@@ -190,7 +195,7 @@ def _offset_at(path: str, at_ms: int) -> int:
         return 0
     if status.st_mtime_ns // 1_000_000 + MTIME_TOLERANCE_MS < at_ms:
         return status.st_size
-    return max((int(size) for sampled_at_ms, size in _times(path) if int(sampled_at_ms) <= at_ms), default=0)
+    return max((int(size) for sampled_at_ms, size in timestamp_index(path) if int(sampled_at_ms) <= at_ms), default=0)
 
 
 def _size(path: str) -> int:
@@ -200,7 +205,7 @@ def _size(path: str) -> int:
         return 0
 
 
-def _times(path: str) -> list[tuple[bytes, bytes]]:
+def timestamp_index(path: str) -> list[tuple[bytes, bytes]]:
     try:
         with open(f"{path}.times", "rb") as file:
             return TIMES.findall(file.read())
@@ -208,7 +213,7 @@ def _times(path: str) -> list[tuple[bytes, bytes]]:
         return []
 
 
-def _dropped_range(path: str) -> tuple[int, int]:
+def dropped_range(path: str) -> tuple[int, int]:
     """Return the byte range [start, end) that truncation removed from a log.
 
     If the log was never truncated, return an empty range that starts beyond the end of any log.
@@ -225,5 +230,6 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
 
     _log_store: type[ports.LogStore] = FileLogs
+    _end_offsets: type[ports.SupportsEndOffsets] = FileLogs
     _log_writer: type[ports.LogWriter] = FileLogs
     _declares_separate_logs: type[ports.DeclaresSeparateLogs] = FileLogs

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import chain
 from typing import Any
 
-from ffd.core.model import Rows
+from ffd.core.model import Listing, Rows
 from ffd.plugins.ports import ListQuery
 
 
@@ -62,3 +63,13 @@ def workflow_rows(workflow: int, rows: list[Any]) -> Rows:
         else:
             grouped.items[workflow, name, item] = row
     return grouped
+
+
+def by_expiry(listings: Iterable[Listing], now_ms: int, success_ms: int, failure_ms: int) -> list[Listing]:
+    """Return those of the workflows that have expired, earliest expiry first. The arguments are those of `sweep`."""
+    expired = {}
+    for listing in listings:
+        keep_ms = listing.keep_ms or (success_ms if listing.state == "succeeded" else failure_ms)
+        if not listing.live and keep_ms > 0 and listing.ended_at_ms + keep_ms <= now_ms:
+            expired[listing.ended_at_ms + keep_ms, listing.workflow] = listing
+    return [expired[key] for key in sorted(expired)]

@@ -22,6 +22,7 @@ from ffd.plugins.records import ROW_PREFIX
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow
+from ffd.plugins.store.listings import by_expiry
 
 _position = attrgetter("number", "index")
 
@@ -225,14 +226,14 @@ class MemoryStore:
         return commit.head
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
+        return await self.remove(await self.expired(now_ms, success_ms, failure_ms, limit))
+
+    async def expired(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[Listing]:
+        return by_expiry(self._require_open().listings.values(), now_ms, success_ms, failure_ms)[: max(0, limit)]
+
+    async def remove(self, listings: Sequence[Listing]) -> list[int]:
         db = self._require_open()
-        policy = {"succeeded": success_ms, "failed": failure_ms, "cancelled": failure_ms}
-        expired = []
-        for workflow, listing in db.listings.items():
-            keep_ms = listing.keep_ms or policy.get(listing.state, 0)
-            if not listing.live and keep_ms > 0 and listing.ended_at_ms + keep_ms <= now_ms:
-                expired.append((listing.ended_at_ms + keep_ms, workflow))
-        workflows = [workflow for _, workflow in sorted(expired)[: max(0, limit)]]
+        workflows = [listing.workflow for listing in listings if db.listings.get(listing.workflow) == listing]
         db.remove(workflows)
         db.trim()
         return workflows

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import get_args
+from typing import cast, get_args
 
 import msgspec
 
@@ -18,7 +18,7 @@ from ffd.core.model import REMOVED, Quota, Rows
 from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, Unavailable, WrongSettings
 from ffd.plugins import optional
-from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery, Store, is_within
+from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery, Store, SupportsArchiving, is_within
 from ffd.testing.conformance.store_setup import (
     AT_MS,
     DAY_MS,
@@ -374,6 +374,27 @@ async def retention_follows_the_policy(opener: Opener) -> None:
         assert [listing.workflow for listing in await store.list_workflows(ListQuery())] == [7, 6]
 
 
+async def archiving_removes_only_unchanged_workflows(opener: Opener) -> None:
+    """Check `ports.SupportsArchiving`, if the store has that feature."""
+    async with leading(opener) as (store, lease):
+        if not hasattr(store, "expired"):
+            return
+        halves = cast(SupportsArchiving, store)
+        await commit(store, lease, added("a"), *(accepted(workflow) for workflow in range(1, 7)))
+        ends = (ended(workflow, "failed", AT_MS - workflow) for workflow in range(1, 5))
+        await commit(store, lease, *ends, ended(5, "succeeded", AT_MS))
+        assert [each.workflow for each in await halves.expired(AT_MS, 1, 1, 2)] == [4, 3]
+        listings = await halves.expired(AT_MS, 1, 1, 10)
+        assert listings == await store.list_workflows(ListQuery(states=("failed",)))
+        await commit(store, lease, reopened(2), reopened(3))
+        await commit(store, lease, ended(3, "failed", AT_MS + 5))
+        assert await halves.remove(listings) == [4, 1]
+        assert await halves.remove([]) == []
+        assert [each.workflow for each in await store.list_workflows(ListQuery())] == [6, 5, 3, 2]
+        assert await store.read_story((0, 0), workflow=4) == []
+        assert (await store.verify()).faults == ()
+
+
 async def retention_removes_all_of_a_workflow_and_nothing_else(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         await commit(store, lease, added("a"), accepted(1), accepted(2), added("b"), accepted(3, "b"))
@@ -486,6 +507,7 @@ CHECKS: tuple[Check, ...] = (
     reading_resumes_after_any_position,
     listings_are_paged_newest_first,
     retention_follows_the_policy,
+    archiving_removes_only_unchanged_workflows,
     retention_removes_all_of_a_workflow_and_nothing_else,
     retention_trims_the_oldest_events,
     a_full_inventory_lets_retention_trim_node_updates,

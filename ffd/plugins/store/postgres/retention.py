@@ -11,12 +11,16 @@ finished workflow for a retry.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Sequence
+
 import asyncpg
 import msgspec
 
+from ffd.core.model import Listing
+from ffd.errors import Unavailable
 from ffd.plugins.store import event_log
 from ffd.plugins.store.postgres import schema
-from ffd.plugins.store.postgres.connections import Connection, transaction
+from ffd.plugins.store.postgres.connections import Connection, ManagedConnection, transaction
 
 SLICE_ROW_COUNT = 5_000  # Rows deleted per transaction, which takes tens of milliseconds.
 LOCK = schema.SHORT_LOCK_TIMEOUT
@@ -31,18 +35,52 @@ class Policy(msgspec.Struct, frozen=True):
     limit: int
 
 
+async def delete(
+    link: ManagedConnection, mark: Callable[[Connection], Awaitable[list[int]]], timeout_s: float
+) -> list[int]:
+    """Delete the workflows that `mark` marks for deletion, and return their IDs."""
+    async with link.transaction(timeout_s) as db:
+        workflows = await mark(db)
+    try:
+        async with link.use(timeout_s) as db:
+            await drop_weeks(db)
+        for remove in (remove_slice, trim_slice):
+            more = True
+            while more:
+                async with link.transaction(timeout_s) as db:
+                    more = await remove(db)
+    except Unavailable:
+        if not workflows:  # Otherwise the caller needs the IDs to delete their logs. The next sweep continues.
+            raise
+    return workflows
+
+
 async def unlist(db: Connection, policy: Policy) -> list[int]:
     """Mark up to `policy.limit` expired workflows for deletion, earliest expiry first, and return their IDs."""
     await db.execute(schema.FENCE)
+    workflows = await find_expired(db, policy)
+    if workflows:
+        await db.execute(schema.UNLIST, workflows)
+    return workflows
+
+
+async def unlist_unchanged(db: Connection, listings: Sequence[Listing]) -> list[int]:
+    """Mark these workflows for deletion unless they were retried, and return the IDs of the marked ones."""
+    await db.execute(schema.FENCE)
+    ends = [listing.workflow for listing in listings], [listing.ended_at_ms for listing in listings]
+    workflows = [workflow for (workflow,) in await db.fetch(schema.UNCHANGED, *ends)]
+    await db.execute(schema.UNLIST, workflows)
+    return workflows
+
+
+async def find_expired(db: Connection, policy: Policy) -> list[int]:
+    """Return the IDs of up to `policy.limit` expired workflows, earliest expiry first."""
     expired = list(await db.fetch(schema.EXPIRED_BY_TTL, policy.now_ms, policy.limit))
     periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
     for state, keep_ms in periods:
         if keep_ms > 0:
             expired += await db.fetch(schema.EXPIRED_BY_POLICY, keep_ms, state, policy.now_ms, policy.limit)
-    workflows = [workflow for _, workflow in sorted(map(tuple, expired))[: policy.limit]]
-    if workflows:
-        await db.execute(schema.UNLIST, workflows)
-    return workflows
+    return [workflow for _, workflow in sorted(map(tuple, expired))[: policy.limit]]
 
 
 async def remove_slice(db: Connection) -> bool:

@@ -228,6 +228,9 @@ EXPIRED_BY_POLICY = """SELECT ended_at_ms + $1::bigint, id FROM ffd.workflows
     AND ended_at_ms <= $3::bigint - $1::bigint ORDER BY ended_at_ms, id LIMIT $4"""
 EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM ffd.workflows WHERE NOT live AND keep_ms > 0
     AND ended_at_ms + keep_ms <= $1 ORDER BY ended_at_ms + keep_ms, id LIMIT $2"""
+LISTINGS = f"{LISTING} WHERE id = ANY($1::bigint[])"
+UNCHANGED = """SELECT id FROM unnest($1::bigint[], $2::bigint[]) WITH ORDINALITY AS asked(id, ended_at_ms, place)
+    JOIN ffd.workflows USING (id, ended_at_ms) WHERE NOT live ORDER BY place"""
 UNLIST = """WITH gone AS (DELETE FROM ffd.workflows WHERE id = ANY($1::bigint[]) RETURNING id, spec)
     INSERT INTO ffd.leaving SELECT id, spec FROM gone ON CONFLICT DO NOTHING"""
 NEXT_LEAVING = "SELECT workflow, spec FROM ffd.leaving ORDER BY workflow LIMIT 1"

@@ -12,7 +12,7 @@ commits, e.g. after a failover to a lagging replica.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
@@ -35,7 +35,7 @@ from ffd.plugins.ports import Batch, Finding, Head, Lease, LeaseInfo, ListQuery,
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow, decode_holder, encode_holder
-from ffd.plugins.store.listings import listing_sql, workflow_rows
+from ffd.plugins.store.listings import by_expiry, listing_sql, workflow_rows
 from ffd.plugins.store.postgres import copy, retention, schema, tables
 from ffd.plugins.store.postgres.connections import Connection, ConnectionPool, ManagedConnection, Server, transaction
 from ffd.plugins.store.postgres.doctor import check_database
@@ -352,25 +352,23 @@ class PostgresStore:
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
         policy = retention.Policy(now_ms, success_ms, failure_ms, max(0, limit))
-        return await self._run_shielded(self._sweep(policy))
+        return await self._run_shielded(self._sweep(lambda db: retention.unlist(db, policy)))
 
-    async def _sweep(self, policy: retention.Policy) -> list[int]:
-        """Delete expired workflows in small transactions, so that commits can run in between."""
+    async def expired(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[Listing]:
+        self._check_open()
+        async with self._readers.acquire() as link, link.use(READ_S) as db:
+            workflows = await retention.find_expired(
+                db, retention.Policy(now_ms, success_ms, failure_ms, max(0, limit))
+            )
+            rows = await db.fetch(schema.LISTINGS, workflows)
+        return by_expiry((Listing(*row) for row in rows), now_ms, success_ms, failure_ms)
+
+    async def remove(self, listings: Sequence[Listing]) -> list[int]:
+        return await self._run_shielded(self._sweep(lambda db: retention.unlist_unchanged(db, listings)))
+
+    async def _sweep(self, mark: Callable[[Connection], Awaitable[list[int]]]) -> list[int]:
         async with self._readers.acquire() as link:
-            async with link.transaction(WRITE_S) as db:
-                workflows = await retention.unlist(db, policy)
-            try:
-                async with link.use(WRITE_S) as db:
-                    await retention.drop_weeks(db)
-                for remove in (retention.remove_slice, retention.trim_slice):
-                    more = True
-                    while more:
-                        async with link.transaction(WRITE_S) as db:
-                            more = await remove(db)
-            except Unavailable:
-                if not workflows:  # Otherwise the caller needs the IDs to delete their logs. The next sweep continues.
-                    raise
-        return workflows
+            return await retention.delete(link, mark, WRITE_S)
 
     # ---------------------------------------------------------------------------------------------------------- reading
 

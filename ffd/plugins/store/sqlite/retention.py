@@ -10,9 +10,11 @@ All functions run in the writer thread.
 from __future__ import annotations
 
 import sqlite3
+from collections.abc import Sequence
 
 import msgspec
 
+from ffd.core.model import Listing
 from ffd.plugins.store import event_log
 from ffd.plugins.store.sqlite import schema
 from ffd.plugins.store.sqlite.writer import Writer
@@ -32,21 +34,36 @@ class Policy(msgspec.Struct, frozen=True):
 def unlist(writer: Writer, policy: Policy) -> list[int]:
     """Mark up to `policy.limit` expired workflows for deletion, earliest expiry first, and return their IDs."""
     with writer.transaction() as db:
-        expired = sorted(_find_expired(db, policy))[: max(0, policy.limit)]
-        workflows = [workflow for _, workflow in expired]
-        for statement in schema.UNLIST:
-            db.execute(statement, (msgspec.json.encode(workflows).decode(),))
+        return _unlist(db, _find_expired(db, policy))
+
+
+def find_expired(writer: Writer, policy: Policy) -> list[int]:
+    """Return the IDs that `unlist` would mark."""
+    with writer.transaction() as db:
+        return _find_expired(db, policy)
+
+
+def unlist_unchanged(writer: Writer, listings: Sequence[Listing]) -> list[int]:
+    """Mark these workflows for deletion unless they were retried, and return the IDs of the marked ones."""
+    with writer.transaction() as db:
+        ends = [(listing.workflow, listing.ended_at_ms) for listing in listings]
+        return _unlist(db, [end[0] for end in ends if db.execute(schema.IS_UNCHANGED, end).fetchall()])
+
+
+def _unlist(db: sqlite3.Connection, workflows: list[int]) -> list[int]:
+    for statement in schema.UNLIST:
+        db.execute(statement, (msgspec.json.encode(workflows).decode(),))
     return workflows
 
 
-def _find_expired(db: sqlite3.Connection, policy: Policy) -> list[tuple[int, int]]:
+def _find_expired(db: sqlite3.Connection, policy: Policy) -> list[int]:
     limit = max(0, policy.limit)
     expired: list[tuple[int, int]] = db.execute(schema.EXPIRED_BY_TTL, (policy.now_ms, limit)).fetchall()
     periods = (("succeeded", policy.success_ms), ("failed", policy.failure_ms), ("cancelled", policy.failure_ms))
     for state, keep_ms in periods:
         if keep_ms > 0:
             expired += db.execute(schema.EXPIRED_BY_POLICY, (keep_ms, state, policy.now_ms, limit)).fetchall()
-    return expired
+    return [workflow for _, workflow in sorted(expired)[:limit]]
 
 
 def remove_slice(writer: Writer) -> bool:

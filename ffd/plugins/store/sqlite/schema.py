@@ -121,6 +121,8 @@ EXPIRED_BY_POLICY = """SELECT ended_at_ms + ?1, id FROM workflows WHERE live = 0
     AND ended_at_ms <= ?3 - ?1 ORDER BY ended_at_ms, id LIMIT ?4"""
 EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM workflows WHERE live = 0 AND keep_ms > 0
     AND ended_at_ms + keep_ms <= ?1 ORDER BY ended_at_ms + keep_ms, id LIMIT ?2"""
+LISTINGS = f"{LISTING} WHERE id IN (SELECT value FROM json_each(?1))"
+IS_UNCHANGED = "SELECT 1 FROM workflows WHERE id = ?1 AND live = 0 AND ended_at_ms = ?2"
 UNLIST = (
     "INSERT OR IGNORE INTO leaving SELECT id, spec FROM workflows WHERE id IN (SELECT value FROM json_each(?1))",
     "DELETE FROM workflows WHERE id IN (SELECT value FROM json_each(?1))",

@@ -33,7 +33,7 @@ from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, 
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Claim
-from ffd.plugins.store.listings import listing_sql, workflow_rows
+from ffd.plugins.store.listings import by_expiry, listing_sql, workflow_rows
 from ffd.plugins.store.sqlite import copy, errors, retention, schema
 from ffd.plugins.store.sqlite.writer import Probe, Writer, load_live_state, lost_commits
 from ffd.plugins.store.statedir import HighWater
@@ -220,7 +220,18 @@ class SqliteStore:
 
     async def sweep(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[int]:
         policy = retention.Policy(now_ms, success_ms, failure_ms, limit)
-        workflows = await self._write(retention.unlist, self._writer, policy)
+        return await self._remove_unlisted(await self._write(retention.unlist, self._writer, policy))
+
+    async def expired(self, now_ms: int, success_ms: int, failure_ms: int, limit: int) -> list[Listing]:
+        policy = retention.Policy(now_ms, success_ms, failure_ms, limit)
+        workflows = await self._write(retention.find_expired, self._writer, policy)
+        listings = await self._listings(schema.LISTINGS, (json.dumps(workflows),))
+        return by_expiry(listings, now_ms, success_ms, failure_ms)
+
+    async def remove(self, listings: Sequence[Listing]) -> list[int]:
+        return await self._remove_unlisted(await self._write(retention.unlist_unchanged, self._writer, listings))
+
+    async def _remove_unlisted(self, workflows: list[int]) -> list[int]:
         for remove in (retention.remove_slice, retention.trim_slice):
             while await self._write(remove, self._writer):
                 pass
@@ -246,7 +257,10 @@ class SqliteStore:
         return await self._read(sql, (start, end, limit))
 
     async def list_workflows(self, query: ListQuery) -> list[Listing]:
-        rows = await self._read(*listing_sql(schema.LISTING, query))
+        return await self._listings(*listing_sql(schema.LISTING, query))
+
+    async def _listings(self, sql: str, parameters: Sequence[Any]) -> list[Listing]:
+        rows = await self._read(sql, parameters)
         return [
             Listing(id_, project, name, number, state, by, bool(live), accepted_at_ms, ended_at_ms, keep_ms)
             for id_, project, name, number, state, by, live, accepted_at_ms, ended_at_ms, keep_ms in rows

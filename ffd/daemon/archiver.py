@@ -1,0 +1,90 @@
+"""Move expired workflows from the store to the archive, and delete those whose archive TTL has passed.
+
+A batch is moved in this order, so that a crash at any point loses nothing:
+
+1. Ship its logs, and upload each workflow's rows and events.
+2. Take the lock that retries also take, and leave out the workflows that were retried in the meantime.
+3. Write the index records.
+4. Delete the workflows from the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING
+
+from ffd.core.model import Listing
+from ffd.daemon.archive import REQUESTS_COUNT, Archive, Indexed
+from ffd.daemon.archive_format import Entry
+from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.engine import DaemonEngine
+from ffd.daemon.leader_term import LeaderTerm
+from ffd.errors import Unavailable
+from ffd.plugins import optional
+from ffd.plugins.concurrency import for_each
+
+if TYPE_CHECKING:
+    from ffd.daemon.log_shipper import LogShipper
+
+EXPIRY_BATCH_COUNT = 500
+
+
+class Archiver:
+    """The part of retention that writes to the archive during one leader term."""
+
+    def __init__(self, parts: Dependencies, engine: DaemonEngine, term: LeaderTerm, archive: Archive) -> None:
+        self._deps = parts
+        self._store = optional.require_archivable(parts.store, parts.settings.daemon.store)
+        self._engine = engine
+        self._term = term
+        self._archive = archive
+
+    async def move_batch(self, now_ms: int, limit: int, shipper: LogShipper | None) -> list[int]:
+        """Archive up to `limit` expired workflows, and return the IDs of those that have left the store."""
+        policy, term = self._deps.settings.retention, self._term
+        listings = await self._store.expired(now_ms, policy.success_ms, policy.failure_ms, limit)
+        if shipper is not None and listings:
+            await shipper.ship_all(term, [listing.workflow for listing in listings])
+        uploads: dict[int, tuple[Indexed, bytes]] = {}  # each with the workflow's row as it was uploaded
+
+        async def upload(listing: Listing) -> None:
+            workflow = listing.workflow
+            rows = await self._deps.store.read_workflow(workflow)
+            if workflow in rows.workflows:
+                indexed = await self._archive.upload(listing, rows, await self._read_events(workflow))
+                uploads[workflow] = indexed, rows.workflows[workflow]
+                await self._archive.delete_earlier_rounds(listing, rows.workflows[workflow])
+
+        await for_each(upload, listings, REQUESTS_COUNT)
+        await self._deps.failpoints.reach("archive.uploaded")
+        async with self._engine.sweeping:
+            if not await term.commits.wait_durable():
+                raise Unavailable("the storage is full")
+            heads = await self._deps.store.read_heads(list(uploads))
+            unchanged = {
+                workflow: indexed for workflow, (indexed, row) in uploads.items() if heads.get(workflow) == row
+            }
+            if unchanged:
+                await self._archive.index(list(unchanged.values()))
+            await self._deps.failpoints.reach("archive.indexed")
+            return await self._store.remove([indexed.listing for indexed in unchanged.values()])
+
+    async def _read_events(self, workflow: int) -> list[Entry]:
+        entries: list[Entry] = []
+        after = (0, 0)
+        while page := await self._deps.store.read_story(after, workflow):
+            entries += map(Entry.of, page)
+            after = (page[-1].number, page[-1].index + len(page[-1].events) - 1)
+        return entries
+
+    async def expired_batches(self, now_ms: int, ttl_ms: int) -> AsyncIterator[Sequence[Indexed]]:
+        """Yield the archived workflows that ended at least `ttl_ms` ago, except those that are also in the store."""
+        after = 0
+        while ttl_ms and (page := await self._archive.oldest(after, EXPIRY_BATCH_COUNT)):
+            due = {each.listing.workflow: each for each in page if each.listing.ended_at_ms + ttl_ms <= now_ms}
+            stored = await self._deps.store.read_heads(list(due))
+            if expired := [each for workflow, each in due.items() if workflow not in stored]:
+                yield expired
+            if all(each.listing.accepted_at_ms + ttl_ms > now_ms for each in page):
+                return  # workflows with higher IDs were submitted even later
+            after = page[-1].listing.workflow

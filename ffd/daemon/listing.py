@@ -1,0 +1,41 @@
+"""Answer `ffd ls`: list the workflows in the store or the archive, optionally only those that ran in a period."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+
+from ffd.core.model import Listing
+from ffd.core.pages import WorkflowPage
+from ffd.daemon.leader_term import LeaderTerm
+from ffd.errors import Refusal
+from ffd.plugins.ports import ListQuery, Store
+
+SCAN_COUNT = 2_000  # listings per read while a period is searched
+
+
+async def list_pages(term: LeaderTerm, store: Store, query: ListQuery) -> list[WorkflowPage]:
+    """Return the status of each matching workflow, newest first."""
+    read: Callable[[ListQuery], Awaitable[list[Listing]]] = store.list_workflows
+    if query.archived:
+        if term.archive is None:
+            hint = "to keep expired workflows, set archive.enabled in the daemon's settings"
+            raise Refusal("this daemon has no archive", code="unsupported", field="archived", hint=hint)
+        read = term.archive.list_archived
+    count = SCAN_COUNT if query.since_at_ms or query.until_at_ms else query.limit
+    found: list[Listing] = []
+    scan = replace(query, limit=count)
+    while len(found) < query.limit:
+        listings = await read(scan)
+        found += [listing for listing in listings if _ran_in_period(listing, query)]
+        if len(listings) < count:
+            break
+        scan = replace(scan, before=listings[-1].workflow)
+    pages = await term.reads.pages(found[: query.limit])
+    return [replace(page, archived=True) for page in pages] if query.archived else pages
+
+
+def _ran_in_period(listing: Listing, query: ListQuery) -> bool:
+    has_started = not query.until_at_ms or listing.accepted_at_ms <= query.until_at_ms
+    return has_started and (listing.live or listing.ended_at_ms >= query.since_at_ms)

@@ -1,0 +1,28 @@
+"""Run an async function on many values with limited concurrency."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from typing import TypeVar
+
+import anyio
+
+from ffd.errors import only_error
+
+T = TypeVar("T")
+
+
+async def for_each(work: Callable[[T], Awaitable[object]], values: Collection[T], workers_count: int) -> None:
+    """Await `work(value)` for each value, `workers_count` at a time. The first error cancels the rest and is raised."""
+    pending = iter(values)
+
+    async def worker() -> None:
+        for value in pending:
+            await work(value)
+
+    try:
+        async with anyio.create_task_group() as group:
+            for _ in range(min(workers_count, len(values))):
+                group.start_soon(worker)
+    except BaseExceptionGroup as errors:
+        raise only_error(errors) from None

@@ -1,0 +1,368 @@
+"""A log store that joins local log files (hot) and a cold store into one stream of bytes per replica.
+
+Offsets are the same in both tiers. A log passes through these states, here with a failover from daemon A to B:
+
+    A collects 900 bytes and has shipped 700     A: [0, 900)   cold: [0, 700)
+    B resumes from the last cold segment         B: [600, 700) cold: [0, 700)
+    B collects the rest from the pod             B: [600, 990) cold: [0, 700)
+    the attempt ends, and B ships and deletes                  cold: [0, 990)
+
+A read uses the local copy where it has the bytes, and the cold store otherwise. `daemon.log_shipper` decides when to
+ship and delete.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from weakref import WeakValueDictionary
+
+import anyio
+
+from ffd.core.model import AttemptId
+from ffd.errors import FfdError, Unavailable
+from ffd.plugins.cold_logs import ColdLogStore, Content, LogKey, Segment
+from ffd.plugins.logs import files, local_copy
+from ffd.plugins.logs.cold_reader import ColdReader, Layout, SegmentGone
+from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.logs.local_copy import LocalCopy
+from ffd.plugins.ports import Chunk
+
+T = TypeVar("T")
+Replica = tuple[AttemptId, int]
+SEGMENT_BYTES = 512 << 10
+MIN_SEGMENT_BYTES = 64 << 10  # a smaller last segment is shipped again with the new bytes, to limit their number
+TAIL_BYTES = 128
+MAX_OFFSET = 1 << 62
+READ_TRIES_COUNT = 5
+HAND_OVER_S = 5.0  # the longest that collecting a log waits for one request to the cold store
+
+_log = logging.getLogger(__name__)
+
+
+class Shipped(NamedTuple):
+    """What the cold store has confirmed of a log: its last segment, the truncated range and the resume position.
+
+    `tail` holds the last few bytes of that segment, if they are known.
+    """
+
+    last: Segment | None = None
+    dropped: tuple[int, int] = (0, 0)
+    position: str = ""
+    tail: bytes = b""
+
+
+class TieredLogs:
+    """The implementation of `LogStore` and `LogWriter` on both tiers.
+
+    `read_database_id` returns the ID under which the cold logs are stored, or "" if there is none yet.
+
+    Attributes:
+        launched: The attempts that this daemon launched as the current leader, until their local copies are deleted.
+            No other daemon has any part of their logs.
+        is_failing: Whether shipping currently fails, so that `finish_collecting` must not wait for it.
+    """
+
+    def __init__(self, hot: FileLogs, cold: ColdLogStore, read_database_id: Callable[[], Awaitable[str]]) -> None:
+        self.hot = hot
+        self.cold = cold
+        self.launched: set[AttemptId] = set()
+        self.is_failing = False
+        self._read_database_id = read_database_id
+        self._database_id = ""
+        self._reader = ColdReader(cold)
+        self._shipped: dict[Replica, Shipped] = {}
+        self._collecting: set[Replica] = set()  # the runtime may still write these logs
+        self._resumed: set[Replica] = set()  # the local copies of these logs reach at least as far as the cold ones
+        self._ranks: dict[AttemptId, set[int]] = {}  # the ranks that may be in `_shipped` or `_resumed`
+        self._locks: WeakValueDictionary[Replica, asyncio.Lock] = WeakValueDictionary()
+
+    def forget_term(self) -> None:
+        """Forget what was known as the leader, because another daemon may extend the logs from now on."""
+        for known in (self.launched, self._shipped, self._collecting, self._resumed, self._ranks):
+            known.clear()
+
+    async def database_id(self) -> str:
+        self._database_id = self._database_id or await self._read_database_id()
+        return self._database_id
+
+    # ----------------------------------------------------------------------------------------------------- reading
+
+    async def read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
+        return await _retried(lambda: self._read(attempt, rank, offset, limit_bytes))
+
+    async def _read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
+        local, layout = await self._locate(attempt, rank, offset + limit_bytes if offset >= 0 else None)
+        size, (dropped_start, dropped_end) = (local.size, local.dropped) if local else (layout.size, layout.dropped)
+        requested = offset if offset >= 0 else max(0, size + offset)
+        start = dropped_end if dropped_start <= requested < dropped_end else requested
+        data, base = b"", local.base if local else size
+        if start < base:
+            log = await self._key(attempt, rank)
+            if local or start > requested:
+                layout = await self._reader.layout(log, min(start + limit_bytes, base - 1) if local else None)
+            segment = layout.next_segment(start)
+            start = max(start, min(segment.start, base) if segment else base)  # skip what the cold store lacks
+            end = min(start + limit_bytes, dropped_start) if start < dropped_start else start + limit_bytes
+            data = await self._reader.read(log, layout, start, min(end, base))
+        if local and base <= start + len(data) < size and len(data) < limit_bytes:
+            rest = await self.hot.read(attempt, rank, start + len(data), limit_bytes - len(data))
+            if not rest.data:
+                raise SegmentGone
+            if not data or not rest.dropped_bytes:
+                start, data = rest.offset - len(data), data + rest.data
+        return Chunk(start, data, start + len(data), start - requested, eof=start + len(data) >= size)
+
+    async def _locate(self, attempt: AttemptId, rank: int, beyond: int | None) -> tuple[LocalCopy | None, Layout]:
+        """Return the local copy if it holds the end of the log, and otherwise None and the cold copy's layout."""
+        local = await self._inspect(attempt, rank)
+        is_known = attempt in self.launched or (attempt, rank) in self._resumed
+        if local is None and is_known and (attempt, rank) not in self._shipped:
+            return None, Layout([])  # the replica has not started yet
+        if local is not None and self._is_current(attempt, rank):
+            return local, Layout([])
+        layout = await self._reader.layout(await self._key(attempt, rank), beyond if local is None else None)
+        return local if local is not None and local.size > layout.size else None, layout
+
+    def _is_current(self, attempt: AttemptId, rank: int) -> bool:
+        """Return whether no other daemon can have continued this log beyond the local copy."""
+        return not self.hot.is_apart or attempt in self.launched or (attempt, rank) in self._resumed
+
+    async def offset_at(self, attempt: AttemptId, rank: int, at_ms: int) -> int:
+        async def find() -> int:
+            local, layout = await self._locate(attempt, rank, None)
+            log = await self._key(attempt, rank)
+            if local is not None:
+                offset = await self.hot.offset_at(attempt, rank, at_ms)
+                if not offset and await self._inspect(attempt, rank) is None:
+                    raise SegmentGone
+                if offset >= local.base:
+                    return offset
+                layout = await self._reader.layout(log)
+            return await self._reader.offset_at(log, layout, at_ms)
+
+        return await _retried(find)
+
+    async def offset_after(self, attempt: AttemptId, rank: int, at_ms: int) -> int | None:
+        async def find() -> int | None:
+            local, layout = await self._locate(attempt, rank, None)
+            log = await self._key(attempt, rank)
+            if local is not None and local.base:
+                layout = await self._reader.layout(log)
+            offset = await self._reader.offset_after(log, layout, at_ms) if local is None or local.base else None
+            return await self.hot.offset_after(attempt, rank, at_ms) if local and offset is None else offset
+
+        return await _retried(find)
+
+    async def wait(self, attempt: AttemptId, rank: int, offset: int, timeout_ms: int) -> bool:
+        local, layout = await self._locate(attempt, rank, offset)
+        return (local or layout).size > offset or await self.hot.wait(attempt, rank, offset, timeout_ms)
+
+    async def ranks(self, attempt: AttemptId) -> list[int]:
+        local, database = await self.hot.ranks(attempt), await self.database_id()
+        return sorted({*local, *(await self.cold.ranks(database, attempt) if database else ())})
+
+    async def touched_at_ms(self, attempt: AttemptId) -> int:
+        """Ask only the local files: this is used for running attempts, whose timeouts must work during an outage."""
+        return await self.hot.touched_at_ms(attempt)
+
+    async def remove(self, workflow: int) -> None:
+        """Delete a workflow's local files. `remove_cold` deletes its cold logs."""
+        await self.hot.remove(workflow)
+
+    async def remove_cold(self, workflows: Sequence[int]) -> None:
+        await self.cold.remove(await self.database_id(), workflows)
+        self._reader.clear()
+
+    # -------------------------------------------------------------------------------------------------- collecting
+
+    async def write(self, attempt: AttemptId, rank: int, data: bytes, at_ms: int, offset: int = -1) -> None:
+        await self.hot.write(attempt, rank, data, at_ms, offset)
+
+    async def start_collecting(self, attempt: AttemptId, rank: int, *, is_last_chance: bool = False) -> None:
+        """Prepare the local copy so that the runtime continues where the cold copy ends (see `SupportsHandOver`)."""
+        replica = (attempt, rank)
+        self._ranks.setdefault(attempt, set()).add(rank)
+        try:
+            with anyio.fail_after(HAND_OVER_S):
+                if attempt not in self.launched and replica not in self._resumed:
+                    async with self._lock(replica):
+                        await _retried(lambda: self._resume(attempt, rank))
+        except (FfdError, TimeoutError) as error:
+            if not is_last_chance:
+                raise Unavailable(f"cannot resume a log from the cold store: {str(error) or 'timed out'}") from None
+        self._resumed.add(replica)
+        self._collecting.add(replica)
+
+    async def _resume(self, attempt: AttemptId, rank: int) -> None:
+        local = await self._inspect(attempt, rank)
+        if local is not None and not self.hot.is_apart:
+            return
+        log = await self._key(attempt, rank)
+        layout = await self._reader.layout(log)
+        if local and not await self._agrees(log, layout, local):
+            await self._set_aside(log)
+            local = None
+        if layout.segments and (local is None or local.size <= layout.size):
+            position = ""
+            for segment in reversed(layout.segments):
+                if position := (await self._reader.content(log, segment)).position:
+                    break
+            last = layout.segments[-1]
+            content, path = await self._reader.content(log, last), self.hot.path(attempt, rank)
+            await self.hot.disk.run(local_copy.start_from, path, last, content, layout.dropped, position)
+            self._shipped[attempt, rank] = Shipped(last, layout.dropped, position)
+        self._resumed.add((attempt, rank))
+        self._collecting.add((attempt, rank))
+
+    async def finish_collecting(self, attempt: AttemptId, rank: int) -> None:
+        """Ship the end of a log before its source is deleted, if a failover would otherwise put it out of reach."""
+        try:
+            if self.hot.is_apart and not self.is_failing:
+                with contextlib.suppress(FfdError, OSError), anyio.move_on_after(HAND_OVER_S):  # the shipper will retry
+                    await self._ship_log(attempt, rank, delete=False)
+        finally:
+            self._collecting.discard((attempt, rank))
+
+    # ---------------------------------------------------------------------------------------------------- shipping
+
+    async def ship(self, attempt: AttemptId, *, delete: bool = False) -> bool:
+        """Copy the new bytes of an attempt's logs to the cold store.
+
+        With `delete`, also delete each local copy once the cold store has confirmed all of it, and return whether none
+        is left. A copy stays while the runtime is still collecting it.
+        """
+        ranks = await self.hot.ranks(attempt)
+        is_done = all([await self._ship_log(attempt, rank, delete=delete) for rank in ranks])
+        if is_done and delete and not any((attempt, rank) in self._collecting for rank in self._ranks.get(attempt, ())):
+            self.forget_attempt(attempt)
+            return True
+        return is_done and not delete
+
+    def forget_attempt(self, attempt: AttemptId) -> None:
+        """Free what is remembered about an attempt whose local logs are gone."""
+        self.launched.discard(attempt)
+        for rank in self._ranks.pop(attempt, ()):
+            self._shipped.pop((attempt, rank), None)
+            self._resumed.discard((attempt, rank))
+
+    async def _ship_log(self, attempt: AttemptId, rank: int, *, delete: bool) -> bool:
+        replica, log = (attempt, rank), await self._key(attempt, rank)
+        if not log.database:
+            raise Unavailable("the leader has not set up the cold log store yet")
+        async with self._lock(replica):
+            self._ranks.setdefault(attempt, set()).add(rank)
+            was_collecting = replica in self._collecting
+            local = await self._inspect(attempt, rank)
+            if local is None:
+                return True
+            if not await self._continues_cold_copy(log, local):
+                if self.hot.is_apart or local.base:  # the other head node's bytes are what readers have seen
+                    await self._set_aside(log)
+                    return replica not in self._collecting
+                await self.cold.drop(log, 0, MAX_OFFSET)
+                self._reader.clear()
+                self._shipped[replica] = Shipped()
+            await self._put_new_bytes(log, local)
+            if not delete:
+                if not self._is_current(attempt, rank):
+                    self._shipped.pop(replica, None)
+                return True
+            if was_collecting or replica in self._collecting or await self._inspect(attempt, rank) != local:
+                return False
+            self._resumed.discard(replica)
+            await self.hot.disk.run(local_copy.delete, self.hot.path(attempt, rank))
+            return True
+
+    async def _continues_cold_copy(self, log: LogKey, local: LocalCopy) -> bool:
+        """Return whether the local copy agrees with what was shipped, and load that state if it is unknown.
+
+        The copies differ if two daemons collected the log and one of them missed lines, or if a local task reopened its
+        log and overwrote it, as `echo text > /dev/stderr` does.
+        """
+        replica = (log.attempt, log.rank)
+        if replica not in self._shipped and log.attempt not in self.launched:
+            layout = await self._reader.layout(log)
+            if not await self._agrees(log, layout, local):
+                return False
+            self._shipped[replica] = Shipped(layout.segments[-1] if layout.segments else None, layout.dropped)
+        shipped = self._shipped.get(replica)
+        if shipped is None or shipped.last is None or not shipped.tail:
+            return True
+        chunk = await self.hot.read(*replica, shipped.last.end - len(shipped.tail), len(shipped.tail))
+        return chunk.data == shipped.tail or local.dropped[1] > 0 or chunk.dropped_bytes > 0
+
+    async def _agrees(self, log: LogKey, layout: Layout, local: LocalCopy) -> bool:
+        """Return whether both copies have the same bytes where the shorter one ends."""
+        end = min(layout.size, local.size)
+        gaps = (gap_end for gap_start, gap_end in (local.dropped, layout.dropped) if gap_start < end)
+        start = max(end - MIN_SEGMENT_BYTES, local.base, *gaps)
+        cold = await self._reader.read(log, layout, start, end)
+        return not cold or (await self.hot.read(log.attempt, log.rank, start, len(cold))).data == cold
+
+    async def _set_aside(self, log: LogKey) -> None:
+        if (log.attempt, log.rank) not in self._collecting:
+            path = self.hot.path(log.attempt, log.rank)
+            _log.warning("a local log differs from its cold copy, and is kept as %s.diverged", path)
+            await self.hot.disk.run(local_copy.set_aside, path)
+
+    async def _put_new_bytes(self, log: LogKey, local: LocalCopy) -> None:
+        """Store the bytes up to `local.size` that the cold store lacks, oldest first."""
+        attempt, rank = replica = log.attempt, log.rank
+        last, dropped, position, tail = self._shipped.setdefault(replica, Shipped())
+        offset = last.end if last else 0
+        is_unchanged = local.dropped <= dropped and local.position == position
+        if local.size < offset or (local.size == offset and (last is None or is_unchanged)):
+            return
+        if last and last.start >= local.base and (last.end - last.start < MIN_SEGMENT_BYTES or local.size == offset):
+            offset = last.start
+        offset, newest_dropped = max(offset, local.base), max(dropped, local.dropped)
+        times = await self.hot.disk.run(local_copy.times, self.hot.path(attempt, rank))
+        while offset < local.size:
+            chunk = await self.hot.read(attempt, rank, offset, min(SEGMENT_BYTES, local.size - offset))
+            data = chunk.data[: max(0, local.size - chunk.offset)]
+            if not data:  # the rest was truncated or deleted in the meantime
+                break
+            start, offset = chunk.offset, chunk.offset + len(data)
+            modified_before_ms = local.modified_at_ms + files.MTIME_TOLERANCE_MS + 1
+            before_at_ms = min([modified_before_ms, *(at_ms for at_ms, size in times if size >= offset)])
+            segment = Segment(start, offset, before_at_ms, *newest_dropped)
+            own_times = tuple(entry for entry in times if start < entry[1] <= offset)
+            position = local.position if offset == local.size else ""
+            replaced = last if last and last.start == start and last.end <= offset else None
+            await self.cold.put(log, segment, Content(data, own_times, position), replaced)
+            self._reader.forget(log)
+            if last is None or offset >= last.end:
+                last, tail = segment, data[-TAIL_BYTES:]
+            self._shipped[replica] = Shipped(last, dropped, position, tail)
+        if newest_dropped > dropped:
+            await self.cold.drop(log, *newest_dropped)
+            self._shipped[replica] = Shipped(last, newest_dropped, position, tail)
+
+    async def _inspect(self, attempt: AttemptId, rank: int) -> LocalCopy | None:
+        return await self.hot.disk.run(local_copy.inspect, self.hot.path(attempt, rank))
+
+    async def _key(self, attempt: AttemptId, rank: int) -> LogKey:
+        return LogKey(await self.database_id(), attempt, rank)
+
+    def _lock(self, replica: Replica) -> asyncio.Lock:
+        return self._locks.setdefault(replica, asyncio.Lock())
+
+
+async def _retried(read: Callable[[], Awaitable[T]]) -> T:
+    for _ in range(READ_TRIES_COUNT - 1):
+        with contextlib.suppress(SegmentGone):
+            return await read()
+    return await read()
+
+
+if TYPE_CHECKING:  # mypy checks the class against each of these interfaces
+    from ffd.plugins import ports
+
+    _log_store: type[ports.LogStore] = TieredLogs
+    _end_offsets: type[ports.SupportsEndOffsets] = TieredLogs
+    _log_writer: type[ports.LogWriter] = TieredLogs
+    _hand_over: type[ports.SupportsHandOver] = TieredLogs

@@ -1,0 +1,257 @@
+"""Run the conformance suite against every cold log store, and check that tiered logs read like a single local file."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import uuid
+from contextlib import aclosing, suppress
+from pathlib import Path
+
+import pytest
+
+pytest.register_assert_rewrite("ffd.testing.conformance.cold_logs")
+
+from ffd.core.model import AttemptId  # noqa: E402
+from ffd.errors import PluginError, Unavailable  # noqa: E402
+from ffd.plugins.blobs import open_blob_store  # noqa: E402
+from ffd.plugins.blobs.memory import MemoryBlobStore  # noqa: E402
+from ffd.plugins.blobs.settings import BlobSettings  # noqa: E402
+from ffd.plugins.logs import local_copy, tiered  # noqa: E402
+from ffd.plugins.logs.cold_blobs import BlobColdLogs  # noqa: E402
+from ffd.plugins.logs.cold_clickhouse import ClickHouseColdLogs  # noqa: E402
+from ffd.plugins.logs.files import FileLogs  # noqa: E402
+from ffd.plugins.logs.settings import ColdLogSettings  # noqa: E402
+from ffd.plugins.logs.tiered import TieredLogs  # noqa: E402
+from ffd.plugins.runtime.log_truncation import record_timestamp  # noqa: E402
+from ffd.testing.conformance.cold_logs import CHECKS  # noqa: E402
+
+A = AttemptId(7, "a", 0, 1)
+AT_MS = 1_700_000_000_000
+SERVERS = [pytest.param(kind, marks=pytest.mark.server) for kind in ("s3", "clickhouse")]
+
+
+class Backend:
+    def __init__(self, make, server=None):
+        self.make, self.server = make, server
+
+    def run(self, scenario):
+        async def main():
+            store = self.make()
+            try:
+                await scenario(store, uuid.uuid4().hex)
+            finally:
+                await store.close()
+
+        asyncio.run(main())
+
+
+@pytest.fixture(scope="module", params=["directory", *SERVERS])
+def backend(request, tmp_path_factory):
+    directory = tmp_path_factory.mktemp(request.param)
+    if request.param == "directory":
+        yield Backend(lambda: BlobColdLogs(open_blob_store(BlobSettings(), directory)))
+    elif request.param == "s3":
+        from servers.s3 import s3_server
+
+        with s3_server(directory) as server:
+            yield Backend(lambda: BlobColdLogs(open_blob_store(BlobSettings(**server.settings()), directory)), server)
+    else:
+        from servers.clickhouse import clickhouse
+
+        with clickhouse(directory) as server:
+            yield Backend(lambda: ClickHouseColdLogs(ColdLogSettings(store="clickhouse", url=server.url)), server)
+
+
+@pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
+def test_conformance(backend, check):
+    backend.run(check)
+
+
+def head_node(directory: Path, cold, database: str = "db") -> TieredLogs:
+    async def database_id() -> str:
+        return database
+
+    return TieredLogs(FileLogs(directory, is_apart=True), cold, database_id)
+
+
+class Flaky:
+    """A cold store whose writes fail at random, before or after they take effect."""
+
+    def __init__(self, store, rng):
+        self.store, self.rng, self.rate = store, rng, 0.15
+
+    def __getattr__(self, name):
+        return getattr(self.store, name)
+
+    async def put(self, *arguments):
+        fate = self.rng.random()
+        if fate >= self.rate / 2:
+            await self.store.put(*arguments)
+        if fate < self.rate:
+            raise Unavailable("the cold store is down")
+
+
+async def follow_history(store, database: str, directory: Path, seed: int) -> None:
+    """Write one log through outages, truncation, restarts and failovers, comparing it with a plain file."""
+    rng = random.Random(seed)
+    cold, plain = Flaky(store, rng), FileLogs(directory / "plain")
+    nodes, leader = [directory / "a", directory / "b"], 0
+    logs = head_node(nodes[0], cold, database)
+    logs.launched.add(A)
+    await logs.start_collecting(A, 0)
+    writes, size, dropped_end = [], 0, 0
+
+    async def write(target, files, at_ms, offset, data):
+        await target.write(A, 0, data, at_ms, offset)
+        record_timestamp(f"{files.path(A, 0)}.log", at_ms + 10, offset + len(data))
+
+    def truncate(files):
+        if dropped_end:
+            Path(f"{files.path(A, 0)}.dropped").write_text(f"100 {dropped_end}")
+
+    async def compare():
+        for _ in range(6):
+            read = (A, 0, rng.randint(-size - 5, size + 5), rng.choice([1, 30, 200, 10_000]))
+            assert await logs.read(*read) == await plain.read(*read), read
+            at_ms = AT_MS + rng.randint(-1, len(writes) + 1) * 1_000 + 500
+            written = sum(len(data) for when_ms, _, data in writes if when_ms < at_ms)
+            start, end = await logs.offset_at(A, 0, at_ms), await logs.offset_after(A, 0, at_ms)
+            assert start <= written <= (size if end is None else end)
+            if not dropped_end:
+                assert (start, end) == (await plain.offset_at(A, 0, at_ms), await plain.offset_after(A, 0, at_ms))
+
+    for _ in range(rng.randint(5, 40)):
+        action = rng.choice(["write"] * 5 + ["ship"] * 3 + ["truncate", "restart", "fail over"])
+        if action == "write" or not writes:
+            writes.append((AT_MS + 1_000 * len(writes), size, rng.randbytes(rng.choice([1, 9, 40, 300]))))
+            size += len(writes[-1][2])
+            await write(plain, plain, *writes[-1])
+            await write(logs, logs.hot, *writes[-1])
+        elif action == "ship":
+            with suppress(Unavailable):
+                await logs.ship(A)
+        elif action == "truncate" and size > 400 and seed % 2:
+            dropped_end = size - 200
+            truncate(plain)
+            truncate(logs.hot)
+        elif action in ("restart", "fail over"):
+            former, leader = logs, leader ^ (action == "fail over")
+            logs = head_node(nodes[leader], cold, database)
+            await logs.start_collecting(A, 0)
+            have = (await logs.read(A, 0, -1, 1)).next_offset
+            for at_ms, offset, data in writes:  # collect again what did not reach this node
+                if offset + len(data) > have:
+                    await write(logs, logs.hot, at_ms, max(offset, have), data[max(0, have - offset) :])
+            truncate(logs.hot)
+            if action == "fail over" and rng.random() < 0.5:
+                with suppress(Unavailable):
+                    await former.ship(A)  # it has not noticed the failover yet
+        await compare()
+    cold.rate = 0
+    assert not await logs.ship(A, delete=True), "the runtime is still collecting the log"
+    await logs.finish_collecting(A, 0)
+    assert await logs.ship(A, delete=True)
+    assert list(nodes[leader].rglob("a.*")) == []
+    await compare()
+    logs = head_node(nodes[leader ^ 1], cold, database)  # this node may have an outdated local copy
+    await compare()
+    assert await logs.ship(A, delete=True)
+    await compare()
+    assert not list(directory.rglob("*.diverged"))
+
+
+@pytest.fixture
+def small_segments(monkeypatch):
+    monkeypatch.setattr(tiered, "SEGMENT_BYTES", 128)
+    monkeypatch.setattr(tiered, "MIN_SEGMENT_BYTES", 32)
+
+
+@pytest.mark.parametrize("seeds", [range(24), pytest.param(range(24, 600), marks=pytest.mark.slow)], ids=str)
+def test_tiered_logs_read_like_one_file(seeds, small_segments, tmp_path):
+    for seed in seeds:
+        print("seed", seed)
+        asyncio.run(follow_history(BlobColdLogs(MemoryBlobStore()), "db", tmp_path / str(seed), seed))
+
+
+def test_tiered_logs_read_like_one_file_on_each_backend(backend, small_segments, tmp_path):
+    backend.run(lambda store, database: follow_history(store, database, tmp_path, 3))
+
+
+def test_a_local_copy_outlasts_an_outage(backend, tmp_path):
+    if backend.server is None:
+        pytest.skip("a directory has no server to kill")
+
+    async def scenario(store, database):
+        logs = head_node(tmp_path, store, database)
+        logs.launched.add(A)
+        await logs.write(A, 0, b"before\n", AT_MS)
+        await logs.ship(A)
+        await logs.write(A, 0, b"during\xff\n", AT_MS)
+        backend.server.kill()
+        with suppress(Unavailable):  # a server that was given by URL stays up
+            await logs.ship(A, delete=True)
+        assert (await logs.read(A, 0, 0, 100)).data == b"before\nduring\xff\n"
+        await asyncio.to_thread(backend.server.start)
+        assert await logs.ship(A, delete=True)
+        assert await logs.hot.ranks(A) == []
+        assert (await logs.read(A, 0, 0, 100)).data == b"before\nduring\xff\n"
+
+    backend.run(scenario)
+
+
+async def keys(blobs):
+    async with aclosing(blobs.list("logs/")) as listed:
+        return sorted([blob.key async for blob in listed])
+
+
+def test_the_tail_reads_one_segment_and_truncation_frees_the_cold_store(small_segments, tmp_path):
+    async def scenario():
+        blobs = MemoryBlobStore()
+        logs = head_node(tmp_path, BlobColdLogs(blobs))
+        for _ in range(128):
+            await logs.write(A, 0, b"123456789\n", AT_MS)
+            await logs.ship(A)
+        assert len(await keys(blobs)) == 1_280 // 40, "small segments are extended"
+        Path(f"{logs.hot.path(A, 0)}.dropped").write_text("80 1200")
+        await logs.ship(A, delete=True)
+        assert len({key.split("-")[0] for key in await keys(blobs)}) == 4
+        await blobs.put((await keys(blobs))[0], b"damaged")
+        logs = head_node(tmp_path, BlobColdLogs(blobs))
+        assert (await logs.read(A, 0, -10, 100)).data == b"123456789\n"
+        with pytest.raises(PluginError, match="is damaged"):
+            await logs.read(A, 0, 0, 100)
+
+    asyncio.run(scenario())
+
+
+def test_a_local_copy_that_contradicts_the_cold_one_is_set_aside(tmp_path):
+    async def scenario():
+        cold = BlobColdLogs(MemoryBlobStore())
+        former, leader = head_node(tmp_path / "a", cold), head_node(tmp_path / "b", cold)
+        await former.write(A, 0, b"one\ntwo\nthree\nfour\n", AT_MS)
+        await leader.write(A, 0, b"one\n[gap]\nfour\n", AT_MS)
+        await leader.ship(A, delete=True)
+        await former.ship(A)
+        assert (await former.read(A, 0, 0, 100)).data == b"one\n[gap]\nfour\n"
+        assert Path(f"{former.hot.path(A, 0)}.diverged").read_bytes() == b"one\ntwo\nthree\nfour\n"
+        assert local_copy.attempts(former.hot.root, A.workflow) == set()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("rewritten", [b"oops\n", b"a longer line than the one that was shipped\n"])
+def test_a_log_that_its_task_overwrites_is_shipped_again(restarts, rewritten, tmp_path):
+    async def scenario():
+        logs = head_node(tmp_path, BlobColdLogs(MemoryBlobStore()))
+        logs.hot.is_apart = False
+        await logs.write(A, 0, b"the first line\n", AT_MS)
+        await logs.ship(A)
+        Path(f"{logs.hot.path(A, 0)}.log").write_bytes(rewritten)
+        if restarts:
+            logs.forget_term()
+        assert await logs.ship(A, delete=True)
+        assert (await logs.read(A, 0, 0, 100)).data == rewritten
+
+    asyncio.run(scenario())

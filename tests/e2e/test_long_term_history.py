@@ -1,0 +1,155 @@
+"""Read cold logs and the archive as a user does, from a real daemon that is killed along the way."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sys
+import tempfile
+from pathlib import Path
+
+import aiohttp
+import anyio
+import pytest
+from click.testing import CliRunner
+from harness import RealDaemon
+from servers.lifecycle import free_ports
+
+from ffd.cli.main import main
+
+LINES = b"".join(b"line %d \xff\xfe\n" % number for number in range(20_000))
+SECRET = "s3cr3t-value"
+PROGRAM = """
+import os, sys, time
+sys.stdout.buffer.write(b"".join(b"line %d \\xff\\xfe\\n" % number for number in range(20_000)))
+sys.stdout.flush()
+while not os.path.exists(sys.argv[1]):
+    time.sleep(0.05)
+print("key", os.environ["KEY"], end="")
+"""
+WHOLE = LINES + b"key ***"
+
+
+class Site:
+    def __init__(self, directory: Path) -> None:
+        self.directory, (self.port,) = directory, free_ports(1)
+        (directory / "secrets/api").mkdir(parents=True, mode=0o700)
+        (directory / "secrets/api/key").write_text(SECRET)
+        (directory / "secrets/api/key").chmod(0o600)
+        (directory / "tokens.toml").write_text("".join(map(token_entry, ("lab", "other"))))
+        (directory / "tokens.toml").chmod(0o600)
+        self.daemon = RealDaemon(directory / "state", "--config", str(directory / "ffd.toml"))
+
+    async def start(self, tables: str = "") -> None:
+        (self.directory / "ffd.toml").write_text(
+            f'[daemon]\nhttp = ["http://127.0.0.1:{self.port}"]\ntokens_file = "{self.directory}/tokens.toml"\n'
+            f'[local]\nsecrets_dir = "{self.directory}/secrets"\n'
+            f'[cold_logs]\nstore = "blobs"\ninterval_ms = 50\n{tables}'
+        )
+        await self.daemon.start()
+
+    async def ffd(self, *arguments: str, user: str = "lab", code: int = 0):
+        env = {"FFD_ADDRESS": self.daemon.address, "FFD_TOKEN": f"token-of-{user}", "FFD_PROJECT": user}
+        result = await anyio.to_thread.run_sync(lambda: CliRunner().invoke(main, arguments, env=env))
+        assert result.exit_code == code, (result.stderr, result.exception)
+        return result
+
+    async def log_events(self, last_event_id: str = "") -> list[tuple[str, list[dict]]]:
+        """Return the ID and lines of each server-sent event of the workflow's log."""
+        headers = {
+            "Authorization": "Bearer token-of-lab",
+            "Accept": "text/event-stream",
+            "Last-Event-ID": last_event_id,
+        }
+        url = f"http://127.0.0.1:{self.port}/api/v1/workflows/talk.1/logs?follow=false"
+        async with aiohttp.ClientSession() as session, session.get(url, headers=headers) as response:
+            blocks = (await response.text()).split("\n\n")
+        events = [dict(line.split(": ", 1) for line in block.split("\n")) for block in blocks if "event: log" in block]
+        return [(event["id"], json.loads(event["data"])["lines"]) for event in events]
+
+    def files(self, pattern: str) -> list[Path]:
+        return list(self.daemon.state.glob(pattern))
+
+
+def token_entry(user: str) -> str:
+    digest = hashlib.sha256(f"token-of-{user}".encode()).hexdigest()
+    return f'[[token]]\nname = "{user}"\nsha256 = "{digest}"\nprojects = ["{user}"]\n'
+
+
+async def until(condition) -> None:
+    with anyio.fail_after(120):
+        while not condition():
+            await anyio.sleep(0.05)
+
+
+async def check_reads(site: Site, resume_id: str) -> None:
+    assert (await site.ffd("logs", "talk.1")).stdout_bytes == WHOLE
+    assert (await site.ffd("logs", "talk.1", "--since", "1h")).stdout_bytes == WHOLE
+    assert (await site.ffd("logs", "talk.1", "--until", "1h")).stdout_bytes == b""
+    assert (await site.ffd("logs", "talk.1", "--tail", "2")).stdout_bytes == b"line 19999 \xff\xfe\nkey ***"
+    assert [line["text"] for _, lines in await site.log_events(resume_id) for line in lines] == ["key ***"]
+    found = await site.ffd("logs", "--grep", r"^line 1999[89] ..$|^key")
+    assert found.stdout_bytes.splitlines() == [b"talk.1/t#1 | " + line for line in WHOLE.splitlines()[-3:]]
+    stopped = await site.ffd("logs", "--grep", "line", "--max-count", "2", code=7)
+    assert len(stopped.stdout_bytes.splitlines()) == 2 and "--max-count (2)" in stopped.stderr
+    assert "no matches in 0 workflows" in (await site.ffd("logs", "--grep", "line", "--until", "1h")).stderr
+    for options in ((), ("--project", "lab")):
+        assert (await site.ffd("logs", "--grep", "line", *options, user="other")).stdout_bytes == b""
+    for command in ("logs", "describe", "events"):
+        await site.ffd(command, "1", user="other", code=6)
+
+
+async def scenario(site: Site) -> None:
+    gate = site.directory / "gate"
+    task = {"command": [sys.executable, "-c", PROGRAM, str(gate)], "secrets": {"KEY": "api/key"}}
+    (site.directory / "talk.json").write_text(json.dumps({"name": "talk", "tasks": {"t": task}}))
+    await site.start()
+    await site.ffd("submit", str(site.directory / "talk.json"))
+    await until(lambda: site.files(f"blobs/logs/**/*-{len(LINES):015d}-*.gz"))
+    resume_id, _ = (await site.log_events())[-1]
+    site.daemon.kill()
+    gate.touch()
+    await site.start()
+    await site.ffd("wait", "talk.1")
+    await until(lambda: not site.files("runs/1/*.log"))
+    await check_reads(site, resume_id)
+    assert "has no archive" in (await site.ffd("ls", "--archived", code=7)).stderr
+    reads = [("events", "talk.1", "-o", "jsonl"), ("items", "talk.1/t", "-o", "json")]
+    before = [(await site.ffd(*command)).stdout for command in reads]
+    site.daemon.kill()
+    await site.start("[retention]\nsuccess_ms = 1\n[archive]\nenabled = true\n")
+    await site.daemon.says('"swept"')
+    await check_reads(site, resume_id)
+    assert [(await site.ffd(*command)).stdout for command in reads] == before
+    assert "Archived:" in (await site.ffd("describe", "talk.1")).stdout
+    assert (await site.ffd("ls", "-o", "name")).stdout == ""
+    assert (await site.ffd("ls", "--archived", "-o", "name")).stdout == "talk.1\n"
+    assert (await site.ffd("ls", "--archived", "-A", "-o", "name", user="other")).stdout == ""
+    for command in ("retry", "cancel", "suspend"):
+        assert "talk.1 is archived" in (await site.ffd(command, "talk.1", code=7)).stderr
+
+
+def test_logs_and_history_outlast_the_local_files() -> None:
+    with tempfile.TemporaryDirectory(prefix="ffd-") as directory:  # short, because it holds a socket
+        site = Site(Path(directory))
+        try:
+            anyio.run(scenario, site)
+        finally:
+            (site.directory / "gate").touch()
+            if site.daemon.process is not None and site.daemon.process.poll() is None:
+                site.daemon.stop()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ((), "specify a workflow"),
+        (("--grep", "x", "-f"), "require a workflow"),
+        (("--grep", "x", "--since", "1h", "--until", "2h"), "--since must be longer"),
+        (("wf", "--until", "1h", "--tail", "3"), "cannot be combined"),
+        (("wf", "--max-count", "3"), "only to a search"),
+    ],
+)
+def test_conflicting_options(arguments: tuple[str, ...], message: str, tmp_path: Path) -> None:
+    result = CliRunner().invoke(main, ["logs", *arguments], env={"FFD_ADDRESS": f"unix:{tmp_path}/none"})
+    assert result.exit_code == 2 and message in result.stderr
