@@ -53,6 +53,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "approve": CommandEntry(DAILY, "control:approve", "Approve or reject tasks that require manual approval."),
     "retry": CommandEntry(DAILY, "retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."),
     "set": CommandEntry(DAILY, "control:set_", "Change the priority of an unfinished workflow."),
+    "init": CommandEntry(DOCUMENTS, "init:init", "Write a workflow file for the project in this directory."),
     "code": CommandEntry(DOCUMENTS, "code:code", "Preview and restore code snapshots."),
     "schedule": CommandEntry(DAILY, "schedule:schedule", "Run workflows at recurring times."),
     "lint": CommandEntry(DOCUMENTS, "document:lint", "Check workflow files for errors."),

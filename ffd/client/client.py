@@ -180,6 +180,7 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
         labels: Mapping[str, str] | None = None,
         no_cache: bool = False,
         documents: Mapping[str, bytes] | None = None,
+        code: bool | str = False,
     ) -> SubmitResult:
         """Submit a workflow and return once the daemon has stored it durably.
 
@@ -197,6 +198,8 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
             labels: Labels to attach to the workflow.
             no_cache: If true, run every task even if it has a cached result.
             documents: The contents of the sub-workflow files, keyed by path.
+            code: True to send the directory in the workflow file's `code`, relative to `filename`, or another directory
+                to send. By default, no local file is read, and a workflow file with `code` is rejected.
 
         Returns:
             The workflow's ID, handle and project, and any warnings.
@@ -206,23 +209,24 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, L
             Refusal: If the request exceeds a limit (`limit`), you lack permission (`forbidden`), or `key` was already
                 used for a different submission (`conflict`).
         """
-        return await self.submit_one(
-            Submission(
-                source=source,
-                filename=filename,
-                format=format,
-                params=dict(params or {}),
-                params_text=dict(params_text or {}),
-                project=project,
-                priority=priority,
-                key=key,
-                base_dir=base_dir,
-                dry_run=dry_run,
-                labels=dict(labels or {}),
-                no_cache=no_cache,
-                documents=dict(documents or {}),
-            )
+        submission = Submission(
+            source=source,
+            filename=filename,
+            format=format,
+            params=dict(params or {}),
+            params_text=dict(params_text or {}),
+            project=project,
+            priority=priority,
+            key=key,
+            base_dir=base_dir,
+            dry_run=dry_run,
+            labels=dict(labels or {}),
+            no_cache=no_cache,
+            documents=dict(documents or {}),
         )
+        if code:
+            submission, _ = await with_snapshot(self, submission, "" if code is True else code)
+        return await self.submit_one(submission)
 
     async def submit_one(self, submission: Submission) -> SubmitResult:
         """Submit a workflow like `submit`, taking the arguments from a `Submission` object."""

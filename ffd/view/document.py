@@ -26,6 +26,8 @@ def readable(value: Any) -> Any:
         return "".join(f"${{{{ {part} }}}}" if index % 2 else str(part) for index, part in enumerate(parts))
     if isinstance(value.get("env"), dict) and "kind" in value:
         value = _with_artifacts(_with_python(value))
+    if "tasks" in value and value.get("code") == {}:
+        value = {**value, "code": "."}
     value = {key: True if entry == {} and key in SWITCHES else entry for key, entry in value.items()}
     shown = {key: entry for key, entry in value.items() if entry != {} and key not in INTERNAL_FIELDS}
     return {key.rstrip("_"): readable(entry) for key, entry in shown.items()}
