@@ -53,7 +53,7 @@ def missing_snapshot_error() -> Refusal:
     return Refusal(
         "the workflow file has `code`, but the request has no code snapshot",
         field="code",
-        hint="use an up-to-date `ffd submit` or `ffd.submit`; with `Client`, call `with_snapshot` first",
+        hint="use an up-to-date `ffd submit` or `ffd.submit`; with `Client.submit`, pass code=True",
     )
 
 

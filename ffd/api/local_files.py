@@ -16,20 +16,21 @@ from ffd.core.text import some
 
 SCANNED_TASKS_COUNT = 200
 SCANNED_CHARS = 4_000  # a longer script is not examined
+TOTAL_CHARS = 20_000  # of all examined scripts
 MODULES_COUNT = 20
 # Public images that cannot contain the user's code. Any other image might.
 _BASE_IMAGE = re.compile(
     r"(docker\.io/)?(library/)?(python|ubuntu|debian|alpine|busybox|(pytorch|tensorflow|nvidia|rocm)/[\w-]+"
     r"|nvcr\.io/nvidia/[\w-]+|ghcr\.io/astral-sh/uv)([:@]|$)"
 )
-_COMMAND = r"(?:^|[;&|(])[ \t]*(?:(?:\w+=\S*|exec|time|uv run)[ \t]+)*"  # the position of a program's name
+_COMMAND = r"(?:^|[;&|(])[ \t]*(?:(?:\w+=[^\s;&|(]*|exec|time|uv run)[ \t]+)*"  # the position of a program's name
 _PATH = r"[\"']?((?:\./)?\w[\w./-]*\.(?:py|sh|R|jl|js))[\"']?(?=$|[\s;&|)])"
 _SCRIPT = re.compile(
     rf"{_COMMAND}(?:(?:python[\d.]*|bash|sh|Rscript|julia|node)(?: +-[uBOex]+)* +"
     rf"|(?:torchrun|deepspeed|accelerate launch)(?: +[^\s;&|]+){{0,20}}? +|(?=\./)){_PATH}",
     re.MULTILINE,
 )
-_MODULE = re.compile(rf"{_COMMAND}(?:python[\d.]*|torchrun)(?: +-\S+){{0,20}}? +-m +(\w+)", re.MULTILINE)
+_MODULE = re.compile(rf"{_COMMAND}(?:python[\d.]*|torchrun)(?: +-[^\s;&|]+){{0,20}}? +-m +(\w+)", re.MULTILINE)
 _GETS_FILES = re.compile(r"\b(?:cd|pushd|git|curl|wget|tar|unzip|cp|mv|ln|rsync|scp|tee|aws|gsutil|gcloud|rclone)\s|<<")
 
 
@@ -48,11 +49,15 @@ class LocalFiles(NamedTuple):
 def local_files(spec: Spec, runs_images: bool) -> LocalFiles:
     scripts: dict[str, str] = {}  # path -> the first task that runs it
     modules: dict[str, None] = {}
+    left_chars = TOTAL_CHARS
     for task in spec.tasks[:SCANNED_TASKS_COUNT]:
         text = task.script or " ".join(word if isinstance(word, str) else "$" for word in task.argv)
         if not task.function and not any(hint in text for hint in (".", "-m")):
             continue
-        if len(text) > SCANNED_CHARS or _may_have_files(task, text, runs_images):
+        if len(text) > min(SCANNED_CHARS, left_chars):
+            continue
+        left_chars -= len(text)
+        if _may_have_files(task, text, runs_images):
             continue
         own = {posixpath.normpath(path) for path in task.files}
         for path in _SCRIPT.findall(text):

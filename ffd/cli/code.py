@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
+import tempfile
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -19,8 +21,10 @@ from ffd.view import terminal
 if TYPE_CHECKING:
     from ffd.client.client import Client
     from ffd.protocol.shapes import CodeRequest
+    from ffd.sdk.blob_client import BlobClient
 
 FAULTS_COUNT = 20
+LOCKS = ".ffd/locks"  # left out of snapshots, so the restored directory has the same digest as the original
 
 
 @click.group()
@@ -105,7 +109,7 @@ def code_field(source: Source) -> CodeRequest:
 @click.argument("directory", metavar="DIR")
 @pass_session
 def get(session: Session, target: refs.Target, directory: str) -> None:
-    """Restore a workflow's code and its workflow file into DIR, which must be new or empty."""
+    """Restore a workflow's code, its workflow file and its Python lock files into DIR, which must be new or empty."""
     from ffd.client.code_client import blob_client
     from ffd.sdk.code_archive import Archive
 
@@ -114,20 +118,42 @@ def get(session: Session, target: refs.Target, directory: str) -> None:
     if os.path.lexists(directory) and (not os.path.isdir(directory) or os.listdir(directory)):
         raise Refusal(f"{directory} already exists and is not empty", code="conflict", hint="name a new directory")
 
-    async def work(client: Client) -> tuple[str, bytes]:
+    async def work(client: Client) -> tuple[str, bytes, dict[str, bytes]]:
         page = await client.get(target.workflow)
         if not page.code:
             hint = "only a workflow that was submitted with `code` or --code has one"
             raise Refusal(f"{page.handle} has no code snapshot", code="not_found", hint=hint)
-        return page.handle, await asyncio.to_thread(blob_client(client, page.project).get, page.code)
+        blobs = blob_client(client, page.project)
+        data = await asyncio.to_thread(blobs.get, page.code)
+        return page.handle, data, await _lock_files(client, blobs, str(page.id))
 
-    handle, data = session.read(work)
+    handle, data, locks = session.read(work)
     with Archive(data) as archive:
         paths = archive.extract(directory)
         documents = [_write_new(directory, name, content) for name, content in archive.documents().items()]
     terminal.say(f"restored {counted(len(paths), 'file')} of {handle} to {directory}")
     for path in documents:
         terminal.say(f"the workflow file is {path}")
+    for task, content in locks.items():
+        terminal.say(f"the lock file of {task} is {_write_new(directory, f'{LOCKS}/{task}.txt', content)}")
+
+
+async def _lock_files(client: Client, blobs: BlobClient, ref: str) -> dict[str, bytes]:
+    """Download the lock file of each Python environment that the workflow has resolved, by the resolver's name."""
+    from ffd.core.spec import PYTHON_REQUEST
+    from ffd.sdk.blobs import download, parse_uri
+
+    spec = await client.spec(ref)
+    tasks = (*spec["tasks"], *spec.get("finally_tasks", ()))
+    resolvers = {task["name"] for task in tasks if PYTHON_REQUEST in task.get("env", ())}
+    locks = {}
+    with tempfile.TemporaryDirectory() as scratch:
+        for page in [page async for page in client.all_tasks(ref)] if resolvers else ():
+            if page.name in resolvers and "lock" in page.outputs:
+                path = Path(scratch, page.name)
+                await asyncio.to_thread(download, blobs, parse_uri(page.outputs["lock"]["uri"])[1], str(path))
+                locks[page.name] = path.read_bytes()
+    return locks
 
 
 def _write_new(directory: str, name: str, content: bytes) -> str:

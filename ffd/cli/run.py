@@ -97,7 +97,7 @@ def run(
 
     async def begin(client: Client) -> Follower | int:
         try:
-            result = await request.send(client, session)
+            result = await request.send(client, session, is_quiet=progress == "quiet")
         except Refusal as refusal:
             return report_rejection(refusal, request.source)
         for warning in result.warnings:

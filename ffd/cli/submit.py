@@ -42,7 +42,7 @@ class WorkflowSubmission(NamedTuple):
     no_cache: bool = False
     code_dir: str = ""
 
-    async def send(self, client: Client, session: Session) -> SubmitResult:
+    async def send(self, client: Client, session: Session, is_quiet: bool = False) -> SubmitResult:
         """Submit the workflow with its code. If the file is invalid, raise `DocumentRefusal` with its errors."""
         from msgspec.structs import replace
 
@@ -67,7 +67,7 @@ class WorkflowSubmission(NamedTuple):
                 client, Submission(source=self.source.data, **options), self.code_dir
             )
             if snapshot is not None:
-                report_snapshot(snapshot, is_uploaded=not self.dry_run)
+                report_snapshot(snapshot, is_uploaded=not self.dry_run, is_quiet=is_quiet)
                 return await client.submit_one(submission)
         result = await client.submit(self.source.data, **options)
         if not result.python_modules:
@@ -83,9 +83,10 @@ def may_have_code(source: Source) -> bool:
     return _CODE_KEY.search(source.data) is not None
 
 
-def report_snapshot(snapshot: Snapshot, is_uploaded: bool = True) -> None:
+def report_snapshot(snapshot: Snapshot, is_uploaded: bool = True, is_quiet: bool = False) -> None:
     is_known = is_uploaded and not snapshot.sent_bytes
-    terminal.say(snapshot.describe() + ("; already uploaded" if is_known else ""))
+    if not is_quiet:
+        terminal.say(snapshot.describe() + ("; already uploaded" if is_known else ""))
     for warning in snapshot.warnings:
         terminal.say(f"warning: {warning}")
 

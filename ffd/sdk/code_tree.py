@@ -3,7 +3,8 @@
 For each file or directory, the first rule that applies decides:
 
 1. It matches `include`: it is sent. In an included directory, git's ignore rules no longer apply.
-2. It matches `exclude` or `LEFT_OUT`, contains one of `MARKERS`, or is the workflow file: it is left out.
+2. It matches `exclude` or `LEFT_OUT`, contains one of `MARKERS`, is hidden in the user's home directory, or is the
+   workflow file: it is left out.
 3. Its directory is left out: so is it.
 4. Git ignores it: it is left out. Outside a repository, nothing is ignored.
 
@@ -103,6 +104,7 @@ class Tree:
         self._exclude, self._include = [Pattern(text) for text in exclude], [Pattern(text) for text in include]
         self._document = document
         self._links: dict[str, str] = {}
+        self._hidden_in_home = os.path.join(home_directory(), ".")
         known = _known_to_git(self.root, "") if repository_of(self.root) else None
         self.commit = "" if known is None else _commit(self.root)
         pending: list[tuple[str, set[str] | None, str]] = [("", known, "")]
@@ -177,6 +179,8 @@ class Tree:
                 return f"matches {pattern.text} in `code.exclude`"
         if _LEFT_OUT.match(entry.name):
             return next(reason for glob, reason in LEFT_OUT.items() if fnmatch.fnmatchcase(entry.name, glob))
+        if entry.path.startswith(self._hidden_in_home):
+            return "hidden in your home directory, and may contain secrets"
         for marker, reason in MARKERS.items() if is_directory else ():
             if os.path.exists(os.path.join(entry.path, marker)):
                 return reason
@@ -242,6 +246,10 @@ def read_error(root: str, error: OSError) -> Refusal:
     path = os.path.relpath(error.filename, root) if error.filename else root
     hint = "make it readable, or add it to `code.exclude`"
     return Refusal(f"cannot read {path} for the code snapshot of {root}: {error.strerror}", field="code", hint=hint)
+
+
+def home_directory() -> str:
+    return os.path.realpath(os.path.expanduser("~"))
 
 
 def is_inside(path: str, directory: str) -> bool:

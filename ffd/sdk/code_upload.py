@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd.errors import Refusal
 from ffd.sdk.code_archive import ARCHIVE_BYTES, PENDING, ArchiveTooLarge, pack
-from ffd.sdk.code_tree import Tree, is_inside, read_error, repository_of, size_text, too_large_error
+from ffd.sdk.code_tree import Tree, home_directory, is_inside, read_error, repository_of, size_text, too_large_error
 from ffd.sdk.lines import notice
 
 if TYPE_CHECKING:
@@ -100,7 +100,8 @@ def select_tree(code: Mapping[str, Any], filename: str, directory: str = "") -> 
     is_in_file = _is_file(filename) or _is_file(filename.rpartition(":")[0])  # a Python workflow is FILE:FUNCTION
     base = os.path.realpath(os.path.dirname(filename) if is_in_file else "")
     root = os.path.realpath(directory or os.path.join(base, code["path"]))
-    boundary = repository_of(base) or base
+    repository = repository_of(base)
+    boundary = base if repository in ("", home_directory()) else repository  # home may be a repository of settings
     if not directory and not is_inside(root, boundary):
         raise Refusal(
             f"`code` names {root}, which is outside the workflow file's repository or directory, {boundary}",

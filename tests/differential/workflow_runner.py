@@ -24,6 +24,7 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 from random_workflows import MAIN_FILE, Project
 
 from ffd.client import Client
+from ffd.client.code_client import with_snapshot
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Submission
 
@@ -56,8 +57,8 @@ class Runner:
         self.client = client
         self._tenants: dict[Path, str] = {}
 
-    def submit(self, project: Project, directory: Path, *, no_cache: bool = False) -> str:
-        """Write the project to `directory` and submit it from there.
+    def submit(self, project: Project, directory: Path, *, no_cache: bool = False, as_snapshot: bool = False) -> str:
+        """Write the project to `directory` and submit it from there, or send it as a code snapshot.
 
         Each directory has its own tenant, so runs in different directories never share cached results.
         """
@@ -65,6 +66,8 @@ class Runner:
         submission = _submission(
             project, directory, params=project.given, base_dir=str(directory), project=tenant, no_cache=no_cache
         )
+        if as_snapshot:
+            submission, _ = self.portal.call(with_snapshot, self.client, submission, str(directory))
         return str(self.portal.call(self.client.submit_one, submission).workflow)
 
     def run(self, project: Project, directory: Path, *, no_cache: bool = False) -> Results:

@@ -142,11 +142,15 @@ def test_any_workflow_can_send_a_directory(project: Path, capsys: pytest.Capture
 def test_bad_snapshots_are_refused(daemon: tuple[str, str], project: Path) -> None:
     blobs, source = BlobClient(*daemon, "a"), b"tasks: {t: {run: a, cache: {files: [train.sh]}}}"
     good = blobs.put(pack(str(project), FILES))
+    (project / "small").mkdir()
+    shutil.copy(project / "train.sh", project / "small")
     (project / "data.bin").write_bytes(bytes(100_000))
 
     async def scenario() -> None:
         async with await Client.connect(daemon[0], token=daemon[1], project="a") as client:
             await client.submit_one(Submission(source=source, code=good, dry_run=True))
+            handle = (await client.submit(source, code=str(project / "small"))).handle
+            assert (await client.get(handle)).code
             for fields, message in (
                 ({"code": good, "project": "b"}, "project b does not have the code snapshot"),
                 ({"code": "0" * 64}, "does not have the code snapshot"),
@@ -178,3 +182,16 @@ def test_without_a_daemon(project: Path, tmp_path: Path) -> None:
     (project / "train.sh").write_text(FILES["train.sh"])
     preview = command("retry", "w", "--with", "project/w.yaml", "--dry-run")
     assert "keeps results or checkpoints of features" in preview.stdout, preview.stderr
+
+
+@pytest.mark.slow
+def test_from_init_to_the_restored_lock_file(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (project / "requirements.txt").write_text("# no packages, so that no index is needed\n")
+    (project / "train.py").write_text("import sys; print(sys.prefix != sys.base_prefix)")
+    monkeypatch.chdir(project)
+    cli("init")
+    cli("run", "workflow.yaml")
+    assert cli("logs", "project/main").stdout.endswith("True\n")
+    assert "code: ." in cli("describe", "project", "--document").stdout
+    assert "the lock file of python_env is ../again/.ffd/locks/" in cli("code", "get", "project", "../again").stderr
+    assert (project / "../again/.ffd/locks/python_env.txt").is_file()

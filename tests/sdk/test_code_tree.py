@@ -164,3 +164,12 @@ def test_only_modules_that_exist_here_cause_a_warning(tmp_path: Path) -> None:
     write(tmp_path, "w.yaml", "src/digits/__init__.py", "torch/weights.bin")
     (warning,) = local_module_warnings(["digits", "torch", "pytest"], str(tmp_path / "w.yaml"))
     assert "module digits, but" in warning and "`code: .`" in warning
+
+
+def test_home_directory_is_not_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    write(tmp_path, ".settings/key", "project/w.yaml", "project/.python-version")
+    assert sorted(Tree(str(tmp_path)).files) == ["project/.python-version", "project/w.yaml"]
+    repository(tmp_path)
+    with pytest.raises(Refusal, match="outside"):
+        select_tree({"path": ".."}, str(tmp_path / "project/w.yaml"))

@@ -21,6 +21,7 @@ from ffd.core.workflow.same_work import Inputs, has_same_checkpoint_path, has_sa
 from ffd.core.workflow.spec_diff import SpecDiff, diff_spec
 
 LISTED_COUNT = 10  # maximum number of task names in one warning
+SAME_CODE_WARNING = "the retry runs the code as it was submitted; to send your edits, use --with FILE"
 
 
 class RetryReview(msgspec.Struct, frozen=True):
@@ -83,7 +84,8 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
         tuple(weakened_gates(live.dag, diff.dag)) if command.mended else (),
         older_code=kept_from_older_code(live, diff.dag, reset, is_new_code),
     )
-    return replace(review, warnings=tuple(_warnings(live, review, reasked, old, new)))
+    reminder = (SAME_CODE_WARNING,) if row.code and command.mended is None else ()
+    return replace(review, warnings=(*_warnings(live, review, reasked, old, new), *reminder))
 
 
 def _can_resume(task: LiveTask, old: Inputs, new: Inputs) -> bool:

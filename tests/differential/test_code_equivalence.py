@@ -1,0 +1,26 @@
+"""After any edits, a cached run from a code snapshot gives the same outputs as an uncached run in the directory."""
+
+from random import Random
+
+import pytest
+from random_workflows import EDIT_KINDS, Options, random_project
+
+ROUNDS = 2
+SEEDS = [pytest.param(seed, marks=() if seed == 1 else pytest.mark.slow) for seed in range(40)]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_cached_run_from_a_snapshot_equals_a_run_in_the_directory(runner, tmp_path, seed):
+    rng = Random(seed)
+    project = random_project(rng, Options(places=("run_dir",), sdk=0, steps=(3, 4)))
+    runner.results(runner.submit(project, tmp_path / "sent", as_snapshot=True))
+    for _ in range(ROUNDS):
+        project.edit(rng, EDIT_KINDS)
+        project.edit(rng, ["source"])
+        sent = runner.submit(project, tmp_path / "sent", as_snapshot=True)
+        for name in project.sources:  # later edits must not reach the tasks
+            (tmp_path / "sent" / name).write_text("exit 1\n")
+        expected = runner.run(project, tmp_path / "direct", no_cache=True)
+        assert expected.state == "succeeded", expected.causes
+        actual = runner.results(sent)
+        assert actual.tasks == expected.tasks, actual.causes
