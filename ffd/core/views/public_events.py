@@ -53,7 +53,10 @@ def public_event(
     if form is None:
         return None
     subject = ev.subject_of(event)
-    values = {name: read(event) for name, read in form.data.items()}
+    data = {}
+    for name, read in form.data.items():  # a plain loop is faster here, and event export converts every event
+        if (value := read(event)) is not None:
+            data[name] = value
     return PublicEvent(
         version=VERSION,
         id=f"{number}.{index}",
@@ -66,7 +69,7 @@ def public_event(
         item=subject.item if subject.item >= 0 else None,
         attempt=subject.attempt,
         text=event_text(event),
-        data={name: value for name, value in values.items() if value is not None},
+        data=data,
     )
 
 
