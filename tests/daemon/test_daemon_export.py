@@ -118,6 +118,7 @@ async def survive_faults(seed):
     brokers["bus"].after_batch = restart_sometimes
     for _ in range(4):
         async with daemon_of(world, **brokers) as daemon:
+            await anyio.sleep(0.001)  # a new sink exists once its first cursor is stored
             for _ in range(random.randrange(5)):
                 await submit(daemon, lasting("a", f"{random.randrange(1, 9)}s"), task("b", "a"), failing("c"))
                 await anyio.sleep(random.random() * 5)

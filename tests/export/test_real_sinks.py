@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import signal
 import subprocess
 from collections import defaultdict
 from contextlib import ExitStack, suppress
@@ -14,6 +16,7 @@ import pytest
 from destinations import BACKENDS, PASSWORD, backend_of
 from harness import RealDaemon
 
+from ffd.daemon.export.feed import CLOSE_TIMEOUT_S
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.event_sink import SinkContext
 from ffd.testing.conformance import sink as suite
@@ -106,6 +109,43 @@ def test_redis_tells_loss_from_trimming(backends):
             with pytest.raises(Unavailable, match="position changed"):
                 await sink.send(suite.MESSAGES[2:])
             assert (await sink.last_key(), await backend.events()) == ("", [])
+
+    anyio.run(run)
+
+
+@pytest.mark.server
+def test_nats_does_not_fall_back_to_plain_text(tmp_path):
+    with backend_of("nats", tmp_path) as backend:
+        anyio.run(backend.reset)
+        with pytest.raises(Exception, match=r"(?i)secure|tls|ssl"):
+            anyio.run(lambda: send(backend, suite.MESSAGES, url=backend.settings.url.replace("nats:", "tls:")))
+        assert anyio.run(backend.events) == []
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("kind", ["kafka", "nats", "redis", "webhook"])
+def test_a_sink_whose_server_hangs_can_be_abandoned_without_leaving_tasks(backends, kind):
+    backend = backends(kind)
+
+    async def run():
+        await backend.reset()
+        tasks = asyncio.all_tasks()
+        sink = backend.sink_type(backend.settings, SinkContext(suite.SOURCE, None))
+        await sink.connect()
+        await sink.send(suite.MESSAGES[:1])
+        backend.server._process.send_signal(signal.SIGSTOP)
+        try:
+            with anyio.move_on_after(0.3) as sending:
+                await sink.send(suite.MESSAGES[1:])
+            with anyio.move_on_after(CLOSE_TIMEOUT_S):
+                await sink.close()
+            if left := asyncio.all_tasks() - tasks:
+                _, left = await asyncio.wait(left, timeout=5)
+            assert sending.cancelled_caught and not left
+        finally:
+            backend.server._process.send_signal(signal.SIGCONT)
+        await send(backend, suite.MESSAGES)
+        await suite._expect(backend, suite.MESSAGES)
 
     anyio.run(run)
 

@@ -1,4 +1,4 @@
-"""Export events to a Redis or Valkey stream.
+"""Export events to a Redis stream.
 
 Redis can lose acknowledged writes, so the key of the last message is kept in Redis too. One script writes it together
 with the entries, and both are therefore lost or kept together. Entries get automatic IDs, so a stream can take replays,
