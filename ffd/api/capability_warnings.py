@@ -9,8 +9,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ffd.core.document import has_file_artifacts
+from ffd.core.document.cache import RUN_DIR, mentions
 from ffd.core.expr import references
-from ffd.core.spec import WHOLE_MILLIS, Spec, Task, Template, Text
+from ffd.core.spec import SCHEME, WHOLE_MILLIS, Spec, Task, Template, Text
 from ffd.plugins.ports import Capabilities
 
 
@@ -95,6 +96,21 @@ CAPABILITY_CHECKS = (
         lambda capabilities: capabilities.spans_mpi,
         "gangs with `launcher: mpi` will fail: this daemon supports MPI only on a single node",
     ),
+    CapabilityCheck(
+        lambda task: mentions(task, RUN_DIR),
+        lambda capabilities: capabilities.has_run_dir,
+        "$FFD_RUN_DIR is not set, because this daemon's tasks share no directory: pass files with `store: true` and "
+        "`inputs`, or ask the operator to set kubernetes.run_claim",
+    ),
+    CapabilityCheck(
+        lambda task: (
+            task.checkpoint is not None
+            and not (task.checkpoint.path and (task.volumes or _may_be_remote(task.checkpoint.path)))
+        ),
+        lambda capabilities: capabilities.keeps_checkpoints,
+        "the files in $FFD_CHECKPOINT_DIR are deleted with the pod, so the next attempt cannot resume from them: set "
+        "`checkpoint.path` to a directory on a volume, or ask the operator to set kubernetes.checkpoint_claim",
+    ),
 )
 RESOLVED_BY_CODE = frozenset(check.warning for check in CAPABILITY_CHECKS if check.unless_code)
 
@@ -119,6 +135,10 @@ def shared_files_warnings(spec: Spec) -> tuple[str, ...]:
         for name, content in task.files.items()
         if _varies(content) and not _varies(task.file_names.get(name, name))
     )[:1]
+
+
+def _may_be_remote(path: Text) -> bool:
+    return SCHEME.match(path) is not None if isinstance(path, str) else not path.parts[0] or "://" in path.parts[0]
 
 
 def _varies(text: Text) -> bool:

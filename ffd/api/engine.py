@@ -69,6 +69,10 @@ class ProjectBlobs(Protocol):
         """
         ...
 
+    async def require_content(self, project: str, digest: str) -> None:
+        """Call `require` for a stored file or directory, and for each of its chunks."""
+        ...
+
     async def read(self, project: str, digest: str) -> bytes:
         """Return a blob's verified content."""
         ...

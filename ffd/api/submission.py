@@ -28,6 +28,7 @@ from ffd.api.capability_warnings import RESOLVED_BY_CODE, capability_warnings, s
 from ffd.api.code_snapshots import SnapshotReader, check_code_fields, code_request, missing_snapshot_error
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.api.local_files import LocalFiles, local_files
+from ffd.api.staging_checks import StagingNeeds, check_staging, staging_needs
 from ffd.core.commands import Accepted, Submit
 from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params
 from ffd.core.document.cache import ADD_CODE_HINT
@@ -71,6 +72,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     shared_dir_warnings: tuple[str, ...]  # apply only if tasks run in the submit directory
     local_files: LocalFiles  # applies only if tasks have neither the submit directory nor a snapshot
     has_python: bool  # whether a task has a Python environment
+    staging: StagingNeeds
     row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
 
 
@@ -123,6 +125,7 @@ class Submitter:
         if compiled.asked.secrets:
             warnings += tuple(await access.engine.secret_warnings(sorted(compiled.asked.secrets)))
         warnings += number_warnings(compiled.spec, submission.params_text)
+        warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
         digests: dict[str, str] = {}
         modules: tuple[str, ...] = ()
         if compiled.has_python and (submission.code not in ("", PENDING_CODE) or not has_code):
@@ -189,6 +192,7 @@ class Submitter:
         if compiled.has_python:
             compiled = await self._with_python_files(access, compiled, owner, code)
         digests = await self._snapshots.digests(access.engine, owner, code, compiled.cache_files) if code else {}
+        warnings += await check_staging(access.engine, self._capabilities, compiled.staging, owner, params, bool(code))
         return Change(compiled.spec, params, warnings, code, commit, digests)
 
     async def _with_python_files(self, access: Access, compiled: _Compiled, project: str, code: str) -> _Compiled:
@@ -464,6 +468,7 @@ def _compile(
         shared_files_warnings(spec),
         local_files(spec, capabilities.runs_images),
         any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
+        staging_needs(spec, capabilities),
         row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
     )
 

@@ -198,7 +198,7 @@ class LeaderTerm:
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
         self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
-        self._artifact_checker = ArtifactChecker(runtime, self.inbox)
+        self._artifact_checker = ArtifactChecker(runtime, self.inbox, self.blobs.require_content)
         self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
         self.controller = Controller(
             parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch, self._refresh_demand

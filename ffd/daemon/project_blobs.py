@@ -107,19 +107,27 @@ class StoredProjectBlobs:
             await self._store.put(blob.key(), _verified(data, digest, size))
 
     async def mark_manifest(self, project: str, digest: str) -> None:
+        async with self._using(project, digest) as blob:
+            await self._require_chunks(blob)
+            await self._store.put(blob.key(MANIFESTS), b"")
+
+    async def require_content(self, project: str, digest: str) -> None:
+        await self.require(project, digest)
+        if await self._store.head(BlobId(project, digest).key(MANIFESTS)) is not None:
+            await self._require_chunks(BlobId(project, digest))
+
+    async def _require_chunks(self, manifest: BlobId) -> None:
         async def require_all(pending: list[str]) -> None:
             while pending:
-                await self.require(project, pending.pop())
+                await self.require(manifest.project, pending.pop())
 
-        async with self._using(project, digest) as blob:
-            chunks = await self.chunks_of(blob)
-            try:
-                async with anyio.create_task_group() as group:
-                    for _ in range(min(CHECKS_COUNT, len(chunks))):
-                        group.start_soon(require_all, chunks)
-            except BaseExceptionGroup as raised:
-                raise only_error(raised) from None
-            await self._store.put(blob.key(MANIFESTS), b"")
+        chunks = await self.chunks_of(manifest)
+        try:
+            async with anyio.create_task_group() as group:
+                for _ in range(min(CHECKS_COUNT, len(chunks))):
+                    group.start_soon(require_all, chunks)
+        except BaseExceptionGroup as raised:
+            raise only_error(raised) from None
 
     async def chunks_of(self, manifest: BlobId) -> list[str]:
         """Return the distinct digests that a manifest lists."""

@@ -26,6 +26,7 @@ import msgspec
 
 from ffd.core.cache.item_identity import ItemIdentity, identity_values, item_identity
 from ffd.core.document.cache import RUN_DIR, mentions
+from ffd.core.document.staging import uses_s3
 from ffd.core.expr import ExprError
 from ffd.core.spec import WHOLE_SNAPSHOT, Task
 from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
@@ -137,6 +138,8 @@ def item_cache_key(
             rendered: Any = [values.string(text) for text in spec.cache.key]
         else:
             rendered = render_task(live, task, item, shared)
+            if task.vertex.is_staged and uses_s3(rendered[2]):
+                return ""  # an object can change while its URI stays the same
         identity = fingerprint.identity if fingerprint.names_item else "index"
         item_values = identity_values(spec, identity, item, values.binding()) if spec.is_fanout else None
         encoded = encode((rendered, item_values))

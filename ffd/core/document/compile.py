@@ -181,6 +181,7 @@ class _Compiler:
             self.faults.add(("tasks",), "expected at least one task, got an empty map")
         storage = None if raw.storage is UNSET else read_volume(raw.storage, ("storage",), self.faults)
         reader = TaskReader(self.faults, self.limits, known, storage)
+        reader.has_code = raw.code is not UNSET
         tasks = self._read_tasks(raw.tasks, ("tasks",), reader)
         final_tasks = self._read_tasks(finals, self._final_path(raw), reader)
         reader.check_failures(raw.tasks, ("tasks",))

@@ -119,6 +119,7 @@ class RawArtifact(Raw, frozen=True, gc=False):
     path: str | UnsetType = UNSET
     uri: str | UnsetType = UNSET
     store: bool | UnsetType = UNSET
+    to: str | UnsetType = UNSET
 
 
 class RawPython(Raw, frozen=True, gc=False):

@@ -69,6 +69,7 @@ class TaskReader:
         self.known = known
         self.texts = TextReader(faults, limits)
         self.edges_count = 0
+        self.has_code = False  # Whether the workflow file has `code`.
         self._storage = storage
         self._volumes = () if storage is None else (storage,)  # Shared by tasks without `volumes`.
         self._resources = ResourceReader(faults, limits)
@@ -95,8 +96,9 @@ class TaskReader:
         cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
         if foreach is not None or matrix:
             self._check_fanout(foreach, matrix, path)
-            if raw.artifacts is not UNSET and raw.inputs is UNSET:
-                warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts)
+            if raw.artifacts is not UNSET:
+                is_private = self.has_code or raw.inputs is not UNSET
+                warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts, is_private)
         elif raw.max_parallel is not UNSET:
             self._warn_max_parallel((*path, "max_parallel"))
         is_plain = raw.resources is UNSET and raw.gang is UNSET

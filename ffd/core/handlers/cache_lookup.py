@@ -3,7 +3,7 @@
     ready ──► cache hit ───► the item succeeds immediately with the cached outputs
           └─► cache miss ──► the item is queued, and its result is cached if it succeeds
 
-A hit with file artifacts first waits for the daemon to verify them, and becomes a miss if one has changed.
+A hit with file or stored artifacts first waits for the daemon to verify them, and becomes a miss if one has changed.
 
 The lookup happens before an item enters the queue or waits for a `max_parallel` slot. Each step looks up a limited
 batch of items (see `core.queue.deferred_work`). The cache key and the cache itself are in `core.cache`.
@@ -22,7 +22,7 @@ from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Origin, Result
 from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.reports import ArtifactsChecked
-from ffd.core.spec import Task
+from ffd.core.spec import S3_SCHEME, SCHEME, STORE, STORED_SCHEME, Task
 from ffd.core.workflow.input_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.same_work import EDITED_FILES_WARNING
@@ -57,7 +57,7 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
         result = None if live.is_aborted(name) else _cached_result(work, live, task, number)
         if result is None:
             misses.append(number)
-        elif artifacts := file_artifacts(task.vertex.spec, result.outputs):
+        elif artifacts := file_artifacts(task.vertex.spec, result.outputs, with_stored=True):
             live.artifact_checks[name, number] = result
             checks.append((number, tuple(artifacts)))
         else:
@@ -102,6 +102,8 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
         entry = _find(work, live, fingerprint.legacy, spec.name, number)
         if entry is not None and fingerprint.identity != "expressions" and entry[0].origin.item != number:
             return None  # several items shared this key, and another one stored the result
+    if entry is not None and not _fits_locations(spec, entry[0], live.row.project):
+        return None
     if entry is None or not _fits_outputs(spec, entry[0]):
         return None
     result, size_bytes = entry
@@ -127,6 +129,21 @@ def _fits_outputs(spec: Task, result: Result) -> bool:
         name in outputs and type(outputs[name]) in ((dict,) if spec.is_artifact(name) else OUTPUT_TYPES[kind])
         for name, kind in spec.outputs.items()
     ) and (bool(warnings) or outputs.keys() <= spec.outputs.keys())  # an undeclared output comes with a warning
+
+
+def _fits_locations(spec: Task, result: Result, project: str) -> bool:
+    """Return whether a result's artifacts are where the task keeps them now: at a path, in the blob store or in S3."""
+    for name, value in result.outputs.items() if spec.env else ():
+        uri = str(value.get("uri")) if isinstance(value, dict) else ""
+        if spec.is_stored_artifact(name):
+            fits = uri.rpartition("/")[0] == f"{STORED_SCHEME}{project}"
+        elif f"{STORE}{name}" in spec.env:
+            fits = uri.startswith(S3_SCHEME)
+        else:  # only an artifact that was copied has both a scheme and a size
+            fits = not (spec.is_artifact(name) and SCHEME.match(uri) and "size" in value)
+        if not fits:
+            return False
+    return True
 
 
 def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
