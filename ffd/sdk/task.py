@@ -28,6 +28,7 @@ from ffd.sdk.context import read_env
 from ffd.sdk.lines import format_line
 from ffd.sdk.masking import hide_secrets, restore_secrets
 from ffd.sdk.session import Inputs, current_session
+from ffd.sdk.stored_input import with_stored_inputs
 from ffd.sdk.values import check_name, check_progress, encode_object, encode_output
 
 
@@ -107,6 +108,9 @@ def get_input(reference: str) -> Any:
 
     The upstream task must be a dependency of this task and must have succeeded. If it is a fan-out, the result is a
     list with one value per item, in item order.
+
+    An artifact is a dict with `uri`, `size` and `sha256`. Pass a stored artifact to `open`, or read its `"path"`, to
+    download it.
 
     Args:
         reference: The task name and output name, separated by a dot, e.g. `"tokenize.rows"`.
@@ -299,7 +303,7 @@ def pick_input(inputs: Inputs, reference: str) -> Any:
             field="reference",
             hint="the upstream task must declare the output under `outputs` and set its value",
         )
-    return copy.deepcopy(inputs.outputs[task][name])
+    return with_stored_inputs(copy.deepcopy(inputs.outputs[task][name]))
 
 
 def _suggest_name(name: str, known: list[str]) -> str:

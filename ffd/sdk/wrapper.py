@@ -29,6 +29,7 @@ from ffd.sdk.wrapper_store import ARTIFACT, is_inside, locate_artifacts, store_a
 # The program receives these signals too, because they are sent to the process group. It decides whether to exit.
 GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
 MESSAGE_CHARS = 900  # a pod's outputs must fit in 4 KiB
+INLINE_OUTPUT_BYTES = 512  # containers that a cluster adds to the pod reduce the limit, so larger outputs are sent
 MAX_OUTPUT_BYTES = 16 << 20  # the end of $FFD_OUTPUT that is read; far above `limits.output_bytes`
 
 
@@ -116,7 +117,7 @@ def _run(program: str, command: Sequence[str], env: dict[str, str], forwards_sto
     for number in GROUP_SIGNALS:
         signal.signal(number, on_signal)
     try:
-        pid = os.posix_spawn(program, command, env, setsigdef=(signal.SIGPIPE, signal.SIGXFSZ))
+        pid = os.posix_spawn(program, list(command), env, setsigdef=(signal.SIGPIPE, signal.SIGXFSZ))
     except OSError as error:
         hint = "; check that a script starts with a line such as #!/bin/sh, and that this interpreter exists"
         raise StagingError(f"cannot start {command[0]}: {error.strerror}{hint}") from None
@@ -165,7 +166,7 @@ def _fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
     rest = "\n".join(line for line in content.split("\n") if not line.startswith(ARTIFACT)).strip("\ufeff \n")
     if not has_succeeded or not rest:
         return artifacts
-    if len(rest.encode()) + 2 <= setup.plan["output_bytes"]:
+    if len(rest.encode()) + 2 <= min(setup.plan["output_bytes"], INLINE_OUTPUT_BYTES):
         return [rest, *artifacts]
     is_text = not rest.lstrip().startswith("{")
     try:

@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypedDict
 
 from ffd.errors import FfdError
+from ffd.sdk import wrapper_s3
 from ffd.sdk.blobs import download, parse_uri
 from ffd.sdk.code_archive import unpack
 from ffd.sdk.errors import Superseded
@@ -70,6 +71,7 @@ class Setup:
         env: The program's environment.
         directory: The private directory, which holds the code snapshot, or "".
         copies: The signature of each file that was copied from the snapshot or an input, by absolute path.
+        s3_python: The interpreter that copies from and to S3, or "" if the task needs none.
     """
 
     def __init__(self, plan: Plan, env: dict[str, str], daemon: DaemonLink) -> None:
@@ -77,6 +79,7 @@ class Setup:
         self.env = env
         self.daemon = daemon
         self.directory = plan["directory"] and os.path.realpath(plan["directory"])
+        self.s3_python = ""
         self.copies: dict[str, tuple[int, ...]] = {}
 
     def temporary_path(self, name: str) -> str:
@@ -160,6 +163,18 @@ def enter_directory(setup: Setup) -> None:
     setup.env["PWD"] = os.getcwd()
 
 
+def prepare_s3(setup: Setup) -> None:
+    """Check the task's S3 keys and install obstore now, so that neither fails after the program has run."""
+    uris = (uri for value in setup.plan["inputs"].values() for uri in ([value] if isinstance(value, str) else value))
+    has_destinations = any(destination for _, destination in setup.plan["stored"].values())
+    if has_destinations or any(uri.startswith(wrapper_s3.S3) for uri in uris):
+        from ffd.sdk.python_setup import tool_python
+
+        with failing_as("cannot use S3"):
+            wrapper_s3.s3_config(setup.env, needs_keys=has_destinations)
+        setup.s3_python = tool_python(setup, wrapper_s3.REQUIREMENTS, wrapper_s3.PYTHON_VERSIONS)
+
+
 def fetch_inputs(setup: Setup) -> None:
     uris: dict[str, str] = {}
     for path, value in setup.plan["inputs"].items():
@@ -174,7 +189,10 @@ def fetch_inputs(setup: Setup) -> None:
         setup.daemon.phase(f"fetching input {number} of {len(uris)}: {path}")
         with failing_as(f"cannot fetch the input {path} from {uri}", missing_cause="input"):
             _clear(setup, path)
-            download(setup.daemon.blobs, parse_uri(uri)[1], path)
+            if uri.startswith(wrapper_s3.S3):
+                wrapper_s3.copy(setup.s3_python, setup.env, uri, os.path.abspath(path), is_upload=False)
+            else:
+                download(setup.daemon.blobs, parse_uri(uri)[1], path)
             setup.copies.update(signatures(os.path.abspath(path)))
 
 
@@ -190,4 +208,4 @@ def _clear(setup: Setup, path: str) -> None:
         os.unlink(path)
 
 
-STEPS: tuple[Callable[[Setup], None], ...] = (unpack_code, provide_python, enter_directory, fetch_inputs)
+STEPS: tuple[Callable[[Setup], None], ...] = (unpack_code, provide_python, enter_directory, prepare_s3, fetch_inputs)

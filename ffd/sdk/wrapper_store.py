@@ -17,6 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
+from ffd.sdk import wrapper_s3
 from ffd.sdk.blobs import download, upload, uri_of
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_setup import Setup, StagingError, failing_as, merge, signatures
@@ -76,10 +77,18 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
                 )
             if artifact.before and artifact.before == signatures(path):
                 lines.append(f"{ARTIFACT}{name}=+old - -")
-            stored = upload(setup.daemon.blobs, path)
-            uri = uri_of(setup.daemon.blobs.project, stored.digest)
-            lines.append(f"{ARTIFACT}{name}={stored.size} {stored.sha256} {uri}")
+            lines.append(f"{ARTIFACT}{name}={_copy(setup, artifact)}")
     return lines
+
+
+def _copy(setup: Setup, artifact: Artifact) -> str:
+    """Copy an artifact to its destination, and return its size, checksum and URI."""
+    if not artifact.destination:
+        stored = upload(setup.daemon.blobs, artifact.path)
+        return f"{stored.size} {stored.sha256} {uri_of(setup.daemon.blobs.project, stored.digest)}"
+    copied = wrapper_s3.copy(setup.s3_python, setup.env, artifact.destination, artifact.path, is_upload=True)
+    bucket = artifact.destination.removeprefix(wrapper_s3.S3).partition("/")[0]
+    return f"{copied['size']} {copied['sha256']} {wrapper_s3.S3}{bucket}/{copied['key']}"
 
 
 def _upload_parts(setup: Setup, artifacts: list[Artifact]) -> dict[str, str]:

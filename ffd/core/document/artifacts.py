@@ -14,6 +14,7 @@ from msgspec import UNSET
 from ffd.core.document.diagnostics import Path, quote
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawArtifact
+from ffd.core.document.staging import read_uri
 from ffd.core.spec import ARTIFACT, SCHEME, STORE, Template, Text
 
 PATH_CHARS = 1_000  # The records of all artifacts of a pod must fit in 4 KiB.
@@ -41,22 +42,39 @@ def read_artifacts(name: str, raws: dict[str, RawArtifact], path: Path, texts: T
         message, hint = _location_error(field, value, text)
         if message:
             texts.faults.add((*artifact_path, field), message, hint=hint)
-        if raw.store is True and field == "uri":
+        if field == "uri" and (raw.store is True or raw.to is not UNSET):
             hint = "use `path` for a file or directory that the task writes"
-            texts.faults.add((*artifact_path, "store"), "an artifact with a `uri` cannot be stored", hint=hint)
+            texts.faults.add(artifact_path, "an artifact with a `uri` cannot have `store` or `to`", hint=hint)
+        elif raw.store is True and raw.to is not UNSET:
+            hint = "use `store: true` for ffd's blob store, or `to` for your own bucket"
+            texts.faults.add(artifact_path, "expected either `store` or `to`, got both", hint=hint)
+        elif raw.to is not UNSET:
+            destination = read_uri(name, raw.to, (*artifact_path, "to"), texts, is_destination=True)
+            locations[f"{STORE}{artifact}"] = destination
         elif raw.store is True:
             locations[f"{STORE}{artifact}"] = ""
     return locations
 
 
-def warn_of_shared_path(places: dict[str, Text], workdir: Text, path: Path, texts: TextReader) -> None:
+def warn_of_shared_path(
+    places: dict[str, Text], workdir: Text, path: Path, texts: TextReader, is_private: bool = False
+) -> None:
     """Warn if all instances of a fan-out task write an artifact to the same path and would overwrite each other.
 
     `places` is the result of `read_artifacts`, which maps environment variables to artifact paths and URIs.
+    `is_private` says whether each item has its own working directory.
     """
     for variable, location in places.items():
         name = variable.removeprefix(ARTIFACT)
-        if variable.startswith(STORE) or f"{STORE}{name}" in places:  # With `code`, each item has its own directory.
+        if variable.startswith(STORE):
+            if location and isinstance(location, str):
+                message = f"all items of this fan-out task copy to the same URI, {quote(location)}"
+                hint = "make the URI unique to each item, e.g. s3://bucket/model-${{ item }}.bin"
+                texts.faults.add((*path, variable.removeprefix(STORE), "to"), message, hint=hint)
+            continue
+        start = location if isinstance(location, str) else "/"
+        is_relative = not start.startswith(("/", "$")) and isinstance(workdir, str) and not workdir.startswith("/")
+        if is_relative and (is_private or f"{STORE}{name}" in places):  # `--code` or a pod may keep the items apart
             continue
         is_fixed = (
             isinstance(location, str) and "$" not in location.replace("$FFD_RUN_DIR", "") and not SCHEME.match(location)

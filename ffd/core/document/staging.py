@@ -20,7 +20,7 @@ from ffd.core.document.diagnostics import Diagnostics, Path, quote
 from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawTask
 from ffd.core.document.scalars import is_file_path
-from ffd.core.spec import INPUT, S3_SCHEME, STORED_SCHEME, Task, Template, Text
+from ffd.core.spec import INPUT, S3_SCHEME, STORE, STORED_SCHEME, Task, Template, Text
 
 MAX_INPUTS: Final = 1_000
 PATH_CHARS: Final = 1_000
@@ -89,15 +89,28 @@ def uri_error(uri: str, *, is_destination: bool = False, project: str = "") -> s
     return ""
 
 
+def uses_s3(env: Mapping[str, Text]) -> bool:
+    """Return whether a task's `env` has an input from S3 or an artifact with `to`. Expressions may hide an input."""
+    texts = ((name, text.parts[0] if isinstance(text, Template) else text) for name, text in env.items())
+    return any(
+        (name.startswith(INPUT) and S3_SCHEME in start) or (name.startswith(STORE) and env[name] != "")
+        for name, start in texts
+    )
+
+
 # ------------------------------------------------------------------------------------------------------------- checks
 
 
 def check_staging(main: Sequence[Task], final: Sequence[Task], final_path: Path, faults: Diagnostics) -> None:
-    """Report stored artifacts that are used as paths, and artifacts that are used as inputs but are not stored."""
+    """Report stored artifacts that are used as paths, inputs that are not stored, and caching that has no effect."""
     if not any(task.is_staged for task in (*main, *final)):
         return
     known = {task.name: task for task in (*main, *final)}
     for task, path in (*((task, ("tasks",)) for task in main), *((task, final_path) for task in final)):
+        if task.cache is not None and not task.cache.key and uses_s3(task.env):
+            message = "`cache` has no effect because the task copies from or to S3, where objects can change"
+            hint = "set `cache.key` to the values that determine the result, such as the version of the data"
+            faults.add((*path, task.name), message, hint=hint, key=True, warning=True)
         inputs = {key.removeprefix(INPUT): text for key, text in task.env.items() if key.startswith(INPUT)}
         for target, text in inputs.items():
             source = text.parts[1] if isinstance(text, Template) and not text.parts[0] else ""

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from ffd.core.document.cache import has_file_artifacts, sources
 from ffd.core.effects import Artifact
 from ffd.core.expr import references
-from ffd.core.spec import Task, Template
+from ffd.core.spec import STORE, STORED_SCHEME, Task, Template
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.path_claims import UNIQUE_PATH_HINT
 
@@ -32,15 +32,15 @@ MAX_HOPS: Final = 4  # a path is still recognized after passing through the outp
 class UpstreamArtifacts:
     """The file artifacts of `producers`, indexed to find those that `task` is given."""
 
-    def __init__(self, live: LiveWorkflow, task: LiveTask, producers: Iterable[str]) -> None:
+    def __init__(self, live: LiveWorkflow, task: LiveTask, producers: Iterable[str], with_stored: bool = False) -> None:
         self.task = task
         self._by_path: dict[str, Artifact] = {}
         self._by_alias: dict[str, Artifact] = {}  # relative paths that a producer also passes on as string outputs
         for name in producers:
             producer = live.tasks[name]
-            for item in producer.items if has_file_artifacts(producer.vertex.spec) else ():
+            for item in producer.items if with_stored or has_file_artifacts(producer.vertex.spec) else ():
                 outputs = item.outputs or {}
-                for artifact in file_artifacts(producer.vertex.spec, outputs):
+                for artifact in file_artifacts(producer.vertex.spec, outputs, with_stored):
                     self._by_path.setdefault(artifact.path, artifact)
                     for value in outputs.values():
                         if isinstance(value, str) and artifact.path.endswith(f"/{value.removeprefix('./')}"):
@@ -94,7 +94,10 @@ def producers_of_lost_inputs(live: LiveWorkflow, name: str) -> list[str]:
     if not messages:
         return []
     producers = (*_referenced_tasks(live, task.vertex.spec), *(need.task for need in task.vertex.spec.needs))
-    return [artifact.task for artifact in UpstreamArtifacts(live, task, producers).named_in(messages)]
+    lost = UpstreamArtifacts(live, task, producers).named_in(messages)
+    if any(STORED_SCHEME in message for message in messages):
+        lost += UpstreamArtifacts(live, task, producers, with_stored=True).named_in(messages)
+    return list(dict.fromkeys(artifact.task for artifact in lost))
 
 
 def duplicate_path_error(live: LiveWorkflow, task: LiveTask) -> str:
@@ -103,6 +106,8 @@ def duplicate_path_error(live: LiveWorkflow, task: LiveTask) -> str:
     Attempts that run at the same time are kept apart by `path_claims`. This finds those that ran one after the other.
     """
     spec = task.vertex.spec
+    if spec.outputs and task.vertex.is_staged and (message := _duplicate_destination_error(live, spec)):
+        return message
     if not spec.outputs or not has_file_artifacts(spec):
         return ""
     owners: dict[str, str] = {}
@@ -114,6 +119,19 @@ def duplicate_path_error(live: LiveWorkflow, task: LiveTask) -> str:
                 is_resolved = artifact.path.startswith("/") and "$FFD_" not in artifact.path  # not in a simulation
                 if owner != label and name == spec.name and is_resolved:
                     return f"{owner} and {label} both wrote the artifact {artifact.path}; {UNIQUE_PATH_HINT}"
+    return ""
+
+
+def _duplicate_destination_error(live: LiveWorkflow, spec: Task) -> str:
+    """Return an error if two items or copies of a task have copied an artifact to the same `to`."""
+    owners: dict[str, str] = {}
+    for artifact in (output for output in spec.outputs if spec.env.get(f"{STORE}{output}")):
+        for name in (*_other_copies(live, spec.name), spec.name):
+            for number, item in enumerate(live.tasks[name].items):
+                value, label = (item.outputs or {}).get(artifact), f"{name}[{number}]" if spec.is_fanout else name
+                uri = str(value.get("uri")) if isinstance(value, dict) else ""
+                if uri and (owner := owners.setdefault(uri, label)) != label and name == spec.name:
+                    return f"{owner} and {label} both copied an artifact to {uri}; give each item its own `to`"
     return ""
 
 
@@ -129,12 +147,15 @@ def _other_copies(live: LiveWorkflow, name: str) -> list[str]:
     ]
 
 
-def file_artifacts(task: Task, outputs: dict[str, Any]) -> list[Artifact]:
-    """Return the files and directories that an item of `task` registered. An external URI has no size."""
+def file_artifacts(task: Task, outputs: dict[str, Any], with_stored: bool = False) -> list[Artifact]:
+    """Return the files and directories that an item of `task` registered. An external URI has no size.
+
+    With `with_stored`, those in the blob store are included, with their URI as the path.
+    """
     return [
         Artifact(task.name, name, value["uri"], value["size"], str(value.get("sha256", "")))
         for name, value in outputs.items()
-        if task.is_artifact(name) and isinstance(value, dict)
+        if (task.is_file_artifact(name) or (with_stored and task.is_stored_artifact(name))) and isinstance(value, dict)
         if isinstance(value.get("uri"), str) and isinstance(value.get("size"), int)
     ]
 

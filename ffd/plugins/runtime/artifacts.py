@@ -40,7 +40,10 @@ ERROR_MESSAGES = {
     "unset": "{0} is not set in the task's environment; use a different `path`",
     "unread": "cannot read {0}; see the task's log for details",
     "broken": "the path contains a line break after {0}; use a different `path`",
-    "passing": "{0} would be deleted with the pod; use a `path` in one of the task's volumes or in $FFD_RUN_DIR",
+    "passing": (
+        "{0} would be deleted with the pod; use a `path` in one of the task's volumes or in $FFD_RUN_DIR, "
+        "or add `store: true`"
+    ),
 }
 INPUT_ERROR_MESSAGES = {
     "lost": "{0} no longer exists; use `ffd retry` to run the task that produced it again",

@@ -131,6 +131,9 @@ class KubernetesRuntime:
             shares_gpus=False,
             spans_mpi=False,
             stages_tasks=True,
+            keeps_workdir=False,
+            has_run_dir=bool(settings.run_claim),
+            keeps_checkpoints=bool(settings.checkpoint_claim),
             adjust_resources=partial(with_defaults, settings),
         )
 

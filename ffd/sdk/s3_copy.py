@@ -1,0 +1,162 @@
+"""Copy a task's input from S3, or its artifact to S3.
+
+The task wrapper runs this module in a Python environment that has obstore. It reads one request as JSON from stdin, and
+prints the result as JSON.
+
+Only the settings in the request are used. Without keys, requests are anonymous: the machine's own role, which may be
+the daemon's, is never looked up.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import sys
+from datetime import timedelta
+from typing import Any
+
+from ffd.errors import Refusal
+from ffd.sdk.lines import notice
+
+PARALLEL_COUNT = 8  # objects in flight
+PART_BYTES, MAX_PARTS_COUNT = 8 << 20, 10_000  # S3 allows at most 10,000 parts for an object
+MAX_OBJECTS_COUNT = 500_000
+SILENCE = timedelta(minutes=2)
+
+
+def open_bucket(bucket: str, config: dict[str, str], retry_s: float) -> Any:
+    from obstore.store import S3Store
+
+    settings: Any = config if "access_key_id" in config else {**config, "skip_signature": "true"}
+    options: Any = {"timeout": timedelta(days=7), "read_timeout": SILENCE, "allow_http": True}
+    retries: Any = {"max_retries": 1_000, "retry_timeout": timedelta(seconds=retry_s)}
+    return S3Store(bucket, config=settings, client_options=options, retry_config=retries)
+
+
+def download(store: Any, key: str, path: str) -> None:
+    """Copy an object to the file `path`. If there is no such object, copy those below the prefix to a directory."""
+    if key and not key.endswith("/") and _download_object(store, key, path):
+        # Some servers answer for a directory as if it were an empty object.
+        if os.path.getsize(path) or not _has_objects(store, f"{key}/"):
+            return
+        os.unlink(path)
+    prefix, sizes = f"{key.rstrip('/')}/".lstrip("/"), {}
+    for batch in store.list(prefix or None):
+        sizes.update({each["path"][len(prefix) :]: each["size"] for each in batch})
+        if len(sizes) > MAX_OBJECTS_COUNT:
+            raise Refusal(f"there are more than {MAX_OBJECTS_COUNT:,} objects below this prefix", code="limit")
+    if not sizes:
+        raise Refusal("there is no such object, and no object below this prefix", code="not_found")
+    sizes.pop("", None)  # the marker of the directory itself
+    for name in sizes:
+        if {"", ".", ".."} & set(name.split("/")):
+            raise Refusal(f"the key {prefix}{name} is not a valid path")
+    directories = {name[:index] for name in sizes for index, character in enumerate(name) if character == "/"}
+
+    def copy(name: str) -> None:
+        if not sizes[name] and name in directories:
+            return  # a directory marker, which some tools create
+        if not _download_object(store, prefix + name, f"{path}/{name}"):
+            if sizes[name]:
+                raise Refusal(f"{prefix}{name} was deleted during the download", code="not_found")
+            os.makedirs(f"{path}/{name}", exist_ok=True)  # the marker of an empty directory
+
+    os.makedirs(path, exist_ok=True)
+    _in_parallel(copy, list(sizes))
+
+
+def _has_objects(store: Any, prefix: str) -> bool:
+    from obstore.exceptions import PermissionDeniedError
+
+    try:
+        return any(store.list(prefix, chunk_size=1))
+    except PermissionDeniedError:  # The keys may only allow reading single objects.
+        return False
+
+
+def _download_object(store: Any, key: str, path: str) -> bool:
+    """Copy an object to a file, and return whether the object exists."""
+    try:
+        response = store.get(key)
+    except FileNotFoundError:
+        return False
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "wb") as file:
+        for chunk in response.stream(min_chunk_size=1 << 20):
+            file.write(chunk)
+    return True
+
+
+def upload(store: Any, key: str, path: str) -> dict[str, Any]:
+    """Copy a file or directory, and return its `key`, `size` and `sha256`, as for an artifact that is not stored."""
+    if os.path.isfile(path):
+        key += os.path.basename(path) if key.endswith("/") else ""
+        return {"key": key, "size": os.path.getsize(path), "sha256": _upload_file(store, key, path)}
+    prefix, names = f"{key.rstrip('/')}/", _files_in(path)
+    sums = _in_parallel(lambda name: _upload_file(store, prefix + name, f"{path}/{name}"), names)
+    listing = sorted(os.fsencode(f"{checksum}  ./{name}\n") for checksum, name in zip(sums, names))
+    _warn_of_other_objects(store, prefix, set(names))
+    size = sum(os.path.getsize(f"{path}/{name}") for name in names)
+    return {"key": prefix, "size": size, "sha256": hashlib.sha256(b"".join(listing)).hexdigest()}
+
+
+def _files_in(root: str, relative: str = "") -> list[str]:
+    names = []
+    for name in (os.path.join(relative, entry) for entry in sorted(os.listdir(os.path.join(root, relative)))):
+        path = os.path.join(root, name)
+        if os.path.isfile(path):
+            names.append(name)
+        elif os.path.isdir(path) and not os.path.islink(path):
+            names += _files_in(root, name)
+        else:
+            raise Refusal(f"{path} is not a regular file, a directory or a link to a file")
+    return names
+
+
+def _upload_file(store: Any, key: str, path: str) -> str:
+    hasher, part_bytes = hashlib.sha256(), max(PART_BYTES, os.path.getsize(path) // MAX_PARTS_COUNT + 1)
+    with open(path, "rb") as file:
+        while chunk := file.read(1 << 20):
+            hasher.update(chunk)
+        file.seek(0)
+        store.put(key, file, chunk_size=part_bytes, max_concurrency=2)
+    return hasher.hexdigest()
+
+
+def _warn_of_other_objects(store: Any, prefix: str, names: set[str]) -> None:
+    from obstore.exceptions import BaseError
+
+    try:
+        keys = (each["path"] for batch in store.list(prefix) for each in batch if each["size"])
+        other = next((key for key in keys if key[len(prefix) :] not in names), None)
+    except (BaseError, OSError):
+        return  # The keys may only allow writing.
+    if other:
+        notice(f"{prefix} also has objects that this task did not write, such as {other}; ffd does not delete them")
+
+
+def _in_parallel(work: Any, names: list[str]) -> list[Any]:
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(PARALLEL_COUNT) as pool:
+        return list(pool.map(work, names))
+
+
+def main() -> None:
+    from obstore.exceptions import BaseError
+
+    request = json.load(sys.stdin)
+    bucket, _, key = request["uri"].removeprefix("s3://").partition("/")
+    try:
+        store = open_bucket(bucket, request["config"], request["retry_s"])
+        result = (upload if request["is_upload"] else download)(store, key, request["path"]) or {}
+    except Refusal as error:
+        result = {"error": error.message, "code": error.code}
+    except (BaseError, OSError, ValueError) as error:
+        result = {"error": str(error).partition("\n\nDebug source")[0], "code": "invalid"}
+    json.dump(result, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

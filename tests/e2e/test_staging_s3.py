@@ -1,0 +1,96 @@
+"""Inputs from S3 and artifacts with `to`, on a real object storage server."""
+
+from __future__ import annotations
+
+import hashlib
+import zipfile
+from importlib.metadata import distribution
+from pathlib import Path
+
+import anyio
+import obstore
+import pytest
+from harness import RealDaemon
+from servers.s3 import BUCKET, KEY, REGION, SECRET, s3_server
+
+import ffd
+
+pytestmark = pytest.mark.server
+CHECK = """
+test "$(cat one empty all/a all/sub/b again/x again/y/z single)" = 1123412
+cd again; sum=$(find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum)
+test "${sum%% *}" = ${{ tasks.write.artifacts.tree.sha256 }}
+"""
+
+
+def package_index(directory: Path) -> str:
+    """Pack the installed obstore and its dependency into a package index, and return its URL."""
+    for name in ("obstore", "typing-extensions"):
+        package = distribution(name)
+        tag = package.read_text("WHEEL").partition("Tag: ")[2].split()[0]
+        wheel = directory / name / f"{name.replace('-', '_')}-{package.version}-{tag}.whl"
+        wheel.parent.mkdir(parents=True)
+        with zipfile.ZipFile(wheel, "w") as archive:
+            for file in (file for file in package.files if file.suffix != ".pyc"):
+                archive.write(file.locate(), file)
+        (wheel.parent / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
+    return directory.as_uri()
+
+
+def test_tasks_copy_from_and_to_s3_with_their_own_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+    (tmp_path / "secrets/s3").mkdir(parents=True, mode=0o700)
+    for name, value in keys.items():
+        (tmp_path / "secrets/s3" / name).write_text(value)
+        (tmp_path / "secrets/s3" / name).chmod(0o600)
+        monkeypatch.setenv(name, value)  # The daemon has the right keys too, but tasks must not get them.
+    settings = f'[local]\nsecrets_dir = "{tmp_path}/secrets"\n[python]\nindex_url = "{package_index(tmp_path / "i")}"\n'
+    (tmp_path / "ffd.toml").write_text(settings + 'env = {UV_PYTHON_DOWNLOADS = "never"}\n')
+    daemon, root, secrets = (
+        RealDaemon(tmp_path / "state", "--config", "ffd.toml"),
+        f"s3://{BUCKET}",
+        dict.fromkeys(keys, "s3"),
+    )
+    wrong_keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": "wrong-key"}
+    tasks = {
+        "write": {
+            "run": "mkdir -p d/y; printf 3 >d/x; printf 4 >d/y/z; printf 12 >f",
+            "secrets": secrets,
+            "artifacts": {"tree": {"path": "d", "to": f"{root}/out/tree"}, "file": {"path": "f", "to": f"{root}/out/"}},
+        },
+        "read": {
+            "run": CHECK,
+            "secrets": secrets,
+            "inputs": {
+                "one": f"{root}/data/a",
+                "empty": f"{root}/empty",
+                "all": f"{root}/data",
+                "again": "${{ tasks.write.artifacts.tree.uri }}",
+                "single": "${{ tasks.write.artifacts.file.uri }}",
+            },
+        },
+        "absent": {"run": "true", "secrets": secrets, "inputs": {"x": f"{root}/nothing"}},
+        "denied": {"run": "true", "env": wrong_keys, "inputs": {"x": f"{root}/data/a"}},
+        "keyless": {"run": "touch ran", "artifacts": {"x": {"path": "ran", "to": f"{root}/x"}}},
+    }
+    with s3_server(tmp_path) as s3:
+        for key, content in {"data/a": b"1", "data/sub/b": b"2", "database": b"other", "empty": b""}.items():
+            obstore.put(s3.client(), key, content)
+        monkeypatch.setenv("AWS_ENDPOINT_URL", s3.endpoint)
+        anyio.run(daemon.start)
+        try:
+            defaults = {"env": {"AWS_ENDPOINT_URL": s3.endpoint, "AWS_REGION": REGION}}
+            run = (
+                ffd.connect(daemon.address).submit({"tasks": tasks, "defaults": defaults, "fail_fast": False}).wait(300)
+            )
+            states, logs = {row["task"]: row["state"] for row in run.tasks}, {name: run[name].logs() for name in tasks}
+            outputs = run["write"].outputs
+        finally:
+            daemon.stop()
+    assert [name for name, state in states.items() if state == "succeeded"] == ["write", "read"], logs
+    assert outputs["file"] == {"uri": f"{root}/out/f", "size": 2, "sha256": hashlib.sha256(b"12").hexdigest()}
+    assert (outputs["tree"]["uri"], outputs["tree"]["size"]) == (f"{root}/out/tree/", 2)
+    assert f"cannot fetch the input x from {root}/nothing: there is no such object" in logs["absent"]
+    assert "403" in logs["denied"] and "Traceback" not in logs["denied"]
+    assert "the task has no S3 keys" in logs["keyless"] and not Path("ran").exists()
