@@ -109,3 +109,36 @@ tests:
           - exp_labels: {cause: gpu-error, severity: warning}
             exp_annotations:
               summary: Many attempts fail for a reason outside the users' programs. Check `ffd nodes` and the image registry.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_export_lag_seconds{sink="bus"}', values: 0+0x60 60+60x60}
+    alert_rule_test:
+      - {alertname: FfdExportLagging, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdExportLagging
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {sink: bus, severity: warning}
+            exp_annotations:
+              summary: An event sink is more than 15 minutes behind. `ffd export ls` shows its last error.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_export_gaps_total{sink="bus"}', values: 0+0x60 1+0x60}
+    alert_rule_test:
+      - {alertname: FfdExportLostEvents, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdExportLostEvents
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {sink: bus, severity: warning}
+            exp_annotations:
+              summary: A sink has missed events. `ffd export ls` shows which.
+  - interval: 1m
+    input_series:
+      - {series: 'ffd_log_shipping_failing', values: 0+0x60 1+0x60}
+    alert_rule_test:
+      - {alertname: FfdLogShippingFailing, eval_time: 59m, exp_alerts: []}
+      - alertname: FfdLogShippingFailing
+        eval_time: 110m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: Logs cannot reach the cold store and are filling the local disk. Check the daemon's log.

@@ -54,3 +54,20 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Many attempts fail for a reason outside the users' programs. Check `ffd nodes` and the image registry.
+      - alert: FfdExportLagging
+        expr: 'ffd_export_lag_seconds > 900'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: An event sink is more than 15 minutes behind. `ffd export ls` shows its last error.
+      - alert: FfdExportLostEvents
+        expr: 'increase(ffd_export_gaps_total[1h]) > 0 or increase(ffd_export_skipped_total[1h]) > 0'
+        labels: {severity: warning}
+        annotations:
+          summary: A sink has missed events. `ffd export ls` shows which.
+      - alert: FfdLogShippingFailing
+        expr: 'ffd_log_shipping_failing == 1'
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Logs cannot reach the cold store and are filling the local disk. Check the daemon's log.

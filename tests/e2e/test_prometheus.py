@@ -43,8 +43,9 @@ def wait_for_series(prometheus, queries):
 
 def test_every_query_of_the_dashboard_and_the_alerts_finds_its_series(tmp_path):
     token, target = add_token(tmp_path / "tokens.toml", "scraper", ["*"], False), f"127.0.0.1:{free_ports(1)[0]}"
-    sink = f'{{name = "hook", kind = "webhook", url = "http://127.0.0.1:{free_ports(1)[0]}"}}'
-    (tmp_path / "ffd.toml").write_text(f'daemon.tokens_file = "{tmp_path}/tokens.toml"\n#export.sinks = [{sink}]')
+    sink = f'{{name = "hook", kind = "webhook", url = "http://{target}/no-such-hook"}}'
+    settings = f'daemon.tokens_file = "{tmp_path}/tokens.toml"\ncold_logs.store = "blobs"\nexport.sinks = [{sink}]'
+    (tmp_path / "ffd.toml").write_text(settings)
     (tmp_path / "w.json").write_text(json.dumps({"name": "w", "fail_fast": False, "tasks": TASKS}))
     options = ("--config", str(tmp_path / "ffd.toml"), "--http", f"http://{target}", "--pretend", "1x2:H100")
     daemon = RealDaemon(tmp_path / "state", *options)
