@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -86,6 +87,8 @@ def get_artifact(session: Session, target: refs.Target, name: str, destination: 
     \b
       ffd artifact get 'sweep/train[1]' model best.bin
     """
+    from ffd.client.code_client import blob_client  # slow import
+
     if not target.task:
         hint = f"specify a task, e.g. {target.workflow}/TASK; `ffd artifact ls {target.workflow}` lists them"
         raise click.BadParameter(hint, param_hint="REF/TASK")
@@ -103,7 +106,7 @@ def get_artifact(session: Session, target: refs.Target, name: str, destination: 
         value = find_artifact(label, page.state, page.outputs, name)
         found = Artifact(workflow.id, target.task, item.item if item else 0, name, value)
         try:
-            return await download_artifact(session.blobs, found, destination, force)
+            return await download_artifact(partial(blob_client, client), found, destination, force)
         except Refusal as error:
             if error.field != "destination":
                 raise

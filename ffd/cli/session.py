@@ -19,7 +19,6 @@ from ffd.errors import FfdError, Unavailable
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
-    from ffd.sdk.blob_client import BlobClient
 
 T = TypeVar("T")
 Connect = Callable[[contexts.Config], Awaitable["Client"]]
@@ -54,7 +53,6 @@ class Session:
         self.flags: dict[str, str] = {}
         self.no_input = False
         self._config: contexts.Config | None = None
-        self._connected: contexts.Config | None = None  # the configuration of the latest client
 
     @property
     def config(self) -> contexts.Config:
@@ -70,16 +68,8 @@ class Session:
     @asynccontextmanager
     async def client(self, config: contexts.Config | None = None) -> AsyncIterator[Client]:
         """Yield a client for the daemon, and close it when the block exits."""
-        self._connected = config or self.config
-        async with await self.connect(self._connected) as client:
+        async with await self.connect(config or self.config) as client:
             yield client
-
-    def blobs(self, project: str) -> BlobClient:
-        """Create a blob client for the server of the latest `client`, which may be one that `read` has started."""
-        from ffd.sdk.blob_client import BlobClient
-
-        config = self._connected or self.config
-        return BlobClient(config.address.text, config.token.text, project)
 
     def call(self, work: Callable[[Client], Awaitable[T]]) -> T:
         """Run the async function `work` with a client, and return its result."""

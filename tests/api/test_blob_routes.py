@@ -291,5 +291,5 @@ def test_real_references_survive_collection(tmp_path):
             assert daemon.call(daemon.deps.store.sweep, 1 << 50, 1, 1, 10) == [1]
             assert collect() <= 1  # at most the snapshot
             run = daemon.connect().submit(tmp_path / "project/w.json").wait(check=True)
-            assert collect() == 0
+            assert daemon.call(daemon.engine.tasks, 2)[0].reused_from and collect() == 0
         assert (run["t"].download("model", tmp_path / "new/best") / "weights").read_text() == "weights"
