@@ -5,13 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from ffd.api.engine import Engine
+from ffd.api.local_files import local_files
 from ffd.core.document.staging import STORED_URI
 from ffd.core.spec import ARTIFACT, INPUT, STORED_SCHEME, Spec, Task, Template
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities
 
 MAX_NAMED_ARTIFACTS = 10_000  # each one costs a request to the blob store
+PRIVATE_DIRECTORY_WARNING = (
+    "a task with `inputs` starts in a private directory, which does not have the script that it runs; "
+    "add `code: .` to the workflow file"
+)
 
 
 class StagingNeeds(NamedTuple):
@@ -42,6 +49,9 @@ def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
         tuple(warning for task in tasks if (warning := _path_warning(task, capabilities, has_code)))[:1]
         for has_code in (False, True)
     )
+    readers = tuple(task for task in tasks if any(name.startswith(INPUT) for name in task.env))
+    if capabilities.has_files and local_files(replace(spec, tasks=readers), capabilities.runs_images).warnings:
+        warnings += (PRIVATE_DIRECTORY_WARNING,)
     return StagingNeeds(any(task.is_staged for task in tasks), uris, warnings, code_warnings)
 
 

@@ -54,6 +54,11 @@ class Behaviour(msgspec.Struct, frozen=True, gc=False):
 NOOP = Behaviour()
 
 
+def is_configured(order: Launch) -> bool:
+    """Return whether the task's environment variables say how its simulated replicas behave."""
+    return not _BEHAVIOR_VARIABLES.isdisjoint(order.env)
+
+
 def behavior_from_env(order: Launch, rank: int) -> Behaviour:
     """Read a simulated replica's behavior from its environment variables.
 
@@ -69,7 +74,7 @@ def behavior_from_env(order: Launch, rank: int) -> Behaviour:
             "uri": destination or f"{STORED_SCHEME}{order.project}/{_EMPTY_FILE['sha256']}",
             **_EMPTY_FILE,
         }
-    if not artifacts and not _BEHAVIOR_VARIABLES.intersection(env):
+    if not artifacts and not is_configured(order):
         return NOOP
     duration, code = env.get("VIRTUAL_DURATION", "0"), env.get("VIRTUAL_EXIT", "0")
     match = _DURATION.fullmatch(duration)

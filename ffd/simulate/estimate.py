@@ -15,12 +15,14 @@ from __future__ import annotations
 
 from collections import Counter
 
-from ffd.core.effects import Launch
+from msgspec.structs import replace
+
+from ffd.core.effects import Launch, Staging
 from ffd.core.spec import Task
 from ffd.core.state.apply import State
 from ffd.core.text import duration_text
 from ffd.core.workflow.live import LiveWorkflow
-from ffd.plugins.simulated_task import NOOP, Behaviour, behavior_from_env
+from ffd.plugins.simulated_task import Behaviour, behavior_from_env, is_configured
 
 ASSUMED_MS = 3_600_000
 FROM_ENVIRONMENT = "taken from VIRTUAL_DURATION"
@@ -51,13 +53,14 @@ class Estimates:
         assert current is not None
         live, _, _, attempt = current
         task = live.dag.tasks[order.attempt.task]
-        configured = behavior_from_env(_with_environment(order, task), 0)
-        if configured is not NOOP:
+        order = _with_environment(order, task)
+        configured = behavior_from_env(order, 0)
+        if is_configured(order):
             self.bases[FROM_ENVIRONMENT] += 1
             return configured
         length_ms = self._duration_ms(live, task)
         ran_ms = now_ms - (attempt.running_at_ms or now_ms)
-        return Behaviour(length_ms if ran_ms < length_ms else 2 * ran_ms)
+        return replace(configured, duration_ms=length_ms if ran_ms < length_ms else 2 * ran_ms)  # keeps the artifacts
 
     def _duration_ms(self, live: LiveWorkflow, task: Task) -> int:
         basis = self.forecast.basis(live.series, task)
@@ -91,4 +94,5 @@ def _with_environment(request: Launch, task: Task) -> Launch:
     if not request.report_only:
         return request
     env = {name: text for name, text in task.env.items() if isinstance(text, str)}
-    return Launch(request.attempt, request.handle, request.project, request.places, env=env)
+    staging = Staging(stored={name: "" for name in task.outputs if task.is_stored_artifact(name)})
+    return Launch(request.attempt, request.handle, request.project, request.places, env=env, staging=staging)

@@ -161,3 +161,9 @@ def test_a_runtime_without_staging_rejects_the_workflow(fields: str, has_code: b
     engine: Any = None
     with pytest.raises(Refusal, match="does not support `code`"):
         anyio.run(check_staging, engine, Capabilities(), needs, "default", {}, has_code)
+
+
+def test_a_task_with_inputs_is_warned_that_it_cannot_see_local_scripts() -> None:
+    spec = from_yaml(f"tasks:\n  t: {{run: python train.py, inputs: {{x: {URI}}}}}")
+    needs = staging_needs(spec, Capabilities())
+    assert "add `code: .`" in needs.warnings[0] and not needs.code_warnings

@@ -210,6 +210,16 @@ def test_invalid_argument_combinations_are_rejected(trace: str, arguments: list[
     assert message in result.stderr and result.exit_code == 2
 
 
+def test_tasks_with_stored_artifacts_and_inputs_take_their_estimated_time(trace: str) -> None:
+    Path("doc.yaml").write_text(
+        "code: .\ntasks:\n"
+        "  a: {run: x, resources: {gpus: 8}, timeout: 5m, artifacts: {m: {path: m, store: true}}}\n"
+        "  b: {run: x, resources: {gpus: 8}, inputs: {m: '${{ tasks.a.artifacts.m.uri }}'}}\n"
+    )
+    report = json.loads(ffd("--nodes", "1x8:H100", "--submit", "doc.yaml", "-o", "json").stdout)
+    assert [(start["name"], start["in_s"]) for start in report["starts"]] == [("doc.1/a", 0.0), ("doc.1/b", 300.0)]
+
+
 def test_workflow_file_can_be_simulated_on_a_hypothetical_cluster(trace: str) -> None:
     Path("doc.yaml").write_text("tasks: {a: {run: x, resources: {gpus: 8}, gang: 4, timeout: 5m}}\n")
     report = json.loads(ffd("--nodes", "4x8:H100", "--submit", "doc.yaml", "-o", "json").stdout)

@@ -419,7 +419,7 @@ def _setup_script(launch: Launch, shared_dirs: list[str]) -> str:
 
     The commands do up to three things:
 
-    * Set the variables that extend a value from the image, such as `PATH=/opt/bin:$PATH`.
+    * Set the variables that extend a value from the image, such as `PATH=/opt/bin:$PATH`, unless `_stage` does.
     * Write the function arguments of a `call` task to a file.
     * Create the files that the task declares under `files`.
     """

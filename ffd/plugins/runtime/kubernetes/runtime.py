@@ -37,6 +37,7 @@ from ffd.plugins.runtime.exit_report import tail_of
 from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins.runtime.kubernetes.autoscaling import Placeholders
+from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins.runtime.kubernetes.doctor import check_cluster
 from ffd.plugins.runtime.kubernetes.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name
@@ -63,7 +64,6 @@ from ffd.plugins.runtime.kubernetes.resource_quota import QuotaLine
 from ffd.plugins.runtime.kubernetes.retries import Retries, gather_all
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.kubernetes.start_timeouts import StartTimeouts
-from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
 from ffd.plugins.runtime.launch import Unstartable
 
 SYNC_TIMEOUT_S = 20.0
@@ -118,24 +118,7 @@ class KubernetesRuntime:
 
     @staticmethod
     def capabilities(settings: KubernetesSettings | None) -> Capabilities:
-        settings = settings or KubernetesSettings()
-        offers = {name: template.offer() for name, template in settings.templates.items()}
-        return Capabilities(
-            runs_images=True,
-            has_files=False,
-            keeps_logs=True,
-            claims=settings.claims,
-            secrets=settings.secrets,
-            templates=offers,
-            needs_image=not settings.image,
-            shares_gpus=False,
-            spans_mpi=False,
-            stages_tasks=True,
-            keeps_workdir=False,
-            has_run_dir=bool(settings.run_claim),
-            keeps_checkpoints=bool(settings.checkpoint_claim),
-            adjust_resources=partial(with_defaults, settings),
-        )
+        return capabilities_of(settings or KubernetesSettings())
 
     @staticmethod
     async def checks(settings: KubernetesSettings | None, projects: tuple[str, ...] = ()) -> list[Finding]:

@@ -1,0 +1,29 @@
+"""The workflow features that the Kubernetes runtime supports, which depend on the operator's settings."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ffd.plugins.ports import Capabilities
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
+
+
+def capabilities_of(settings: KubernetesSettings) -> Capabilities:
+    offers = {name: template.offer() for name, template in settings.templates.items()}
+    return Capabilities(
+        runs_images=True,
+        has_files=False,
+        keeps_logs=True,
+        claims=settings.claims,
+        secrets=settings.secrets,
+        templates=offers,
+        needs_image=not settings.image,
+        shares_gpus=False,
+        spans_mpi=False,
+        stages_tasks=True,
+        keeps_workdir=False,
+        has_run_dir=bool(settings.run_claim),
+        keeps_checkpoints=bool(settings.checkpoint_claim),
+        adjust_resources=partial(with_defaults, settings),
+    )
