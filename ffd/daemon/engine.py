@@ -16,7 +16,6 @@ import anyio.to_thread
 import msgspec
 
 import ffd
-from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.commands import (
     Accepted,
     Answer,
@@ -55,7 +54,7 @@ from ffd.core.pages import (
     UsageReport,
     WorkflowPage,
 )
-from ffd.core.reports import CheckpointReported, InputsRead, OutputsReported
+from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
@@ -65,27 +64,28 @@ from ffd.core.views.usage import usage_report
 from ffd.core.workflow.spec_diff import given_params
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
+from ffd.daemon.gauges import register_gauges
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.listing import list_pages
 from ffd.daemon.project_blobs import StoredProjectBlobs
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
 from ffd.daemon.reused_keys import DELETED_WARNING, conflict_error
-from ffd.daemon.staging import report_phase
 from ffd.daemon.stale_artifacts import lost_artifacts
+from ffd.daemon.task_calls import TaskCalls
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
 from ffd.protocol.address import default_state_dir
 from ffd.protocol.export_shapes import ExportControl
-from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
+from ffd.protocol.shapes import EventBatch, SnapshotHead, WatchPage
 
 T = TypeVar("T")
 CHANGES_TO_WORKFLOWS = (Cancel, CancelItem, Suspend, Resume, SetPriority, Approve)
 MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has more rows than this
 
 
-class DaemonEngine:
+class DaemonEngine(TaskCalls):
     """The backend of the API servers, which handles their requests while this daemon is the leader.
 
     Hold the `sweeping` lock while deleting or retrying a finished workflow, so that the two cannot overlap.
@@ -105,7 +105,7 @@ class DaemonEngine:
         self._deps = parts
         self._metrics = metrics
         self._started_at_ms = parts.clock.wall_ms()
-        self._register_gauges()
+        register_gauges(metrics, lambda: self.term, lambda: self.obstacle)
 
     def require_leader(self) -> LeaderTerm:
         """Return the `LeaderTerm` that holds the leader's state, or raise Unavailable if this daemon is not the leader.
@@ -533,77 +533,6 @@ class DaemonEngine:
         if not await term.names.handle(workflow):
             raise Refusal(f"there is no workflow {workflow}", code="not_found", field="ref")
 
-    # --------------------------------------------------------------------------------------------------- for tasks
-
-    async def check(self, attempt: AttemptId) -> None:
-        term = self.require_leader()
-        await term.commits.wait_readable()
-        if not term.state.is_live(attempt):
-            await term.commits.wait_durable()  # do not stop a running program for a decision that is not durable yet
-            raise _superseded(attempt)
-
-    async def project_of(self, attempt: AttemptId) -> str:
-        await self.check(attempt)
-        return self.require_leader().state.workflows[attempt.workflow].row.project
-
-    async def inputs(self, attempt: AttemptId) -> TaskInputs:
-        await self.check(attempt)
-        term = self.require_leader()
-        if workflows.is_first_input_read(term.state, attempt):
-            # Reading the inputs affects the cache key and manual retries, so record it before the task sees them.
-            await term.inbox.tell(InputsRead(attempt))
-        inputs = TaskInputs(**workflows.task_inputs(term.state, attempt))
-        await term.commits.wait_durable()
-        return inputs
-
-    async def checkpoint(self, attempt: AttemptId, restart: int = 0) -> dict[str, Any] | None:
-        await self.check(attempt)
-        term = self.require_leader()
-        current = term.state.current(attempt)
-        if current is None:
-            raise _superseded(attempt)
-        _, _, item, _ = current
-        saved = item.checkpoint
-        await term.commits.wait_durable()
-        return term.ephemeral.restart_checkpoint(attempt, restart, saved) if restart else saved
-
-    async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
-        await self.check(attempt)
-        self.require_leader().ephemeral.progressed(attempt, rank, values, self._deps.clock.wall_ms())
-
-    async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
-        await self.check(attempt)
-        term = self.require_leader()
-        term.ephemeral.record_activity(attempt, self._deps.clock.wall_ms())
-        current = term.state.current(attempt)
-        if current is None:
-            return ""
-        _, _, _, running = current
-        cause = running.stop_cause
-        if cause is None:
-            return ""
-        await term.commits.wait_durable()
-        return cause.kind
-
-    async def report_phase(self, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str]) -> StagingState:
-        await self.check(attempt)
-        return await report_phase(self.require_leader(), attempt, rank, phase, parts, self._deps.clock.wall_ms())
-
-    async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
-        await self.check(attempt)
-        term = self.require_leader()
-        current = term.state.current(attempt)
-        if current is None:
-            raise _superseded(attempt)
-        _, _, _, running = current
-        replicas = len(running.places)
-        if not 0 <= rank < replicas:
-            raise Refusal(f"rank {rank} is out of range: the gang's ranks are 0 to {replicas - 1}", field="rank")
-        barrier, is_new = term.ephemeral.arrive(attempt, rank, name, replicas, running.exited)
-        if is_new:  # waiting ranks repeat this call, and the repeats must not count as activity
-            term.ephemeral.record_activity(attempt, self._deps.clock.wall_ms())
-        return await barrier.passed()
-
     # ---------------------------------------------------------------------------------------------------- the daemon
 
     async def status(self) -> DaemonPage:
@@ -651,43 +580,6 @@ class DaemonEngine:
         await term.commits.wait_readable()
         return await anyio.to_thread.run_sync(term.tenant_metrics.snapshot(is_visible).text)
 
-    def _register_gauges(self) -> None:
-        def node_capacities(term: LeaderTerm) -> list[NodeCapacity]:
-            return term.state.capacity.order
-
-        def gauge(name: str, text: str, read: Callable[[LeaderTerm], int]) -> None:
-            self._metrics.gauge(name, text, lambda: read(self.term) if self.term else 0)
-
-        gauge("ffd_leading", "1 while this daemon is the leader", lambda term: 1)
-        self._metrics.gauge(
-            "ffd_degraded",
-            "1 while the storage or the runtime is failing",
-            lambda: int(bool(self.term.degraded if self.term else self.obstacle)),
-        )
-        gauge("ffd_inbox_depth", "Commands and reports waiting to be processed", lambda term: len(term.inbox))
-        gauge("ffd_live_workflows", "Workflows in memory", lambda term: len(term.state.workflows))
-        gauge("ffd_live_items", "Items and waiting tasks in active workflows", lambda term: term.state.item_count)
-        gauge("ffd_ready_items", "Pending items in the ready queue", lambda term: term.ready_count())
-        gauge("ffd_reserved_attempts", "Attempts with allocated resources", lambda term: term.state.allocation_count)
-        gauge("ffd_nodes", "Nodes in the cluster", lambda term: len(term.state.capacity.nodes))
-        gauge(
-            "ffd_closed_nodes", "Nodes that accept no new tasks", lambda term: term.state.capacity.unschedulable_count
-        )
-        gauge(
-            "ffd_gpus",
-            "GPUs in the cluster",
-            lambda term: sum(node_capacity.node.gpu_count for node_capacity in node_capacities(term)),
-        )
-        gauge(
-            "ffd_free_gpus",
-            "GPUs with no allocations",
-            lambda term: sum(max(node_capacity.whole_count, 0) for node_capacity in node_capacities(term)),
-        )
-        gauge("ffd_stale_reports", "Reports received from superseded attempts", lambda term: term.state.stale_count)
-        gauge("ffd_watchers", "Open watch streams", lambda term: len(term.publisher))
-        gauge("ffd_timers", "Active timers", lambda term: len(term.timers))
-        gauge("ffd_launch_backlog", "Attempts waiting for a launcher worker", lambda term: len(term.launcher))
-
 
 def _row_of(workflow: int, rows: Rows | State) -> Workflow | None:
     if isinstance(rows, State):
@@ -695,7 +587,3 @@ def _row_of(workflow: int, rows: Rows | State) -> Workflow | None:
         return live.row if live is not None else None
     blob = rows.workflows.get(workflow)
     return None if blob is None else msgspec.msgpack.decode(blob, type=Workflow)
-
-
-def _superseded(attempt: AttemptId) -> Refusal:
-    return Refusal(f"{attempt.label()} is no longer the current attempt", code="superseded")
