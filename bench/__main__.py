@@ -33,6 +33,7 @@ BENCHES = (
     "kubernetes_logs",  # 5,000 pods that each log a line per second. `kubernetes_logs 1000` runs fewer.
     "inventory",  # Time and bytes written to update one of 10,000 nodes.
     "spawn",  # Process launch overhead of the local runtime.
+    "edit",  # Time from an edit in a 1,000-file project to its first log line on a team daemon.
     "scheduling",  # Eight scheduler benchmarks. `scheduling 3 4` runs only numbers 3 and 4.
     "item_requests",  # A sweep of 100,000 items with 4 resource requests, against 4 plain fan-outs.
     "scale",  # Scheduler speed with 10,000 nodes and up to 1,000,000 pending gangs.
