@@ -41,10 +41,13 @@ class PythonSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 @cache
 def uv_program() -> str:
-    """Return the path of the uv that was installed with ffd. Raise FileNotFoundError if it has been removed."""
-    import uv  # only tasks with a Python environment need it
+    """Return the path of the uv that was installed with ffd, or "" if it has been removed."""
+    try:
+        import uv  # only staged tasks need it
 
-    return str(uv.find_uv_bin())
+        return str(uv.find_uv_bin())
+    except (ImportError, FileNotFoundError):
+        return ""
 
 
 def local_host(settings: PythonSettings, envs_dir: str, envs_bytes: int) -> PythonHost:

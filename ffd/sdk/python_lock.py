@@ -27,7 +27,15 @@ from typing import Any
 
 from ffd.errors import Refusal
 from ffd.sdk.requirements_files import RequirementSources, local_path, logical_lines, split_option
-from ffd.sdk.system_packages import Interpreter, describe, link_system_packages, normalized, system_python, write_stubs
+from ffd.sdk.system_packages import (
+    Interpreter,
+    add_system_commands,
+    describe,
+    link_system_packages,
+    normalized,
+    system_python,
+    write_stubs,
+)
 from ffd.sdk.uv_runner import Uv
 
 HEADER = "# ffd: "
@@ -77,6 +85,8 @@ def build(uv: Uv, lock: str, root: str, venv: str, *, is_reused: bool) -> None:
             message = f"the requirements were resolved with the system package {name} {version}, which has changed"
             raise Refusal(message, hint="submit with --no-cache to resolve them again")
     python = uv.create_venv(venv, system.path if system else header["python"])
+    if system is not None:  # before the installation, because a source package may need them to build
+        link_system_packages(system, site_dir(venv))
     if any(not line.startswith("-") for line in lines):
         cwd = os.path.join(root, header.get("project", "."))
         arguments = ["--python", python, "--no-deps", *uv.mirror_arguments(lines)]
@@ -85,7 +95,7 @@ def build(uv: Uv, lock: str, root: str, venv: str, *, is_reused: bool) -> None:
         arguments += ["--index-strategy", "unsafe-first-match"] if "project" in header else ["--project", uv.scratch]
         uv.run("pip", "install", "-r", "-", *arguments, cwd=cwd, stdin=lock)
     if system is not None:
-        link_system_packages(system, venv, site_dir(venv))
+        add_system_commands(system, venv)
 
 
 def site_dir(venv: str) -> str:
@@ -104,6 +114,8 @@ def _compile(
         command = ["pip", "compile", "--python", python.path, "--no-header", "--no-annotate", *arguments]
         command += ["--project", uv.scratch, *uv.mirror_arguments(options)]  # ignore the snapshot's uv settings
         command += [f"--extra={extra}" for extra in request.get("extras", ())]
+        if not uv.env.get("UV_OFFLINE"):
+            command.append("--refresh")  # otherwise uv's cached index pages could hide a new release
         if isinstance(requirements, str):
             return logical_lines(uv.run(*command, f"./{requirements}", cwd=root))
         return logical_lines(uv.run(*command, "-", cwd=root, stdin="\n".join(requirements)))

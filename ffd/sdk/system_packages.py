@@ -31,7 +31,7 @@ packages = [
         "requires": [line for line in package.requires or () if "extra" in line.partition(";")[2]],
         "scripts": {entry.name: entry.value for entry in package.entry_points if entry.group == "console_scripts"},
     }
-    for package in distributions(path=sites) if package.metadata["Name"] and package.version
+    for package in distributions(path=sites) if package.metadata.get("Name") and package.metadata.get("Version")
 ]
 print(json.dumps({"version": "%d.%d.%d" % sys.version_info[:3], "sites": sites, "packages": packages[::-1]}))
 """
@@ -98,14 +98,20 @@ def write_stubs(system: Interpreter, directory: str) -> dict[str, str]:
     return paths
 
 
-def link_system_packages(system: Interpreter, venv: str, site_dir: str) -> None:
-    """Make the system packages and their commands available in the environment `venv`, after its own packages.
+def link_system_packages(system: Interpreter, site_dir: str) -> None:
+    """Make the system packages importable in an environment, after its own packages.
 
-    `--system-site-packages` is not enough. It skips a python3 that is itself in a virtual environment, and a command
-    such as the image's torchrun would start its workers without the environment's packages.
+    `--system-site-packages` is not enough, because it skips a python3 that is itself in a virtual environment.
     """
     with open(f"{site_dir}/system_packages.pth", "w", encoding="utf-8") as file:
         file.writelines(f"import site; site.addsitedir({path!a})\n" for path in system.sites)
+
+
+def add_system_commands(system: Interpreter, venv: str) -> None:
+    """Add the commands of the system packages to the environment `venv`, unless it has its own.
+
+    Otherwise the image's torchrun, for example, would start its workers without the environment's packages.
+    """
     for package in system.packages.values():
         for name, target in package["scripts"].items():
             path, entry = f"{venv}/bin/{name}", _ENTRY_POINT.match(target)

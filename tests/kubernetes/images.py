@@ -15,6 +15,8 @@ from pathlib import Path
 
 BUSYBOX, PYTHON = "docker.io/test/busybox:1", "docker.io/test/python:1"
 ENTRYPOINT = ("/bin/env", "ACTIVATED=yes")  # The entrypoint of the Python image.
+# The libraries that binary wheels expect in every image.
+MANYLINUX = ("libdl.so.2", "libgcc_s.so.1", "libpthread.so.0", "librt.so.1", "libstdc++.so.6", "libutil.so.1")
 EXCLUDED = {"site-packages", "dist-packages", "test", "__pycache__", "sitecustomize.py"}
 
 
@@ -30,7 +32,10 @@ def make_images(directory: Path, busybox: Path) -> None:
         if path.suffix in (".py", ".so") and path.is_file() and not EXCLUDED & {*path.relative_to(library).parts}
     ]
     linked = subprocess.run(["ldd", python, *library.glob("lib-dynload/*.so")], capture_output=True, text=True).stdout
-    files = {os.path.normpath(path): Path(path) for path in (python, *modules, *re.findall(r"(/\S+) \(0x", linked))}
+    libraries = [Path(path) for path in re.findall(r"(/\S+) \(0x", linked)]
+    libc_dir = next(path.parent for path in libraries if path.name.startswith("libc.so"))
+    libraries += filter(Path.exists, (libc_dir / name for name in MANYLINUX))
+    files = {os.path.normpath(path): Path(path) for path in (python, *modules, *libraries)}
     _pack(
         directory / "python.tar",
         PYTHON,

@@ -163,7 +163,7 @@ def test_system_packages_are_used_if_they_satisfy_the_requirements(machine: Mach
     assert pins(resolve(project=".")) == ["top==1.0"]
 
 
-def test_an_index_of_the_requirements_beats_the_mirror_and_its_password_stays_out_of_the_lock(machine: Machine) -> None:
+def test_a_private_index_is_read_afresh_and_its_password_stays_out_of_the_lock(machine: Machine) -> None:
     publish(machine.home / "private", "low", "0.5")
     password = "pw-4f1c9a"
 
@@ -173,15 +173,28 @@ def test_an_index_of_the_requirements_beats_the_mirror_and_its_password_stays_ou
                 return super().send_head()
             return self.send_error(401)
 
+        def end_headers(self):
+            self.send_header("Cache-Control", "max-age=600")
+            super().end_headers()
+
+        def send_header(self, keyword, value):
+            if keyword != "Last-Modified":  # It has a resolution of one second.
+                super().send_header(keyword, value)
+
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(Handler, directory=machine.home / "private")) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        machine.env |= {"TOKEN": password, "FFD_SECRET_NAMES": "TOKEN", "UV_OFFLINE": "0", "UV_NO_CACHE": "1"}
+        machine.env |= {"TOKEN": password, "FFD_SECRET_NAMES": "TOKEN"}
+        del machine.env["UV_OFFLINE"]
+        requirements = [f"-i http://ci:${{TOKEN}}@127.0.0.1:{server.server_port}/", "low"]
         try:
-            lock = machine.resolve(requirements=[f"-i http://ci:${{TOKEN}}@127.0.0.1:{server.server_port}/", "low"])
+            assert pins(machine.resolve(requirements=requirements)) == ["low==0.5"]
+            publish(machine.home / "private", "low", "0.6")
+            lock = machine.resolve(requirements=requirements)
+            machine.env["UV_NO_CACHE"] = "1"
             venv = machine.build(lock)
         finally:
             server.shutdown()
-    assert pins(lock) == ["low==0.5"] and password not in lock and (venv / "bin/low").exists()
+    assert pins(lock) == ["low==0.6"] and password not in lock and (venv / "bin/low").exists()
 
 
 def test_an_old_or_foreign_uv_is_not_used(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ import msgspec
 from ffd.api.engine import ProjectBlobs
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.errors import Refusal
+from ffd.plugins.python_envs import uv_program
 
 PIECE_BYTES = 1 << 20
 
@@ -36,10 +37,8 @@ async def provide_uv(call: Call) -> UvBlob:
 
 def _locate() -> tuple[str, int, str]:
     """Return the path, size and digest of uv, which may have been upgraded since the daemon started."""
-    import uv  # only tasks with a Python environment need it
-
     try:
-        path = os.fspath(uv.find_uv_bin())
+        path = uv_program()
         status = os.stat(path)
         return path, status.st_size, _digest(path, status.st_mtime_ns)
     except OSError:

@@ -1,0 +1,1 @@
+"""Classify the handwritten digits that come with scikit-learn."""

@@ -1,0 +1,14 @@
+"""Fit a logistic regression with one regularization setting."""
+
+import numpy as np
+from sklearn.linear_model import LogisticRegression
+
+from digits.model import accuracy
+
+
+def train(c: float) -> dict[str, float]:
+    """Write model.npy, and return its accuracy on the validation data."""
+    data = np.load("data/train.npz")
+    classifier = LogisticRegression(C=c, max_iter=1000).fit(data["images"], data["labels"])
+    np.save("model.npy", np.column_stack([classifier.coef_, classifier.intercept_]))
+    return {"accuracy": accuracy("model.npy", "data/validation.npz")}

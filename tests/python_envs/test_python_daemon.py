@@ -1,0 +1,110 @@
+"""Run tasks with a `python` field on a real daemon, with a mirror in a local directory."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+import anyio
+import pytest
+from tiny_wheels import publish
+
+from ffd.client.client import Client, Submission, with_snapshot
+from ffd.daemon.bootstrap import running
+from ffd.errors import Refusal
+from ffd.settings import build
+
+STEPS = """
+import sys
+import ffd, low
+def report():
+    return {"seen": [low.VERSION, sys.prefix, ffd.current().task]}
+"""
+REPORT = {"call": "steps:report", "outputs": {"seen": "json"}}
+
+
+class Project:
+    """A project directory, and the runs of its workflows."""
+
+    def __init__(self, client: Client, home: Path) -> None:
+        self.client, self.root, self.index = client, home / "project", home / "index"
+        self.root.mkdir()
+        self.write({"requirements.txt": "-r base.txt", "base.txt": "low", "steps.py": STEPS})
+
+    def write(self, files: dict[str, str]) -> None:
+        for name, text in files.items():
+            (self.root / name).write_text(text)
+
+    async def submission(self, no_cache: bool = False, **fields: Any) -> Submission:
+        document = {"name": "w", "defaults": {"python": {"requirements": "requirements.txt"}}, **fields}
+        request = Submission(source=json.dumps(document).encode(), no_cache=no_cache)
+        return (await with_snapshot(self.client, request, str(self.root)))[0]
+
+    async def run(self, request: Submission) -> dict[str, Any]:
+        await self.client.submit_one(request)
+        return await self.wait()
+
+    async def wait(self) -> dict[str, Any]:
+        async for _ in self.client.watch("w", token="0.0"):
+            if (await self.client.get("w")).ended_at_ms:
+                break
+        return {task.name: task for task in await self.client.tasks("w")}
+
+
+async def scenario(home: Path) -> None:
+    index = publish(home / "index", "low", "1.0")
+    address = f"unix:{home}/s"
+    settings = {
+        "daemon": {"state_dir": str(home / "state"), "listen": [address], "pretend": "1x8:H100"},
+        "python": {"index_url": index, "env": {"UV_OFFLINE": "1"}},
+    }
+    async with running(build(settings, "test")), await Client.connect(address) as client:
+        project = Project(client, home)
+        await check_reuse(project, home)
+        await check_mistakes(project)
+
+
+async def check_reuse(project: Project, home: Path) -> None:
+    tasks = {"sweep": {**REPORT, "foreach": [1, 2]}, "gang": {"command": ["low"], "gang": 2}}
+    first = await project.run(await project.submission(tasks=tasks, **{"finally": {"last": REPORT}}))
+    assert {task.state for task in first.values()} == {"succeeded"}, first
+    version, venv, _ = first["last"].outputs["seen"]
+    assert version == "1.0" and first["sweep"].outputs["seen"] == [["1.0", venv, "sweep"]] * 2
+    assert [str(path.parents[1]) for path in (home / "state/envs").glob("*/*/bin/python")] == [venv]
+
+    publish(project.index, "low", "2.0")
+    project.write({"steps.py": STEPS + "# edited\n"})
+    hidden = project.index.rename(home / "hidden")  # A warm start must not need the index.
+    edited = await project.run(await project.submission(tasks={"a": REPORT}))
+    assert edited["python_env"].reused_from and edited["a"].outputs["seen"] == ["1.0", venv, "a"]
+    hidden.rename(project.index)
+
+    fresh = await project.run(await project.submission(no_cache=True, tasks={"a": REPORT}))
+    assert fresh["a"].outputs["seen"][0] == "2.0"
+
+
+async def check_mistakes(project: Project) -> None:
+    tasks = {"a": {**REPORT, "resources": {"gpus": 8}}}
+    project.write({"base.txt": "low==7"})
+    failed = await project.run(await project.submission(tasks=tasks))
+    assert "no version of low==7" in failed["python_env"].cause.message and failed["a"].attempt == 0
+    project.write({"base.txt": "low<2"})
+    await project.client.retry("w", document=await project.submission(tasks=tasks))
+    assert (await project.wait())["a"].outputs["seen"][0] == "1.0"
+
+    project.write({"base.txt": "-c missing.txt"})
+    with pytest.raises(Refusal, match=r"base\.txt refers to missing\.txt"):
+        await project.run(await project.submission(tasks=tasks))
+    with pytest.raises(Refusal, match=r"reads a\.txt from the code snapshot, but there is none"):
+        await project.client.submit(b"tasks: {a: {run: a, python: {requirements: a.txt}}}")
+    listed = b"name: w\ntasks: {a: {run: python -c 'import ffd; import low', python: {requirements: [low<2]}}}"
+    assert (await project.run(Submission(source=listed)))["a"].state == "succeeded"
+
+
+def test_environments_are_resolved_once_reused_and_refreshed(
+    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
+    anyio.run(scenario, tmp_path_factory.mktemp("envs"))
