@@ -1,4 +1,4 @@
-"""Measure reads of cold logs and of the archive, each beside its baseline. `history 20000` uses a smaller archive.
+"""Measure cold logs, the archive and retention, each beside its baseline. `history 20000` uses a smaller archive.
 
 The log is written by a real task, and the blob store is a directory. The archive holds 100 real workflows, and each is
 described once, so that no cache helps. The other workflows exist only in its index, under the same name and project.
@@ -32,6 +32,7 @@ LOG_BYTES = 64 << 20
 TAIL_LINES = 100
 TAILS_COUNT = 9
 DESCRIBES_COUNT = 100
+SWEPT_COUNT = 2_000
 WRITE_LOG = f"""
 import random, sys
 lines = (b"step %d loss=%.6f lr=3e-4 tokens/s=%d\\n" % (n, random.random(), n % 9973) for n in range(10**9))
@@ -50,6 +51,12 @@ async def timed_ms(work: Callable[[], Awaitable[object]]) -> float:
     began_s = time.perf_counter()
     await work()
     return (time.perf_counter() - began_s) * 1000
+
+
+async def until_ended(client: Client, ref: str) -> None:
+    async for _ in client.watch(ref, token="0.0"):
+        pass
+    assert (await client.get(ref)).state == "succeeded"
 
 
 async def tail(state: Path, **tables: Any) -> tuple[float, int]:
@@ -77,7 +84,7 @@ async def tail(state: Path, **tables: Any) -> tuple[float, int]:
 async def log_rows(state: Path) -> list[tuple[str, str, str]]:
     async with running(state) as daemon, await Client.connect(daemon.address) as client:
         await client.submit(document("talk", {"t": {"command": [sys.executable, "-c", WRITE_LOG]}}))
-        assert (await client.wait("talk.1")).state == "succeeded"
+        await until_ended(client, "talk.1")
     hot_ms, _ = await tail(state)
     async with running(state, cold_logs={"store": "blobs"}):
         began_s = time.perf_counter()
@@ -109,7 +116,7 @@ async def describe_ms(state: Path, count: int) -> float:
     async with running(state, **tables) as daemon, await Client.connect(daemon.address) as client:
         for _ in range(DESCRIBES_COUNT):
             accepted = await client.submit(document("real", {"a": {"run": "true"}, "b": {"run": "true"}}, ttl="1ms"))
-            await client.wait(accepted.handle)
+            await until_ended(client, accepted.handle)
         engine = daemon.daemon.engine
         (listing,) = await engine.require_leader().history.list_workflows(ListQuery(limit=1))
         await anyio.sleep(0.01)
@@ -124,9 +131,26 @@ async def describe_ms(state: Path, count: int) -> float:
         return statistics.median([await timed_ms(partial(describe, client, ref)) for ref in refs])
 
 
+async def retention_row(state: Path, *, archives: bool) -> tuple[str, str, str]:
+    """Compare how fast retention removes small workflows with how fast the same daemon can run them."""
+    tables = {"daemon": {"runtime": "virtual"}, "archive": {"enabled": archives}}
+    sources = [document("w", {"a": {"run": "true"}}, ttl="1ms")] * SWEPT_COUNT
+    async with running(state, **tables) as daemon, await Client.connect(daemon.address) as client:
+        began_s = time.perf_counter()
+        await client.submit_many(sources)
+        while (await client.status()).workflow_count:
+            await anyio.sleep(0.01)
+        ended_s = time.perf_counter()
+        count = await Retention(daemon.daemon._deps, daemon.daemon.engine).sweep()
+        rate = count / (time.perf_counter() - ended_s)
+    remark = f"submitted and run at {SWEPT_COUNT / (ended_s - began_s):,.0f}/s"
+    return f"workflows {'archived' if archives else 'deleted'}", f"{rate:,.0f}/s", remark
+
+
 async def run(count: int) -> None:
     with scratch() as directory:
         show(await log_rows(Path(directory, "logs")))
+        show([await retention_row(Path(directory, str(each)), archives=each) for each in (False, True)])
         small_ms, large_ms = [await describe_ms(Path(directory, str(each)), each) for each in (count // 10, count)]
     show(
         [

@@ -32,6 +32,7 @@ from ffd.protocol.shapes import LogBatch, LogChunk, LogLines
 
 FROM_THE_BEGINNING = "0.0"
 OTHER_NODE_NOTICE = b"[ffd] this log is stored on another head node; set daemon.logs_dir to a shared directory\n"
+COLD_NOTICE = b"[ffd] this log was moved to a cold store; start a daemon with the same [cold_logs] settings\n"
 IDLE_WAIT_MS = 60_000  # timeout for one `LogStore.wait` call; the end of the attempt also interrupts it
 
 
@@ -359,10 +360,8 @@ class _Follower:
             elif not chunk.eof:
                 offset = chunk.next_offset
             elif ended:
-                if reading.has_run and offset <= 0 and await self._is_elsewhere(attempt, rank):
-                    await self._send.send(
-                        LogLines(attempt.task, attempt.item, attempt.attempt, rank, 0, OTHER_NODE_NOTICE, 0, 0)
-                    )
+                if reading.has_run and offset <= 0 and (notice := await self._elsewhere_notice(attempt, rank)):
+                    await self._send.send(LogLines(attempt.task, attempt.item, attempt.attempt, rank, 0, notice, 0, 0))
                 return
             else:
                 offset = offset if chunk.data else chunk.next_offset
@@ -370,12 +369,14 @@ class _Follower:
                 grew = await self._wait(reading, rank, chunk.next_offset, wait_ms)
                 paused = bool(chunk.data) and not grew
 
-    async def _is_elsewhere(self, attempt: AttemptId, rank: int) -> bool:
-        """Return whether the replica's log was collected by a daemon on another machine.
+    async def _elsewhere_notice(self, attempt: AttemptId, rank: int) -> bytes:
+        """Return a line that says where a replica's log is if this daemon cannot read it, and otherwise b"".
 
-        This is assumed if the daemons do not share a log directory and this daemon has no file for the replica.
+        The log may be on another head node, or in a cold store that is missing from this daemon's settings.
         """
-        return is_apart(self._engine.logs) and rank not in await self._engine.logs.ranks(attempt)
+        logs = self._engine.logs
+        notice = COLD_NOTICE if getattr(logs, "was_shipped", False) else OTHER_NODE_NOTICE if is_apart(logs) else b""
+        return notice if notice and rank not in await logs.ranks(attempt) else b""
 
     async def _start_offset(self, attempt: AttemptId, rank: int) -> int:
         """Return the offset at which to start reading a replica's log.

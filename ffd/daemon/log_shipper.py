@@ -55,8 +55,12 @@ class Owner(msgspec.Struct, frozen=True):
 
 async def read_database_id(store: Store) -> str:
     """Return the ID under which cold logs are stored, or "" if there is none yet. This also works on a standby."""
-    rows = await optional.read_meta(store, ROW_PREFIX + DATABASE, f"{ROW_PREFIX}{DATABASE}\x01", 1, False)
-    return rows[0][1].decode() if rows else ""
+    return (await _read_record(store, DATABASE)).decode()
+
+
+async def _read_record(store: Store, key: str) -> bytes:
+    rows = await optional.read_meta(store, ROW_PREFIX + key, f"{ROW_PREFIX}{key}\x01", 1, False)
+    return rows[0][1] if rows else b""
 
 
 class LogShipper:
@@ -142,9 +146,14 @@ class LogShipper:
         """Ship the logs that are only on this standby's disk, which the leader cannot read."""
         if not self._logs.hot.is_apart or self._engine.leader is None:
             return False
-        scanned = await self._next_directories()
-        stored = await self._deps.store.read_heads(scanned) if scanned else {}
-        await for_each(self._logs.ship, await self._local_attempts(stored), SHIPPERS_COUNT)
+        store, scanned = self._deps.store, await self._next_directories()
+        attempts = await self._local_attempts(scanned)
+        kept = {  # the others have been deleted, so nothing would ever delete their cold logs
+            workflow
+            for workflow in {attempt.workflow for attempt in attempts}
+            if await _read_record(store, _key(WORKFLOW, workflow)) or await store.read_heads([workflow])
+        }
+        await for_each(self._logs.ship, [attempt for attempt in attempts if attempt.workflow in kept], SHIPPERS_COUNT)
         self._mark_scanned(scanned)
         return bool(self._unscanned)
 

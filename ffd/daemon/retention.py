@@ -16,11 +16,13 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.errors import PluginError, Refusal, Unavailable
+from ffd.plugins import optional
 from ffd.plugins.concurrency import for_each
 
 if TYPE_CHECKING:
     from ffd.daemon.log_shipper import LogShipper
 
+ARCHIVE_ENABLED = "archive/enabled"  # the key of a record
 FIRST_MS = 10_000  # sweep early, so that a short-lived daemon embedded in `ffd run` also cleans up
 EVERY_MS = 3_600_000
 SWEEPS_PER_PERIOD = 10  # sweeps per retention period, so that data is kept at most 10% too long
@@ -63,6 +65,8 @@ class Retention:
         A crash during a sweep can leave orphaned logs, which use disk space but are never shown.
         """
         removed, batches, limit = 0, 0, SWEEP_BATCH_SIZE
+        if self._engine.term is not None:
+            await self._check_archive_setting(self._engine.term)
         while (term := self._engine.term) is not None:
             await self._deps.failpoints.reach("retention.before")
             deleted_ids = await self._remove_batch(term, limit)
@@ -75,6 +79,19 @@ class Retention:
             limit = min(2 * limit, MAX_BATCH_SIZE)
             await self._deps.clock.sleep_ms(PAUSE_MS)
         return removed
+
+    async def _check_archive_setting(self, term: LeaderTerm) -> None:
+        """Record whether workflows are archived, and refuse to delete them if the settings merely omit the archive.
+
+        For example, the temporary daemon of `ffd run` reads no settings.
+        """
+        if not optional.is_archivable(self._deps.store):
+            return
+        was_enabled, is_enabled = await term.records.get(ARCHIVE_ENABLED) is not None, term.archive is not None
+        if was_enabled and "archive" not in self._deps.settings.plugins:
+            raise Refusal("this database has an archive, so nothing is deleted unless archive.enabled is set to false")
+        if was_enabled != is_enabled:
+            await term.records.write({ARCHIVE_ENABLED: b"1" if is_enabled else None})
 
     async def _cutoff_ms(self, term: LeaderTerm) -> int:
         """Return the time by which a workflow must have expired. It is the present unless a hold delays retention."""

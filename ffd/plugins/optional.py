@@ -161,6 +161,10 @@ def require_copyable(store: Store, name: str) -> CopiedStore:
     return store
 
 
+def is_archivable(store: Store) -> bool:
+    return _supports(store, ports.SupportsArchiving)
+
+
 def require_archivable(store: Store, name: str) -> ports.SupportsArchiving:
     """Return `store` if it supports the archive, and raise WrongSettings otherwise. `name` is its plugin name."""
     if not _supports(store, ports.SupportsArchiving):

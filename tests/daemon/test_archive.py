@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import random
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import anyio
@@ -20,9 +21,9 @@ from ffd.daemon import archive_format
 from ffd.daemon.archive import Indexed
 from ffd.daemon.fsck import check
 from ffd.daemon.log_shipper import read_database_id
+from ffd.daemon.long_term import open_logs
 from ffd.daemon.retention import Retention
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins import optional
 from ffd.plugins.blobs.memory import MemoryBlobStore
 from ffd.plugins.logs.cold_blobs import BlobColdLogs
 from ffd.plugins.logs.files import FileLogs
@@ -215,6 +216,21 @@ def test_an_interrupted_sweep_loses_nothing(fault):
     scenario()
 
 
+@run
+async def test_a_daemon_without_the_archive_table_deletes_nothing():
+    site = Site(ARCHIVE)
+    async with site.daemon() as daemon:
+        await site.sweep(daemon)
+        await finished(daemon)
+    site.tables = {"retention": ARCHIVE["retention"]}
+    async with site.daemon() as daemon:
+        assert "nothing is deleted" in (await refusal(site.sweep(daemon))).message
+    site.tables = {**ARCHIVE, "archive": {"enabled": False}}
+    async with site.daemon() as daemon:
+        assert await site.sweep(daemon) == 1
+        assert await site.blobs.keys("archive/") == []
+
+
 def test_logs_follow_a_workflow_into_the_archive_and_out_of_it(tmp_path):
     @run
     async def scenario():
@@ -239,7 +255,8 @@ def test_logs_follow_a_workflow_into_the_archive_and_out_of_it(tmp_path):
             await anyio.sleep(20)
             assert (await refusal(daemon.engine.workflow(attempt.workflow))).code == "not_found"
             assert await site.blobs.keys("logs/") == await site.blobs.keys("archive/") == []
-            assert [name for name in site.database.meta if name.startswith(("~logs", "~archive"))] == ["~logs/database"]
+            records = sorted(name for name in site.database.meta if name.startswith(("~logs", "~archive")))
+            assert records == ["~archive/enabled", "~logs/database"]
 
     scenario()
 
@@ -338,12 +355,37 @@ def test_unreadable_objects_are_reported():
             archive_format.decode("key", stored)
 
 
-def test_a_store_that_can_only_sweep_cannot_archive():
-    class SweepOnly(MemoryStore):
-        expired = remove = None
+class SweepOnly:
+    """A store without the optional feature that the archive needs."""
 
-    with pytest.raises(WrongSettings, match="the other store does not support archiving"):
-        optional.require_archivable(SweepOnly(World().database), "other")
+    expired = remove = None
+
+    def __init__(self, store):
+        self._store = store
+
+    def __getattr__(self, name):
+        return getattr(self._store, name)
+
+
+@run
+async def test_a_store_that_can_only_sweep_still_deletes():
+    site = Site({"retention": ARCHIVE["retention"]})
+    deps = site.deps()
+    site.last = msgspec.structs.replace(deps, store=SweepOnly(deps.store))
+    async with site.daemon(site.last) as daemon:
+        await finished(daemon)
+        assert await site.sweep(daemon) == 1
+
+
+def test_unusable_combinations_are_refused_at_startup(tmp_path):
+    store, cold = MemoryStore(World().database), {"cold_logs": {"store": "blobs"}}
+    for tables, each, logs, message in (
+        (ARCHIVE, SweepOnly(store), FileLogs(tmp_path), "does not support archiving"),
+        (cold, store, World().logs, "does not keep logs in files"),
+        (cold, store, FileLogs(tmp_path, is_apart=True), "a blob store that all head nodes share"),
+    ):
+        with pytest.raises(WrongSettings, match=message):
+            open_logs(settings.build(tables, ""), each, Blobs(), logs, AsyncExitStack(), None)
 
 
 @pytest.mark.parametrize(

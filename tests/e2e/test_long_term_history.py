@@ -10,12 +10,16 @@ from pathlib import Path
 
 import aiohttp
 import anyio
+import anyio.lowlevel
 import pytest
 from click.testing import CliRunner
 from harness import RealDaemon
 from servers.lifecycle import free_ports
 
 from ffd.cli.main import main
+from ffd.client.client import Client
+from ffd.daemon import bootstrap
+from ffd.settings import DaemonSettings, Settings
 
 LINES = b"".join(b"line %d \xff\xfe\n" % number for number in range(20_000))
 SECRET = "s3cr3t-value"
@@ -79,7 +83,7 @@ def token_entry(user: str) -> str:
 async def until(condition) -> None:
     with anyio.fail_after(120):
         while not condition():
-            await anyio.sleep(0.05)
+            await anyio.lowlevel.checkpoint()
 
 
 async def check_reads(site: Site, resume_id: str) -> None:
@@ -100,7 +104,7 @@ async def check_reads(site: Site, resume_id: str) -> None:
 
 
 async def scenario(site: Site) -> None:
-    gate = site.directory / "gate"
+    gate, reader_address = site.directory / "gate", f"unix:{site.directory}/reader"
     task = {"command": [sys.executable, "-c", PROGRAM, str(gate)], "secrets": {"KEY": "api/key"}}
     (site.directory / "talk.json").write_text(json.dumps({"name": "talk", "tasks": {"t": task}}))
     await site.start()
@@ -114,6 +118,10 @@ async def scenario(site: Site) -> None:
     await until(lambda: not site.files("runs/1/*.log"))
     await check_reads(site, resume_id)
     assert "has no archive" in (await site.ffd("ls", "--archived", code=7)).stderr
+    without_settings = Settings(daemon=DaemonSettings(state_dir=str(site.daemon.state), listen=(reader_address,)))
+    async with bootstrap.reading(without_settings), await Client.connect(reader_address) as client:
+        (batch,) = [batch async for batch in client.follow_log("1", follow=False)]
+        assert b"moved to a cold store" in batch.lines[0].data
     reads = [("events", "talk.1", "-o", "jsonl"), ("items", "talk.1/t", "-o", "json")]
     before = [(await site.ffd(*command)).stdout for command in reads]
     site.daemon.kill()

@@ -32,6 +32,7 @@ from ffd.plugins.ports import Chunk
 MISSING_LOG_POLL_S = 0.05  # Polling interval for a log that does not exist yet.
 FALLBACK_POLL_S = 0.25  # Polling interval when change notifications are unavailable.
 MTIME_TOLERANCE_MS = 20  # A file's mtime can lag by this much, because the kernel uses a coarse clock.
+SHIPPED_MARKER = "shipped"  # A file in the root that says that logs were moved from there to a cold store.
 TIMES = re.compile(rb"^(\d+) (\d+)\n", re.MULTILINE)  # Skips partial lines left by a full disk.
 
 
@@ -46,6 +47,7 @@ class FileLogs:
         self.is_apart = is_apart
         self.root = os.path.abspath(logs_dir or f"{state_dir}/runs")
         self.disk = Disk(is_shared=logs_dir is not None)
+        self.was_shipped = os.path.exists(f"{self.root}/{SHIPPED_MARKER}")
         self._uses_inotify = logs_dir is None  # inotify does not report writes from other machines.
         self._watcher: FileWatcher | None = None  # Created on first use.
 

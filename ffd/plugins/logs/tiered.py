@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 from weakref import WeakValueDictionary
 
@@ -267,6 +268,9 @@ class TieredLogs:
                 self._reader.clear()
                 self._shipped[replica] = Shipped()
             await self._put_new_bytes(log, local)
+            if not self.hot.was_shipped:
+                await self.hot.disk.run(Path(self.hot.root, files.SHIPPED_MARKER).touch)
+                self.hot.was_shipped = True
             if not delete:
                 if not self._is_current(attempt, rank):
                     self._shipped.pop(replica, None)
