@@ -130,7 +130,19 @@ def grpc() -> str:
     """Render the gRPC reference from the services, messages and comments in the .proto files."""
     parts = [(PARTS / "grpc.md").read_text()]
     directory = ROOT / "ffd" / "proto" / "ffd" / "v1"
-    for name in ("workflows", "tasks", "logs", "cluster", "roles", "schedules", "live", "export", "errors", "pages"):
+    for name in (
+        "workflows",
+        "tasks",
+        "logs",
+        "cluster",
+        "roles",
+        "schedules",
+        "secrets",
+        "live",
+        "export",
+        "errors",
+        "pages",
+    ):
         text = (directory / f"{name}.proto").read_text()
         parts.append("\n".join(_proto_page(name, text)) + "\n")
     return "\n".join(parts)

@@ -1317,7 +1317,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.plugins.runtime.kubernetes.settings": {
         "LINUX_RIGHT": "LINUX_CAPABILITY",
         "NAMED": "TENANT_NAME_PATTERN",
-        "NAMES": "ALLOWLIST_PATTERN",
+        "NAMES": "ffd.plugins.tenant_policy:ALLOWLIST_PATTERN",
         "OWN": "RESERVED_PREFIX",
     },
     "ffd.plugins.runtime.local.directory_pool": {

@@ -52,6 +52,7 @@ class DaemonSettings(Group, frozen=True, kw_only=True):
     tls_ca: str = ""  # PEM file of the CA that signed tls_cert; task images need it to trust a private CA
     tokens_file: str = ""  # file of bearer tokens and their users; "" = only the Unix socket's owner has access
     token_keys_file: str = ""  # task token signing keys, for daemons that share a store; "" = generate a key
+    secret_keys_file: str = ""  # keys that encrypt stored secrets; "" = generate a key in state_dir
     allowed_hosts: tuple[str, ...] = ("localhost", "127.0.0.1", "[::1]")  # accepted names in the HTTP Host header
     runtime: str = "local"  # local | kubernetes | virtual
     store: str = "sqlite"  # sqlite | postgres | memory
@@ -82,6 +83,7 @@ class LocalSettings(Group, frozen=True, kw_only=True):
     allow_shared_store: bool = False  # allow a shared store; all daemons must use the same machine and state_dir
     secrets_dir: str = ""  # directory with a NAME/KEY file per secret; "" = `secrets` in the user's config directory
     envs_bytes: int = 50 << 30  # unused Python environments are deleted above this total size
+    secrets: tuple[str, ...] = ("*",)  # secret files that workflows may use, e.g. `{tenant}.*`
 
 
 class Telemetry(Group, frozen=True, kw_only=True):

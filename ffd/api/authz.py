@@ -62,6 +62,10 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "resume_schedule": "write",
     "run_schedule": "write",
     "remove_schedule": "write",
+    "secrets": "read",
+    "set_secret": "write",  # whoever can submit to a project can use its secrets anyway
+    "remove_secret": "write",
+    "rotate_secret_key": "admin",
     "nodes": "read",
     "node": "read",
     "gpus": "read",

@@ -37,6 +37,7 @@ from ffd.core.spec import Spec
 from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
+from ffd.plugins.secret_keys import KeyFile
 from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
@@ -142,6 +143,11 @@ class Engine(Protocol):
         `paths` are relative to `folder`, which is on the daemon's machine. Raises `Refusal` if a path does not exist or
         the files are too large.
         """
+        ...
+
+    @property
+    def secret_keys(self) -> KeyFile:
+        """The keys that encrypt stored secrets."""
         ...
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:

@@ -16,6 +16,7 @@ from ffd.api.grpc.cluster import Cluster, Health, Logs
 from ffd.api.grpc.export import Export
 from ffd.api.grpc.live import Live
 from ffd.api.grpc.login import Login
+from ffd.api.grpc.project_secrets import Secrets
 from ffd.api.grpc.roles import Roles
 from ffd.api.grpc.schedules import Schedules
 from ffd.api.grpc.server import GrpcServer
@@ -30,10 +31,11 @@ from ffd.plugins.ports import Auth, Capabilities
 if TYPE_CHECKING:
     from ffd.api.http.server import HttpServer
 
-DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True)  # used when the runtime's are not given
+# Used when the runtime's capabilities are not given.
+DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True, delivers_secrets=True)
 SERVICES = tuple(
     f"ffd.v1.{name}"
-    for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Schedules", "Login", "Export")
+    for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Schedules", "Login", "Export", "Secrets")
 )
 
 
@@ -115,6 +117,7 @@ class ApiServer:
             Live(serving, self._live),
             Login(serving, self._issuers),
             Export(serving),
+            Secrets(serving),
             Health(serving, SERVICES),
         )
         return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound))

@@ -20,6 +20,7 @@ from ffd.api.limits import ApiLimits
 from ffd.api.members import Members
 from ffd.api.peers import REMOTE, identify
 from ffd.api.permissions import holds
+from ffd.api.project_secrets import ProjectSecrets
 from ffd.api.refusal_log import RefusalLog
 from ffd.api.schedules import Schedules
 from ffd.api.submission import Submitter
@@ -57,6 +58,7 @@ class ServerContext:
         self.refusals = RefusalLog(engine)
         self.uploads, self.downloads = anyio.Semaphore(UPLOADS_COUNT), anyio.Semaphore(DOWNLOADS_COUNT)
         self.members = Members(gate.auth)
+        self.secrets = ProjectSecrets(capabilities)
         self.schedules = Schedules(engine, self.submitter, gate.auth, limits, lambda: time.time_ns() // 1_000_000)
         self._gate = gate
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()

@@ -28,6 +28,7 @@ from ffd.api.capability_warnings import RESOLVED_BY_CODE, capability_warnings, s
 from ffd.api.code_snapshots import SnapshotReader, check_code_fields, code_request, missing_snapshot_error
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.api.local_files import LocalFiles, local_files
+from ffd.api.secret_checks import check_secrets
 from ffd.api.staging_checks import StagingNeeds, check_staging, staging_needs
 from ffd.core.commands import Accepted, Submit
 from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params
@@ -114,7 +115,7 @@ class Submitter:
         compiled = await self._compile(submission, access.projects)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(_project_of(submission, compiled.spec))
-        self._check_policy(access, compiled, project)
+        secret_warnings = await self._check_policy(access, compiled, project)
         has_code = bool(submission.code) or compiled.spec.code is not None
         if has_code and not submission.code and not submission.dry_run:
             raise missing_snapshot_error()
@@ -122,8 +123,7 @@ class Submitter:
         faults = [fault for fault in compiled.warnings if not (has_code and fault.hint.endswith(ADD_CODE_HINT))]
         warnings = tuple(render(fault, None, submission.filename) for fault in faults)
         warnings += tuple(warning for warning in compiled.lacking if not (has_code and warning in RESOLVED_BY_CODE))
-        if compiled.asked.secrets:
-            warnings += tuple(await access.engine.secret_warnings(sorted(compiled.asked.secrets)))
+        warnings += secret_warnings
         warnings += number_warnings(compiled.spec, submission.params_text)
         warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
         digests: dict[str, str] = {}
@@ -181,7 +181,7 @@ class Submitter:
         owner = await access.project_of(ref, project)
         merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
         compiled = await self._compile(merged, access.projects)
-        self._check_policy(access, compiled, owner)
+        await self._check_policy(access, compiled, owner)
         params = _submitted_params(compiled.spec, submission)
         warnings = number_warnings(compiled.spec, submission.params_text)
         code, commit = submission.code, submission.code_commit
@@ -217,11 +217,15 @@ class Submitter:
         warnings, modules = prepared.warnings + answer.warnings, prepared.python_modules
         return SubmitResult(answer.workflow, answer.handle, answer.project, answer.duplicate, warnings, None, modules)
 
-    def _check_policy(self, access: Access, compiled: _Compiled, project: str) -> None:
+    async def _check_policy(self, access: Access, compiled: _Compiled, project: str) -> tuple[str, ...]:
+        """Check that the project may use what the workflow requests, and return warnings about its secrets."""
         try:
-            tenant_policy.check(compiled.asked, project, self._capabilities)
+            tenant_policy.check(
+                msgspec.structs.replace(compiled.asked, secrets=frozenset()), project, self._capabilities
+            )
         except Refusal as refusal:
             raise access.refused(refusal, project) from None
+        return await check_secrets(access, compiled.asked.secrets, project, self._capabilities)
 
     def _check(self, submission: Submission) -> None:
         limits = self._limits

@@ -47,9 +47,9 @@ SPACE_WARN_BYTES = 5 << 30
 SKEW_MS = 2_000
 NVIDIA_SECONDS = 10
 # The [daemon] settings whose paths must exist.
-PATH_SETTINGS = ("tls_cert", "tls_key", "tls_ca", "tokens_file", "token_keys_file", "logs_dir")
+PATH_SETTINGS = ("tls_cert", "tls_key", "tls_ca", "tokens_file", "token_keys_file", "secret_keys_file", "logs_dir")
 SECRET: dict[str, Literal["warn", "fail"]] = {  # the verdict if other users can read the file
-    "tls_key": WARN, "tokens_file": FAIL, "token_keys_file": WARN,
+    "tls_key": WARN, "tokens_file": FAIL, "token_keys_file": WARN, "secret_keys_file": WARN,
 }  # fmt: skip
 FALLOC_KEEP_SIZE, FALLOC_PUNCH_HOLE = 0x01, 0x02
 

@@ -56,6 +56,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "init": CommandEntry(DOCUMENTS, "init:init", "Write a workflow file for the project in this directory."),
     "code": CommandEntry(DOCUMENTS, "code:code", "Preview and restore code snapshots."),
     "schedule": CommandEntry(DAILY, "schedule:schedule", "Run workflows at recurring times."),
+    "secret": CommandEntry(DAILY, "secret:secret", "Store secrets for the tasks of a project."),
     "lint": CommandEntry(DOCUMENTS, "document:lint", "Check workflow files for errors."),
     "explain": CommandEntry(DOCUMENTS, "document:explain", "Show a resolved workflow file and its resource needs."),
     "graph": CommandEntry(DOCUMENTS, "document:graph", "Draw the dependency graph of a workflow file."),

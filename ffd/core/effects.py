@@ -110,11 +110,18 @@ class Launch(Effect, frozen=True, gc=False):
     upstream_artifacts: tuple[str, ...] = ()  # TASK.NAME of each file artifact that `ffd.get_input` can return
     queue_until_ms: int = 0  # the earliest time at which `timeout.queue` expires, or 0; see `QuotaAwaited`
     staging: Staging | None = None  # set if the program must run in the task wrapper (`Capabilities.stages_tasks`)
+    # The values of the variables in `secrets` that name a stored secret (`Capabilities.delivers_secrets`). The daemon
+    # adds them just before it calls the runtime, so the core never sees them.
+    secret_values: dict[str, str] = {}
 
     @property
     def is_gang(self) -> bool:
         """Whether the replicas get the rendezvous variables, such as MASTER_ADDR. A gang can have a single replica."""
         return self.gang is not None or len(self.places) > 1 or self.launcher != "none"
+
+    def runtime_secrets(self) -> dict[str, str]:
+        """Return the entries of `secrets` that the runtime must look up itself."""
+        return {variable: name for variable, name in self.secrets.items() if variable not in self.secret_values}
 
     def split_variables(self, name: str) -> list[str]:
         """Split the value of `env[name]` at the variable references that the workflow file itself contains."""

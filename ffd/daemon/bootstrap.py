@@ -41,10 +41,11 @@ from ffd.daemon.schedule_runner import ScheduleRunner
 from ffd.daemon.telemetry import LibraryLogHandler, make_log, watch_loop
 from ffd.daemon.tls_ca import CaBundle
 from ffd.daemon.token_keys import token_keys
-from ffd.errors import PluginError, WrongSettings
+from ffd.errors import PluginError, Refusal, WrongSettings
 from ffd.plugins import optional, registry
 from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.ports import Auth, Capabilities, Head, Store
+from ffd.plugins.secret_keys import SECRET_KEYS_FILE, KeyFile
 from ffd.protocol.address import default_address, default_state_dir, state_address
 from ffd.settings import Settings
 
@@ -301,8 +302,23 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         authority=CaBundle(settings.daemon.tls_ca, log) if settings.daemon.tls_ca else None,
         accepted_loss=_loss_marker(plugin_args["state_dir"], settings.daemon.accept_loss),
         blobs=blobs,
+        secret_keys=_secret_keys(settings, store, capabilities),
     )
     return deps, tokens
+
+
+def _secret_keys(settings: Settings, store: Store, capabilities: Capabilities) -> KeyFile:
+    """Choose the key file for stored secrets. Check a configured file now, so that a failover does not reveal it."""
+    if settings.daemon.secret_keys_file:
+        key_file = KeyFile(Path(settings.daemon.secret_keys_file).absolute())
+        try:
+            key_file.read()
+        except Refusal as error:
+            raise WrongSettings(error.message, field=error.field, hint=error.hint) from None
+        return key_file
+    if optional.is_shared(store) and not capabilities.is_of_one_machine:
+        return KeyFile()  # the other head nodes would lack a generated key
+    return KeyFile(_common_plugin_args(settings)["state_dir"] / SECRET_KEYS_FILE, is_generated=True)
 
 
 async def _open_store(settings: Settings, stack: AsyncExitStack, clock: Clock, log: Any) -> Store:
@@ -364,7 +380,8 @@ def _plugin_args(settings: Settings, plugin: str) -> dict[str, Any]:
 
 def _capabilities(settings: Settings) -> Capabilities:
     name = settings.daemon.runtime
-    return optional.capabilities_of(registry.find("runtime", name), settings.of_plugin(name))
+    own_settings = settings.local if name == "local" else settings.of_plugin(name)
+    return optional.capabilities_of(registry.find("runtime", name), own_settings)
 
 
 def check_shared_store(settings: Settings, store: Store, capabilities: Capabilities) -> None:

@@ -18,6 +18,7 @@ from ffd.daemon.tls_ca import CaBundle
 from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.blobs.memory import MemoryBlobStore
 from ffd.plugins.ports import LogStore, Runtime, Store
+from ffd.plugins.secret_keys import KeyFile
 from ffd.settings import Settings
 
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ class Dependencies(msgspec.Struct, frozen=True):
         accepted_loss: The marker file that `--accept-loss` creates when the operator starts a daemon on a store that
             has lost commits. It is deleted once a leader has skipped the IDs of the lost workflows.
         sink_types: The class of each kind of event sink that is configured.
+        secret_keys: The keys that encrypt stored secrets.
     """
 
     settings: Settings
@@ -53,3 +55,4 @@ class Dependencies(msgspec.Struct, frozen=True):
     accepted_loss: Path | None = None
     blobs: BlobStore = msgspec.field(default_factory=MemoryBlobStore)
     sink_types: Mapping[str, SinkType] = {}
+    secret_keys: KeyFile = KeyFile()

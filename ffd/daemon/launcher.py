@@ -19,6 +19,7 @@ from ffd.core.model import AttemptId
 from ffd.daemon.clock import Alarm, Backoff
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.error_boundary import capture_error
+from ffd.daemon.launch_secrets import LaunchSecrets
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Fenced, PluginError, Unavailable
@@ -66,6 +67,7 @@ class Launcher:
         self._lease_guard = lease_guard
         self._metrics = metrics
         self.address = address
+        self.secrets: LaunchSecrets | None = None  # set by the leader term
         self._queues: dict[AttemptId, EffectQueue] = {}  # bounded by the number of active attempts
         self._ready: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
         self._idle: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
@@ -211,6 +213,8 @@ class Launcher:
             self._schedule_forget(effect.attempt)
             return
         await self._deps.failpoints.reach("launch.before" if type(effect) is Launch else "stop.before")
+        if isinstance(effect, Launch) and effect.secrets and not effect.report_only and self.secrets is not None:
+            effect = await self.secrets.add_values(effect)
         if not self._lease_guard.is_valid():
             await self._lease_guard.wait_until_valid()
         if isinstance(effect, Launch):

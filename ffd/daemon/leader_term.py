@@ -32,6 +32,7 @@ from ffd.daemon.edited_files import EditedFilesCheck
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.inbox import Entry, Inbox
+from ffd.daemon.launch_secrets import LaunchSecrets
 from ffd.daemon.launcher import Launcher
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.poison import CommitRejected, Poison
@@ -142,6 +143,7 @@ class LeaderTerm:
             for attempt, phase in self.ephemeral.phases(workflow).items()
             if (current := self.state.current(attempt)) is not None and current[2].state == "launching"
         }
+        phases |= {attempt: why for attempt, why in self._secrets.obstacles.items() if attempt.workflow == workflow}
         return phases | (optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {})
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
@@ -197,6 +199,7 @@ class LeaderTerm:
             await self.export.load()
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
+        self.launcher.secrets = self._secrets
         self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
         self._artifact_checker = ArtifactChecker(runtime, self.inbox, self.blobs.require_content)
         self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
@@ -219,6 +222,7 @@ class LeaderTerm:
         self.inbox = Inbox(limits.inbox_count, parts.failpoints)
         self.commits = Commits(number)
         self.records = StoredRecords(store, self.inbox)
+        self._secrets = LaunchSecrets(parts, self.records)
         self.history = store
         if (archive := parts.settings.plugins.get("archive")) and archive.enabled:
             self.archive = Archive(store, self.records, parts.blobs, lambda name: self.names.projects_of(name))
@@ -357,6 +361,7 @@ class LeaderTerm:
 
     def _end_attempt(self, effect: effects.Settled) -> None:
         self.ephemeral.end_attempt(effect.attempt)
+        self._secrets.obstacles.pop(effect.attempt, None)
         self.launcher.perform(effect)
 
     def _forget(self, effect: effects.Forget) -> None:

@@ -469,6 +469,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
         adjust_resources: A function that ffd calls at submission with each task and the workflow's project. Its result
             replaces the task's resource request, e.g. to add defaults or `Resources.claims`.
         stages_tasks: The runtime implements `Launch.staging`. If False, a workflow that needs it is rejected.
+        delivers_secrets: The runtime sets the variables in `Launch.secret_values`, and keeps the values nowhere after
+            the attempt. If False, `ffd secret set` and workflows that name a stored secret are rejected.
         keeps_workdir: The files in a replica's working directory remain after it ends.
         has_run_dir: Tasks get $FFD_RUN_DIR.
         keeps_checkpoints: The default $FFD_CHECKPOINT_DIR survives a retry.
@@ -489,6 +491,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     spans_mpi: bool = True
     adjust_resources: Callable[[Task, str], Resources] | None = None
     stages_tasks: bool = False
+    delivers_secrets: bool = False
     keeps_workdir: bool = True
     has_run_dir: bool = True
     keeps_checkpoints: bool = True

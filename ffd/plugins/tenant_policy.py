@@ -25,6 +25,9 @@ TENANT_CHARS = 40  # Maximum length of a tenant name. The full Kubernetes name i
 DIGEST_CHARS = 16
 _LEVEL = "[a-z0-9]+(-[a-z0-9]+)*"
 PLAIN = re.compile(f"{_LEVEL}(/{_LEVEL})*")
+# `{tenant}` must end the pattern or be followed by a dot. With `{tenant}-*`, project `a` could access the claims and
+# secrets of project `a-b`.
+ALLOWLIST_PATTERN = re.compile(r"[a-z0-9.-]*(\{tenant\}(\.[a-z0-9.-]*\*?)?|\*)?")
 HINT = "ask the operator to grant access in the daemon's settings"
 
 
@@ -39,6 +42,12 @@ def tenant_name(project: str) -> str:
         return name
     readable = re.sub("[^a-z0-9]+", "-", project.lower())[: TENANT_CHARS - DIGEST_CHARS - 3].strip("-")
     return f"{readable}---{sha256(project.encode()).hexdigest()[:DIGEST_CHARS]}"
+
+
+def allowlist_errors(rules: Iterable[str]) -> list[str]:
+    """Return an error message for each invalid pattern in a setting such as `kubernetes.secrets`."""
+    expected = "expected names such as datasets, scratch-* or {tenant}.*"
+    return [f"{expected}, got {rule!r}" for rule in rules if not rule or not ALLOWLIST_PATTERN.fullmatch(rule)]
 
 
 def expand_tenant(rule: str, project: str) -> str:

@@ -23,8 +23,8 @@ from ffd.core import pages
 from ffd.core.commands import Accepted, Done, NodesMarked, TenantSet
 from ffd.core.model import AttemptId, Cause
 from ffd.errors import Refusal
-from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, roles_pb2, schedules_pb2, workflows_pb2
-from ffd.protocol import role_shapes, schedule_shapes
+from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, roles_pb2, schedules_pb2, secrets_pb2, workflows_pb2
+from ffd.protocol import role_shapes, schedule_shapes, secret_shapes
 from ffd.protocol.shapes import (
     BarrierState,
     Caller,
@@ -91,6 +91,9 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     schedule_shapes.ScheduleRun: schedules_pb2.ScheduleRun,
     schedule_shapes.SchedulePage: schedules_pb2.SchedulePage,
     schedule_shapes.ScheduleList: schedules_pb2.ScheduleList,
+    secret_shapes.SecretPage: secrets_pb2.SecretPage,
+    secret_shapes.SecretList: secrets_pb2.SecretList,
+    secret_shapes.KeyRotation: secrets_pb2.KeyRotation,
     LogChunk: logs_pb2.LogChunk,
     LogLines: logs_pb2.LogLines,
     LogBatch: logs_pb2.LogBatch,

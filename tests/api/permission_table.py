@@ -19,6 +19,7 @@ FILTER = "filter"  # lists objects; for a project that the caller cannot see, th
 DAEMON = "daemon"  # concerns no project
 
 SOURCE = "tasks: {t: {run: echo}}"
+SECRET = {"id": "wandb", "key": "key", "name": "wandb/key"}
 SCHEDULE = {"id": "nightly", "name": "nightly"}
 
 
@@ -43,6 +44,7 @@ def records_of(project: str) -> dict[str, bytes]:
     """Return the records that each project has before each call."""
     schedule = SchedulePage(name="nightly", project=project, timetable=Timetable("@daily"), owner="u", paused="yes")
     return {
+        f"secret/{project} wandb/key": b"damaged",
         f"schedule/{project} nightly": encode(schedule),
         f"schedule-submission/{project} nightly": encode(Submission(source=SOURCE.encode(), project=project)),
     }
@@ -81,6 +83,10 @@ CASES = {
     "resume_schedule": Case(PROJECT, SCHEDULE),
     "run_schedule": Case(PROJECT, SCHEDULE, action="submit"),
     "remove_schedule": Case(PROJECT, SCHEDULE),
+    "secrets": Case(FILTER),
+    "set_secret": Case(PROJECT, {**SECRET, "value": "a value"}),
+    "remove_secret": Case(PROJECT, SECRET),
+    "rotate_secret_key": Case(DAEMON),
     "nodes": Case(DAEMON),
     "node": Case(DAEMON, {"id": "n1", "name": "n1"}),
     "gpus": Case(DAEMON),

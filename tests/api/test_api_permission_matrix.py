@@ -28,6 +28,7 @@ from ffd.api.http.routes import ROUTES
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.plugins.ports import INCLUDED, Grant, Principal
+from ffd.plugins.secret_keys import KeyFile
 from ffd.protocol.export_shapes import SinkStatus
 from ffd.protocol.problem import from_grpc
 
@@ -180,6 +181,8 @@ async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, v
         aiohttp.ClientSession(daemon.http) as session,
     ):
         engine, records = daemon.engine, daemon.engine.stored_records
+        engine.secret_keys = KeyFile(tmp_path / "secret.keys", is_generated=True)
+        engine.secret_keys.add_key()
         for project in PROJECTS:
             workflow = engine.add("hidden-name" if project == "team2" else "plain", project).id
             engine.add_task(workflow, "t")

@@ -361,7 +361,7 @@ def test_secrets_are_read_when_the_task_starts(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     request = launch_of(A, script='echo "<$KEY>"', secrets={"KEY": "wandb/api-key"})
     file = tmp_path / "config" / "ffd" / "secrets" / "wandb" / "api-key"
-    assert failure(tmp_path, request) == f"secret wandb/api-key does not exist; write its value to {file}"
+    assert failure(tmp_path, request).startswith(f"secret wandb/api-key does not exist; write its value to {file}, or")
     file.parent.mkdir(parents=True)
     file.write_text("a b$c\n")
     again = msgspec.structs.replace(request, attempt=attempt_of("a", 2))

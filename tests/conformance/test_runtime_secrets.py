@@ -123,7 +123,7 @@ async def test_masked_program_gets_its_grace_period_after_a_daemon_restart(world
 def test_secret_file_is_read_as_meant_or_causes_a_warning(
     tmp_path: Path, content: bytes, value: str, warning: str
 ) -> None:
-    assert secret_warning(tmp_path, "key") == f"secret key does not exist; write its value to {tmp_path}/key"
+    assert secret_warning(tmp_path, "key").startswith(f"secret key does not exist; write its value to {tmp_path}/key")
     (tmp_path / "key").write_bytes(content)
     assert read_secret(tmp_path, "key") == value
     actual = secret_warning(tmp_path, "key")

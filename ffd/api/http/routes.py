@@ -24,6 +24,7 @@ from ffd.api.http.export_routes import EXPORT_ROUTES
 from ffd.api.http.role_routes import ROLE_ROUTES
 from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
 from ffd.api.http.schedule_routes import SCHEDULE_ROUTES
+from ffd.api.http.secret_routes import SECRET_ROUTES
 from ffd.api.http.task_routes import TASK_ROUTES
 from ffd.api.http.tenant_routes import TENANT_ROUTES
 from ffd.api.http.uv_route import UV_ROUTE
@@ -418,6 +419,7 @@ ROUTES: tuple[Route, ...] = (
     *ARTIFACT_ROUTES,
     UV_ROUTE,
     *ROLE_ROUTES,
+    *SECRET_ROUTES,
     *SCHEDULE_ROUTES,
     *TASK_ROUTES,
     Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),

@@ -53,6 +53,11 @@ _APPROVER = re.compile(r"(user|group):[^\s:](.{0,198}\S)?")
 _CALL = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*(\.[A-Za-z_]\w*)*", re.ASCII)
 
 
+def is_secret_reference(text: str) -> bool:
+    """Return whether `text` is a valid NAME or NAME/KEY of a secret."""
+    return _SECRET.fullmatch(text) is not None
+
+
 class TaskReader:
     """A compiler for the tasks of one workflow file.
 
@@ -274,7 +279,7 @@ class TaskReader:
             self._check_variable(key, (*path, key))
             if key in env:
                 self.faults.add((*path, key), f"{key} is set in both `env` and `secrets`: remove one of them", key=True)
-            if not _SECRET.fullmatch(secret):
+            if not is_secret_reference(secret):
                 message = f"expected the name of a secret, such as wandb or wandb/api-key, got {quote(secret)}"
                 self.faults.add((*path, key), message, hint="do not put the secret's value in a workflow file")
             secrets[key] = secret if "/" in secret else f"{secret}/{key}"

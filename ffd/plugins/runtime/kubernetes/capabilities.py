@@ -22,6 +22,7 @@ def capabilities_of(settings: KubernetesSettings) -> Capabilities:
         shares_gpus=False,
         spans_mpi=False,
         stages_tasks=True,
+        delivers_secrets=True,
         keeps_workdir=False,
         has_run_dir=bool(settings.run_claim),
         keeps_checkpoints=bool(settings.checkpoint_claim),

@@ -221,7 +221,7 @@ def _template(settings: KubernetesSettings, launch: Launch) -> PodTemplate:
     offers = {name: template.offer() for name, template in settings.templates.items()}
     try:
         tenant_policy.check_claims([volume.claim for volume in launch.volumes], launch.project, settings.claims)
-        tenant_policy.check_secrets(launch.secrets.values(), launch.project, settings.secrets)
+        tenant_policy.check_secrets(launch.runtime_secrets().values(), launch.project, settings.secrets)
         if launch.template:
             tenant_policy.check_template(launch.template, launch.project, offers)
     except Refusal as error:
@@ -504,7 +504,7 @@ def _with_default_env(defaults: dict[str, str], launch: Launch) -> Launch:
 
 def _secrets(launch: Launch) -> list[dict[str, Any]]:
     """Return environment entries that reference the task's Kubernetes Secrets. ffd never reads the values."""
-    references = {variable: secret.split("/") for variable, secret in launch.secrets.items()}
+    references = {variable: secret.split("/") for variable, secret in launch.runtime_secrets().items()}
     return [
         {"name": variable, "valueFrom": {"secretKeyRef": {"name": name, "key": key}}}
         for variable, (name, key) in references.items()

@@ -49,6 +49,7 @@ from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.ownership import SEPARATE, Ownership
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
 from ffd.plugins.runtime.kubernetes.pod_events import PodEvents
+from ffd.plugins.runtime.kubernetes.pod_secrets import create_secret, refer_to_secret
 from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OWNER, Key, key_of, pod_of, tombstone_pod
 from ffd.plugins.runtime.kubernetes.pod_status import (
     PodOutcome,
@@ -371,7 +372,16 @@ class KubernetesRuntime:
             create = self._create_gang if len(order.places) > 1 else self._create_pods
             await create(order, missing, credentials)
         self._quota_line.leave(order.attempt)
+        if order.secret_values:
+            await gather_all(
+                [self._provide_secrets(each, order) for each in self._attempts.get(order.attempt, {}).values()]
+            )
         await self._assemble(order)
+
+    async def _provide_secrets(self, replica: Replica, order: Launch) -> None:
+        assert self._api is not None
+        if replica.outcome.stage == "waiting" and (problem := await create_secret(self._api, replica.pod, order)):
+            self._fail_launch(replica, "error", problem)
 
     async def _create_pods(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
         pod_credentials = self._pod_credentials(credentials())
@@ -412,6 +422,7 @@ class KubernetesRuntime:
         try:
             labels = self._nodes.labels_of(launch.places[rank].node)
             pod = pod_of(self._settings, launch, rank, credentials, labels, self._python)
+            refer_to_secret(pod, launch)
             self._gangs.prepare(pod, launch, rank)
             await self._create_pod(key, pod, launch.project)
         except Unstartable as invalid:

@@ -9,12 +9,7 @@ import msgspec
 
 from ffd.plugins.ports import Offer
 from ffd.plugins.python_envs import ENVS_BYTES
-from ffd.plugins.tenant_policy import TENANT, TENANT_CHARS
-
-# `{tenant}` must end the pattern or be followed by a dot. With `{tenant}-*`, project `a` could access the claims and
-# secrets of project `a-b`.
-ALLOWLIST_PATTERN = re.compile(r"[a-z0-9.-]*(\{tenant\}(\.[a-z0-9.-]*\*?)?|\*)?")
-
+from ffd.plugins.tenant_policy import TENANT, TENANT_CHARS, allowlist_errors
 
 TENANT_NAME_PATTERN = re.compile(r"(?!-)[a-z0-9-]*\{tenant\}[a-z0-9-]*(?<!-)")
 NAMED_CHARS = 63 - TENANT_CHARS  # Maximum length of a name pattern, excluding `{tenant}`.
@@ -151,10 +146,7 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
                 "add a prefix, e.g. ml-{tenant}"
             )
         for setting in ("claims", "secrets"):
-            for rule in getattr(self, setting):
-                if not rule or not ALLOWLIST_PATTERN.fullmatch(rule):
-                    expected = "expected names such as datasets, scratch-* or {tenant}.*"
-                    errors.append(f"{setting}: {expected}, got {rule!r}")
+            errors += [f"{setting}: {error}" for error in allowlist_errors(getattr(self, setting))]
         _raise_errors(errors)
 
 

@@ -30,7 +30,8 @@ import msgspec
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
 from ffd.core.spec import SCHEME, WHOLE_MILLIS
-from ffd.plugins import checksums
+from ffd.errors import Refusal
+from ffd.plugins import checksums, tenant_policy
 from ffd.plugins.python_envs import ENVS_BYTES, PythonSettings, local_host
 from ffd.plugins.runtime.artifacts import (
     WrapperOptions,
@@ -97,6 +98,7 @@ class HostContext(msgspec.Struct, dict=True):
         devices: The GPU UUIDs, which are known once the machine's hardware has been detected.
         secrets_dir: The directory that holds the secret files, or None for the default directory.
         sdk: The SDK copy that `call` tasks import.
+        secrets: The patterns of the secret files that workflows may use.
     """
 
     folders: DirectoryPool
@@ -106,6 +108,7 @@ class HostContext(msgspec.Struct, dict=True):
     sdk: SdkCopy = msgspec.field(default_factory=SdkCopy)
     python: PythonSettings = PythonSettings()
     envs_bytes: int = ENVS_BYTES
+    secrets: tuple[str, ...] = ("*",)
 
     @cached_property
     def shared_files(self) -> SharedFiles:
@@ -146,10 +149,8 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     variables = (
         here.inherited | grace_env(order) | _expand_self_references(order, here.inherited) | order.identity() | env
     )
-    for name, secret in order.secrets.items():
-        variables[name] = read_secret(here.secrets_dir, secret)
     if order.secrets:
-        variables["FFD_SECRET_NAMES"] = ",".join(order.secrets)
+        variables |= _secret_variables(here, order)
     _add_replica_env(variables, here, order, rank, prefix)
     cwd = _working_directory(pool, order, prefix)
     if order.checkpoint_path and _is_scratch(cwd, prefix):
@@ -180,6 +181,17 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
 
 
 # ------------------------------------------------------------------------------------------------------------ files
+
+
+def _secret_variables(here: HostContext, launch: Launch) -> dict[str, str]:
+    """Return the task's secrets. Access to files was checked at submission, but the settings may have changed."""
+    files = launch.runtime_secrets()
+    try:
+        tenant_policy.check_secrets(files.values(), launch.project, here.secrets)
+    except Refusal as error:
+        raise Unstartable(error.message) from None
+    values = {variable: read_secret(here.secrets_dir, name) for variable, name in files.items()}
+    return {**values, **launch.secret_values, "FFD_SECRET_NAMES": ",".join(launch.secrets)}
 
 
 def _expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:

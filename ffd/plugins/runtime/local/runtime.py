@@ -37,7 +37,7 @@ import msgspec
 from ffd.core.effects import Artifact, Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
-from ffd.errors import PluginError, Unavailable
+from ffd.errors import PluginError, Unavailable, WrongSettings
 from ffd.plugins import checksums, workflow_directories
 from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
 from ffd.plugins.pretend import parse_pretend
@@ -63,6 +63,10 @@ from ffd.plugins.runtime.local.replica import Replica
 from ffd.plugins.runtime.local.secret_files import secret_warning
 from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, SupervisorMessage, start_request
 from ffd.plugins.runtime.log_truncation import LogTruncator
+from ffd.plugins.tenant_policy import allowlist_errors
+
+if TYPE_CHECKING:
+    from ffd.settings import LocalSettings
 
 GPU_RETRY_INTERVAL_S = 60.0  # Interval between attempts to detect GPUs while nvidia-smi is failing.
 PRUNE_INTERVAL_S = 3_600.0
@@ -89,6 +93,7 @@ class LocalRuntime:
         secrets_dir: The directory that holds one file NAME/KEY per secret.
         envs_bytes: The size above which unused Python environments are deleted.
         python: The `[python]` settings.
+        secrets: The patterns of the secret files that workflows may use.
 
     Raises:
         PluginError: The state directory is not usable.
@@ -98,8 +103,11 @@ class LocalRuntime:
     runs_images = False
 
     @staticmethod
-    def capabilities(settings: None) -> Capabilities:
-        return Capabilities(is_of_one_machine=True, secrets=("*",), stages_tasks=True)
+    def capabilities(settings: LocalSettings | None) -> Capabilities:
+        secrets = settings.secrets if settings else ("*",)
+        if errors := allowlist_errors(secrets):
+            raise WrongSettings(f"local.secrets: {errors[0]}", field="local.secrets")
+        return Capabilities(is_of_one_machine=True, secrets=secrets, stages_tasks=True, delivers_secrets=True)
 
     def __init__(
         self,
@@ -113,6 +121,7 @@ class LocalRuntime:
         secrets_dir: Path | None = None,
         envs_bytes: int = ENVS_BYTES,
         python: PythonSettings | None = None,
+        secrets: tuple[str, ...] = ("*",),
     ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
         self._records = Records(self._root)
@@ -124,6 +133,7 @@ class LocalRuntime:
             secrets_dir=secrets_dir,
             python=python or PythonSettings(),
             envs_bytes=envs_bytes,
+            secrets=secrets,
         )
         self._slot_count = slot_count
         self._output_bytes = output_bytes

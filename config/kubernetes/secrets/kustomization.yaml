@@ -1,0 +1,7 @@
+# An additional permission for tasks that use secrets from `ffd secret set`. Apply config/kubernetes first.
+#   kubectl apply -k config/kubernetes/secrets
+# If each tenant has its own namespace, change `namespace` below and apply this directory once per tenant.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: ffd
+resources: [rights.yaml]

@@ -1,0 +1,47 @@
+"""Add the values of stored secrets to a launch request, just before the runtime receives it.
+
+If a value cannot be decrypted, the attempt waits instead of failing. The cause is usually a key file that is missing
+after a failover or a restore, and the launcher's retries succeed as soon as the operator provides it.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from ffd.core.effects import Launch
+from ffd.core.model import AttemptId
+from ffd.daemon.dependencies import Dependencies
+from ffd.errors import Refusal, Unavailable
+from ffd.plugins import stored_secrets
+from ffd.plugins.records import Records
+
+
+class SecretValues(dict[str, str]):
+    """The values of secrets, by environment variable. They are left out of the representation, and so out of logs."""
+
+    def __repr__(self) -> str:
+        return f"SecretValues({', '.join(self)})"
+
+
+class LaunchSecrets:
+    """The source of secret values during one leader term. `obstacles` holds the reason of each waiting attempt."""
+
+    def __init__(self, parts: Dependencies, records: Records) -> None:
+        self._deps = parts
+        self._records = records
+        self.obstacles: dict[AttemptId, str] = {}
+
+    async def add_values(self, launch: Launch) -> Launch:
+        """Return `launch` with its `secret_values`. Raise Unavailable if one cannot be decrypted."""
+        found = await stored_secrets.find(self._records, launch.project, launch.secrets.values())
+        try:
+            values = await stored_secrets.decrypt_all(self._deps.secret_keys, launch.project, found) if found else {}
+        except Refusal as refusal:
+            reason = f"{refusal.message}; {refusal.hint}"
+            if reason not in self.obstacles.values():
+                self._deps.log.error("tasks are waiting for a secret", project=launch.project, reason=reason)
+            self.obstacles[launch.attempt] = reason
+            raise Unavailable(reason) from None
+        self.obstacles.pop(launch.attempt, None)
+        by_variable = SecretValues({each: values[name] for each, name in launch.secrets.items() if name in values})
+        return msgspec.structs.replace(launch, secret_values=by_variable)
