@@ -155,7 +155,7 @@ class Schedules:
         async with self._found(access, name, project) as (locked, page):
             result, command = await self._submitter.prepare(access, replace(await locked.submission(), key=key))
             assert command is not None
-            accepted = await self._start(access, locked, page, command, self._now_ms())
+            accepted = await self._start(access, locked, page, command, self._now_ms(), is_extra=True)
         return SubmitResult(accepted.workflow, accepted.handle, page.project, accepted.duplicate, result.warnings)
 
     # --------------------------------------------------------------------------------------------- scheduled times
@@ -221,14 +221,17 @@ class Schedules:
             if refusal.code != "conflict":  # otherwise it has just finished
                 raise
 
-    async def _start(self, access: Access, locked: Locked, page: SchedulePage, submit: Submit, due_ms: int) -> Accepted:
+    async def _start(
+        self, access: Access, locked: Locked, page: SchedulePage, submit: Submit, due_ms: int, *, is_extra: bool = False
+    ) -> Accepted:
         """Submit the workflow, and store `page` with the new run in the same commit."""
 
         def with_run(answer: Answer | FfdError | None) -> Changes:
             if not isinstance(answer, Accepted) or answer.duplicate:
                 return {}
             run = ScheduleRun(due_ms, "started", answer.handle)
-            return locked.changes(replace(_noted(page, run), last_workflow_id=answer.workflow))
+            last_id = page.last_workflow_id if is_extra else answer.workflow
+            return locked.changes(replace(_noted(page, run), last_workflow_id=last_id))
 
         locked.check_term()
         with anyio.CancelScope(shield=True):

@@ -46,7 +46,7 @@ class SchedulePage(msgspec.Struct, frozen=True, kw_only=True):
         owner: The user who last set or resumed the schedule. Its runs use that user's permissions.
         paused: Why the schedule is paused, or "" if it is active.
         next_at_ms: The next scheduled time, or 0 while the schedule is paused.
-        last_workflow_id: The ID of the last workflow that the schedule started, or 0.
+        last_workflow_id: The ID of the last workflow that was started at a scheduled time, or 0.
         code: The digest of the code snapshot, or "".
         history: The latest scheduled times, newest first. A list of schedules has only the newest.
         upcoming_at_ms: The next three times. Empty in a list of schedules.

@@ -37,7 +37,7 @@ def main(path: str, name: str, output: str) -> None:
 def show_error(kind: type[BaseException], error: BaseException, frames: TracebackType | None) -> None:
     """Print an authoring error with the user's line, and any other exception with the user's part of its traceback."""
     package_dir = os.path.dirname(__file__)
-    own = [each for each in traceback.extract_tb(frames) if not each.filename.startswith((package_dir, "<frozen"))]
+    own = [each for each in traceback.extract_tb(frames) if not each.filename.startswith((package_dir, "<"))]
     if isinstance(error, AuthoringError):
         place = f"{os.path.relpath(own[-1].filename)}:{own[-1].lineno}: " if own else ""
         print(f"{place}{error.message}" + (f"\n  hint: {error.hint}" if error.hint else ""), file=sys.stderr)

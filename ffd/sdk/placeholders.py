@@ -9,6 +9,8 @@ from typing import Any, NoReturn, cast
 
 from ffd.errors import Refusal
 
+REPR_MARKER = "<ffd placeholder "
+
 
 class AuthoringError(Refusal):
     """Raised when Python code cannot be expressed as a workflow file."""
@@ -24,8 +26,16 @@ def _operator(form: str) -> Callable[[Value, Any], Value]:
 class Placeholder:
     """The base of `Value` and `Step`. It turns Python's control flow on an unknown value into an error."""
 
+    def _describe(self) -> str:
+        return "this placeholder"
+
+    def __repr__(self) -> str:
+        return f"{REPR_MARKER}{self._describe()}>"
+
     def _unknown(self, use: str, hint: str) -> NoReturn:
-        raise AuthoringError(f"{self!r} has no value until the workflow runs, so it cannot be used {use}", hint=hint)
+        raise AuthoringError(
+            f"{self._describe()} has no value until the workflow runs, so it cannot be used {use}", hint=hint
+        )
 
     def __bool__(self) -> bool:
         self._unknown("as a condition", "pass it as `when=`, and combine conditions with &, | and ~")
@@ -47,7 +57,7 @@ class Value(Placeholder):
         self.source = source
         self.is_file = is_file  # whether it is the URI of a stored artifact, or a list of them
 
-    def __repr__(self) -> str:
+    def _describe(self) -> str:
         return f"`{self.source}`"
 
     def __str__(self) -> str:
@@ -76,6 +86,9 @@ class Value(Placeholder):
     def max(self) -> Value:
         return self[self.argmax()]
 
+    def __neg__(self) -> Value:
+        return Value(f"(-{self.source})")
+
     def __invert__(self) -> Value:
         return Value(f"(!{self.source})")
 
@@ -93,13 +106,13 @@ class Step(Placeholder):
     """A task that was added to the workflow. Read its outputs as `step.loss` or `step["loss"]`.
 
     The outputs of a fan-out are lists. `step.succeeded` has only the items that succeeded, and `step.state` is the
-    task's final state. A step whose only output is `result` can be passed on as it is.
+    task's final state, unless an output has that name. A step whose only output is `result` can be passed on as it is.
     """
 
     def __init__(self, name: str, fields: Mapping[str, Any], part: str = "") -> None:
         self._name, self._fields, self._part = name, fields, part
 
-    def __repr__(self) -> str:
+    def _describe(self) -> str:
         return f"the task `{self._name}`"
 
     def __str__(self) -> str:
@@ -114,6 +127,8 @@ class Step(Placeholder):
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):
             raise AttributeError(name)
+        if name in self._fields.get("outputs", ()) or name in self._fields.get("artifacts", ()):
+            return self[name]
         if name == "succeeded" and not self._part:
             return Step(self._name, self._fields, "succeeded.")
         return Value(f"tasks.{self._name}.state") if name == "state" else self[name]
@@ -126,9 +141,11 @@ class Step(Placeholder):
             return Value(f"{prefix}outputs.{name}")
         if self._part and name in fields.get("matrix", ()):
             return Value(f"{prefix}matrix.{name}")
+        if self._part and fields.get("with", {}).get(name) == str(Value("item")):
+            return Value(f"{prefix}item")
         known = ", ".join([*fields.get("outputs", ()), *fields.get("artifacts", ())])
         hint = f"its outputs are: {known}" if known else "declare outputs with the function's return annotation"
-        raise AuthoringError(f"{self!r} has no output {name!r}", hint=hint)
+        raise AuthoringError(f"{self._describe()} has no output {name!r}", hint=hint)
 
 
 def value_of(placeholder: Placeholder) -> Value:
@@ -157,6 +174,9 @@ def plain(value: Any, where: str) -> Any:
         return [plain(each, where) for each in value]
     if isinstance(value, dict) and all(isinstance(key, str) for key in value):
         return {key: plain(each, where) for key, each in value.items()}
+    if isinstance(value, str) and REPR_MARKER in value:
+        hint = "put the placeholder itself in the f-string, without !r and not inside a list"
+        raise AuthoringError(f"{where} contains the repr() of a value that is not known yet", hint=hint)
     if value is None or isinstance(value, (str, int)) or (isinstance(value, float) and math.isfinite(value)):
         return value
     hint = "pass numbers, strings, lists and dicts with string keys, or write the data to an ffd.File in another task"

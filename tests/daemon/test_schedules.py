@@ -132,6 +132,19 @@ async def test_overlap_policies():
 
 
 @run
+async def test_an_extra_run_does_not_hide_the_unfinished_scheduled_run():
+    site = Site()
+    site.set_time(NEW_YEAR_MS)
+    async with site.serving():
+        await site.set("* * * * *", LONG)
+        await anyio.sleep(70)
+        await site.set("* * * * *", SHORT)
+        await site.schedules.run(site.access(), "s", "", "")
+        await anyio.sleep(60)
+        assert await site.outcomes() == ["started", "started", "skipped"]
+
+
+@run
 async def test_after_downtime_only_the_latest_time_runs_and_only_within_the_catch_up_period():
     site = Site()
     site.set_time(NEW_YEAR_MS)

@@ -94,6 +94,14 @@ def test_python_compiles_to_the_same_spec_as_yaml(build, body):
     assert without_lines(built.spec) == without_lines(written.spec)
 
 
+def test_outputs_and_map_values_are_read_by_their_names(build):
+    body = """a = ffd.step('a', run='x', outputs={'state': 'int'})
+b = square.map(n=split.step(2))
+ffd.step('c', run='x', env={'A': -a.state, 'B': b.succeeded.n})"""
+    env = build(body).spec.tasks[-1].env
+    assert [env[name].parts[1] for name in "AB"] == ["(-tasks.a.outputs.state)", "tasks.square.succeeded.item"]
+
+
 def test_a_validation_error_has_the_line_of_the_statement(build):
     body = "for k in (1, 2):\n  square.options(name=f'a{k}').step(k)\n\n  ffd.step(f'b{k}', run='x', gang=k - 1)"
     assert [(fault.path, fault.line) for fault in build(body).faults] == [("tasks.b1.gang", FIRST_LINE + 3)]
@@ -108,6 +116,8 @@ def test_a_validation_error_has_the_line_of_the_statement(build):
         ("len(split.step(2))", r"\.size"),
         ("range(n)", "as a number"),
         ("f'{lr:.2f}'", "format it inside the task"),
+        ("ffd.step('a', run=f'x {lr!r}')", "repr"),
+        ("ffd.step('a', run=f'x {[lr]}')", "repr"),
         ("square(n)", r"square\.step"),
         ("square(2)", "adds no task"),
         ("square.step(1); square.step(2)", "options"),
