@@ -12,8 +12,11 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from ffd.api import audit, roles
+from ffd.api.schedules import decode_page
 from ffd.core.events import PriorityChanged
 from ffd.core.model import Rows
 from ffd.core.reports import InventoryReported, Recovered
@@ -21,12 +24,16 @@ from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.core.storage_format import FORMAT
 from ffd.core.views.usage import usage_report
+from ffd.daemon.export.cursor import Cursor
 from ffd.daemon.fsck import check
-from ffd.plugins.ports import Batch, Lease, ListQuery, Store
+from ffd.daemon.records import StoredRecords
+from ffd.plugins.ports import Batch, Lease, ListQuery, Principal, Store
+from ffd.plugins.secret_keys import Keyring, Sealed
 from ffd.plugins.store.lease import Claim
 from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
 from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.plugins.store.sqlite.writer import Writer
+from ffd.protocol.shapes import Submission
 
 STORED = Path(__file__).parents[1] / "stored"
 NODES = ["node-0000", "node-0001", "node-0002"]
@@ -250,3 +257,32 @@ def test_format_4_stores_tenant_rules_usage_and_scheduled_drains(tmp_path: Path)
 
     asyncio.run(job())
     assert format_of(tmp_path) == 4
+
+
+def test_format_5_stores_records_snapshots_and_requests_per_item(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 5)) as store:
+            assert await check(store) == []
+            (live,) = State.load((await store.load(None)).rows).workflows.values()
+            assert [live.spec_of("train", item).resources.gpu_count for item in (0, 1)] == [1, 2]
+            ended = State.load(await store.read_workflow(1)).workflows[1]
+            assert ended.tasks["train"].items[0].outputs["model"]["uri"].startswith("ffd://research/")
+            records = StoredRecords(store, None)
+            schedule = decode_page(await records.get("schedule/research nightly"))
+            assert (schedule.timetable.timezone, schedule.history[0].workflow) == ("Europe/Berlin", "fit.1")
+            submission = await records.get("schedule-submission/research nightly")
+            assert msgspec.msgpack.decode(submission, type=Submission).code == schedule.code == ended.row.code != ""
+            member = await roles.with_stored_roles(
+                records, Principal("m", projects=(), permissions=(), groups=("lab",))
+            )
+            assert [(grant.project, grant.role) for grant in member.grants] == [("research", "write")]
+            entries = (await audit.search(records, projects=["research"])).entries
+            assert [entry.action for entry in entries[::2]] == ["submit", "set_schedule", "grant_role"]
+            assert msgspec.json.decode(await records.get("export/hook"), type=Cursor).position > (1, 0)
+            keys = Keyring((STORED / "format-5-secret.keys").read_bytes().split())
+            key = "secret/research api/KEY"
+            sealed = Sealed(*msgspec.msgpack.decode(await records.get(key))["sealed"])
+            assert keys.decrypt(sealed, key) == "example-value"
+
+    asyncio.run(job())
+    assert format_of(tmp_path) == 5
