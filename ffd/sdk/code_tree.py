@@ -131,6 +131,11 @@ class Tree:
                 hint = "rename the file, or add it to `code.exclude`"
                 raise Refusal(f"the file name {os.fsencode(path)!r} is not valid UTF-8", field="code", hint=hint)
 
+    def ignored_paths(self) -> tuple[str, ...]:
+        """Return the ignored paths that a task might miss: those that are not hidden, the shallowest first."""
+        paths = [path for path, reason in self.left_out.items() if reason == IGNORED and "/." not in f"/{path}"]
+        return tuple(sorted(paths, key=lambda path: (path.rstrip("/").count("/"), not path.endswith("/"), path)))
+
     def _visit(self, prefix: str, known: set[str] | None, inherited: str) -> list[tuple[str, set[str] | None, str]]:
         """Sort the entries of one directory, and return the arguments for visiting its subdirectories.
 
@@ -151,7 +156,8 @@ class Tree:
             if included:
                 self.unmatched = [text for text in self.unmatched if text not in included]
             reason = "" if included else self._reason(entry, path, is_directory) or inherited
-            if not (reason or included) and known is not None and _git_key(path) not in known:
+            is_ordinary = is_directory or is_link or entry.is_file()  # git never lists other kinds, such as a FIFO
+            if is_ordinary and not (reason or included) and known is not None and _git_key(path) not in known:
                 reason = "empty" if is_directory and _is_empty(entry.path) else IGNORED
             if f"{path}/" == DOCUMENTS:
                 self.left_out[path] = "a name that ffd reserves"

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from ffd.sdk.calls import Calls
 
 UNNAMED_DOCUMENT = "workflow.yaml"  # the name under which a workflow that is not a file is stored
+NAMED_COUNT = 5  # ignored paths named in the description of a snapshot
 
 
 class Snapshot(NamedTuple):
@@ -35,6 +36,7 @@ class Snapshot(NamedTuple):
         commit: The git commit, as in `Tree`.
         size_bytes: The total size of the files.
         sent_bytes: How much was uploaded. 0 if the project already had the snapshot.
+        ignored: What was left out because git ignores it, as from `Tree.ignored_paths`.
     """
 
     digest: str
@@ -43,10 +45,16 @@ class Snapshot(NamedTuple):
     size_bytes: int
     sent_bytes: int
     warnings: tuple[str, ...]
+    ignored: tuple[str, ...] = ()
 
     def describe(self) -> str:
         files = f"{self.files_count:,} file{'' if self.files_count == 1 else 's'}"
-        return f"code snapshot {self.digest[:12]}: {files}, {size_text(self.size_bytes)}"
+        text = f"code snapshot {self.digest[:12]}: {files}, {size_text(self.size_bytes)}"
+        if not self.ignored:
+            return text
+        names = ", ".join(path if path.isprintable() else repr(path) for path in self.ignored[:NAMED_COUNT])
+        more = f" and {len(self.ignored) - NAMED_COUNT:,} more" if len(self.ignored) > NAMED_COUNT else ""
+        return f"{text} (left out because of git's ignore rules: {names}{more})"
 
 
 async def with_snapshot(calls: Calls, request: Mapping[str, Any], directory: str = "") -> dict[str, Any]:
@@ -89,7 +97,9 @@ def take_snapshot(
         raise too_large_error(problem, tree.files, "code") from None
     digest = sha256(archive).hexdigest() if blobs is None else blobs.put(archive)
     size_bytes, sent_bytes = sum(tree.files.values()), 0 if blobs is None else blobs.sent_bytes
-    return Snapshot(digest, tree.commit, len(tree.files), size_bytes, sent_bytes, tree_warnings(tree))
+    return Snapshot(
+        digest, tree.commit, len(tree.files), size_bytes, sent_bytes, tree_warnings(tree), tree.ignored_paths()
+    )
 
 
 def select_tree(code: Mapping[str, Any], filename: str, directory: str = "") -> Tree:

@@ -49,7 +49,22 @@ def test_working_tree_is_sent_without_ignored_and_private_files(tmp_path: Path) 
     assert sorted(tree.files) == [".gitignore", "new.py", "tracked.log", "train.py"]
     assert tree.left_out["data/"] == tree.left_out["out.log"] == IGNORED
     assert {".git/", ".env.prod", "py/", "pkg/__pycache__/", "state/", "pipe", "workflow.yaml"} < set(tree.left_out)
+    assert tree.left_out["pipe"] == "not a regular file"
     assert tree.commit == f"{commit}-dirty"
+
+
+def test_description_names_what_git_ignores(tmp_path: Path) -> None:
+    def describe() -> str:
+        return take_snapshot(CODE, b"", str(tmp_path / "workflow.yaml"), "", None).describe()
+
+    write(tmp_path, "src/train.py", "workflow.yaml")
+    repository(tmp_path, "data/\n*.log\n.idea/")
+    write(tmp_path, ".idea/x", "src/__pycache__/a.pyc")
+    assert "left out" not in describe()
+    write(tmp_path, "data/x", "src/a.log", "a\n.log")
+    assert describe().endswith("ignore rules: data/, 'a\\n.log', src/a.log)")
+    write(tmp_path, "b.log", "c.log", "d.log", "e.log")
+    assert describe().endswith("c.log, d.log and 2 more)")
 
 
 @pytest.mark.parametrize("seed", range(4))
