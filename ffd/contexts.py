@@ -12,7 +12,8 @@ A context selected with `--context` or FFD_CONTEXT takes precedence over `.ffd/c
 
 `.ffd/config.toml` may set `address`, `project`, `state` and `context`, but not a token. A context's token is sent only
 to that context's address, so a file in a cloned repository cannot redirect it. Without a token, clients use the saved
-login for the address (see `ffd.credentials`). The daemon's own settings are in `ffd.settings`.
+login for the address. FFD_TOKEN_FILE takes precedence over both (see `ffd.credentials`). The daemon's own settings
+are in `ffd.settings`.
 """
 
 from __future__ import annotations
@@ -173,7 +174,8 @@ def resolve(flags: dict[str, str]) -> Config:
     built_in = found_address(_without_address()) if state.origin == BUILT_IN else state_address(state.text)
     address = pick("address", built_in)
     token = _env("token")
-    if not token and context_values.get("token") and context_values.get("address") == address.text:
+    has_token_file = os.environ.get("FFD_TOKEN_FILE") and not os.environ.get("FFD_TASK")  # `TokenSource` reads it
+    if not (token or has_token_file) and context_values.get("token") and context_values.get("address") == address.text:
         token = Value(context_values["token"], f"context {context.text}")
     return Config(address, pick("project", ""), state, token, context)
 

@@ -40,9 +40,11 @@ def view(session: Session, origin: bool, form: str) -> None:
     Settings come from flags, FFD_* environment variables, ./.ffd/config.toml, the current context and built-in
     defaults. Tokens are never printed.
     """
-    from ffd.credentials import LoginFile
+    from ffd.credentials import LoginFile, token_file
 
     resolved = session.config
+    if token_file():
+        resolved = resolved._replace(token=contexts.Value("file", f"environment FFD_TOKEN_FILE ({token_file()})"))
     if not resolved.token and (login_path := LoginFile(resolved.address.text).path).exists():
         resolved = resolved._replace(token=contexts.Value("saved", f"ffd login ({login_path})"))
     rows = [

@@ -108,8 +108,8 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, S
             address: `unix:PATH`, `grpc://HOST:PORT` or `grpcs://HOST:PORT`. Defaults to `FFD_ADDRESS` if that variable
                 is set, and otherwise to the current user's daemon socket.
             project: The project in which to look up workflow names, and the default project for submissions.
-            token: The bearer token to authenticate with, if the daemon requires one. Defaults to the token that
-                `ffd login` saved for this address, which is refreshed automatically.
+            token: The bearer token to authenticate with, if the daemon requires one. Defaults to the token in
+                `FFD_TOKEN_FILE`, or else the one that `ffd login` saved for this address. Both are kept up to date.
             timeout_ms: The time limit for each call, including its retries.
 
         Raises:
@@ -574,8 +574,8 @@ class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, S
         return pb.WatchRequest(ref=ref, project=self._project, token=token, scope=project, until_now=not follow)
 
     async def _events(self, kind: type[P], request: pb.WatchRequest) -> AsyncIterator[P]:
-        if not (request.token or request.until_now) and self._connection.tokens.is_login():
-            # The stream is reopened whenever the login's token expires, so it needs a position from the start.
+        if not (request.token or request.until_now) and self._connection.tokens.is_renewable():
+            # The stream is reopened whenever the token expires, so it needs a position from the start.
             until_now = pb.WatchRequest(until_now=True)
             until_now.MergeFrom(request)
             async for page in self._events(kind, until_now):

@@ -203,7 +203,7 @@ class Connection:
             self._uncancel(task, cancels_count)
             self._reached = True
             translated = from_grpc(error)
-            is_login_rejected = translated.code == "unauthenticated" and self.tokens.is_login()
+            is_login_rejected = translated.code == "unauthenticated" and self.tokens.is_renewable()
             raise (_LoginRejected(translated, token) if is_login_rejected else translated) from None
         except TimeoutError:
             self._uncancel(task, cancels_count)
