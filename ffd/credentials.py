@@ -1,4 +1,4 @@
-"""The source of a client's bearer token: an explicit token, or the login that `ffd login` saved for the daemon.
+"""The source of a client's bearer token: an explicit token, a token file, or the login that `ffd login` saved.
 
 The CLI, the dashboard, the Python clients and blob transfers all ask a `TokenSource` before each request. This module
 is part of the standalone SDK, so it needs only Python 3.9.
@@ -158,8 +158,15 @@ def _acquire(descriptor: int, path: Path) -> None:
         time.sleep(LOCK_POLL_S)
 
 
+def token_file() -> str:
+    """Return the path of the user's token file, or "". In a task, FFD_TOKEN_FILE holds the task's token instead."""
+    return "" if os.environ.get("FFD_TASK") or os.environ.get("FFD_TOKEN") else os.environ.get("FFD_TOKEN_FILE", "")
+
+
 class TokenSource:
     """The bearer token for the daemon at `address`: `token` if given, else that of the saved login, else "".
+
+    A `token_file` takes the place of the login.
 
     Ask for the token before each request. The source notices logins, logouts and refreshes by other processes, and can
     be shared between threads. An empty `address` has no login. The methods raise `Refusal` (`unauthenticated`) if the
@@ -168,10 +175,13 @@ class TokenSource:
 
     def __init__(self, address: str, token: str = "") -> None:
         self._explicit = check_token(token)
+        path = token_file() if address and not self._explicit else ""
+        self._token_path = path and os.path.abspath(path)
+        self._last_read = ""  # from the token file
         self._file: LoginFile | None = None
         self._cached: tuple[object, Login | None] = (None, None)  # the file's identity and its contents
         self._retry_at_s = 0.0
-        if address and not self._explicit:
+        if address and not self._explicit and not path:
             with suppress(RuntimeError, KeyError):  # a user without a home directory has no logins
                 self._file = LoginFile(address)
 
@@ -192,14 +202,36 @@ class TokenSource:
 
     def renew(self, rejected: str) -> bool:
         """Replace a token that the daemon rejected, and return whether there is a different one to try. This blocks."""
-        return self.is_login() and self._refresh(rejected, is_rejected=True) not in ("", rejected)
+        if self._token_path:
+            return self._read_token_file() != rejected
+        return self.is_renewable() and self._refresh(rejected, is_rejected=True) not in ("", rejected)
 
-    def is_login(self) -> bool:
-        """Return whether the token comes from a saved login."""
-        return self._login() is not None
+    def is_renewable(self) -> bool:
+        """Return whether the token comes from a token file or a saved login, and can therefore change."""
+        return bool(self._token_path) or self._login() is not None
+
+    def _read_token_file(self) -> str:
+        """Return the file's token, or the previous one while the file is being replaced. Never return ""."""
+        try:
+            with open(self._token_path, encoding="utf-8-sig", errors="replace") as file:
+                token, problem = check_token(file.read(MAX_LOGIN_BYTES)), "the file is empty"
+        except OSError as error:
+            token, problem = "", str(error.strerror)
+        except Refusal as refusal:
+            token, problem = "", refusal.message
+        self._last_read = token or self._last_read
+        if not self._last_read:
+            raise Refusal(
+                f"cannot read a token from {self._token_path}: {problem}",
+                code="unauthenticated",
+                hint="write a token to this file, or unset FFD_TOKEN_FILE",
+            )
+        return self._last_read
 
     def _current(self) -> tuple[str, bool]:
         """Return the token, and whether it is due for a refresh."""
+        if self._token_path:
+            return self._read_token_file(), False
         login = self._login()
         if login is None:
             return self._explicit, False

@@ -39,7 +39,7 @@ def login(session: Session, daemon: str, device: bool | None, issuer: str, port:
     ADDR defaults to the configured daemon. The login is saved for this address only, and is refreshed automatically.
     """
     from ffd.client.login_flows import LoginFlow, list_providers
-    from ffd.credentials import LoginFile
+    from ffd.credentials import LoginFile, token_file
     from ffd.protocol.address import parse_address
 
     address = parse_address(daemon or session.config.address.text)
@@ -57,13 +57,13 @@ def login(session: Session, daemon: str, device: bool | None, issuer: str, port:
         token = contexts.Value(saved.token)
         async with session.client(session.config._replace(address=contexts.Value(str(address)), token=token)) as client:
             caller = await client.whoami()
-            return caller.name, bool(caller.projects)
+            return caller.name, bool(caller.projects) or caller.partial  # a standby cannot see stored roles
 
-    name, has_role = run_async(whoami)  # a token that the daemon rejects must not replace a working login
+    name, may_have_role = run_async(whoami)  # a token that the daemon rejects must not replace a working login
     with file.locked():
         file.write(saved)
     terminal.say(f"logged in as {name}")
-    if not has_role:
+    if not may_have_role:
         terminal.say("warning: you have no role in any project; send the output of `ffd whoami` to an administrator")
     if not saved.refresh_token:
         terminal.say("warning: the provider sent no refresh token, so you must log in again when the token expires")
@@ -72,6 +72,8 @@ def login(session: Session, daemon: str, device: bool | None, issuer: str, port:
         terminal.say(f"to use this daemon, run `ffd ctx set NAME --address {address}` and `ffd ctx use NAME`")
     elif session.config.token:
         terminal.say(f"warning: the token from {session.config.token.origin} is used instead until you remove it")
+    elif token_file():
+        terminal.say("warning: the token from FFD_TOKEN_FILE is used instead until you unset that variable")
 
 
 def _choose(providers: list[Provider], name: str, address: str) -> Provider:
