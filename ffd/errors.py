@@ -21,9 +21,11 @@ class FfdError(Exception):
         message: One sentence that describes the problem.
         hint: Advice on how to fix the problem, or "".
         field: The argument, setting or file that caused the error, or "".
+        retry_after_ms: How long to wait before the next request if a rate limit was exceeded, or 0.
     """
 
     code = "internal"
+    retry_after_ms = 0
 
     def __init__(self, message: str, *, code: str = "", hint: str = "", field: str = "") -> None:
         has_notes = hasattr(self, "add_note")  # added in Python 3.11, but tasks may run an older version

@@ -11,15 +11,25 @@ from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Any
 
+from ffd.errors import PluginError
+
 DISTRIBUTION = "flowforge-daemon"
 
 
 def places(group: str) -> dict[str, str]:
     """Return the package entry points in `group`, e.g. `ffd.settings`, as {name: "module:attribute"}.
 
-    If both an installed package and the source tree's pyproject.toml define a name, the installed package wins.
+    If both an installed package and the source tree's pyproject.toml define a name, the installed package wins. Raises
+    `PluginError` if installed packages disagree about a name, because the winner would depend on the path order.
     """
-    return {**_source_tree_entry_points(group), **{point.name: point.value for point in entry_points(group=group)}}
+    installed: dict[str, str] = {}
+    for point in entry_points(group=group):
+        if installed.setdefault(point.name, point.value) != point.value:
+            raise PluginError(
+                f"two packages define the {group} plugin {point.name!r}: {installed[point.name]} and {point.value}",
+                hint="uninstall one of the packages, or rename its entry point",
+            )
+    return {**_source_tree_entry_points(group), **installed}
 
 
 def load(place: str) -> Any:

@@ -39,6 +39,9 @@ class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     connections_count: int = 2_000  # open connections per listener; reduced if `ulimit -n` is low
     connection_streams_count: int = 1_000  # concurrent calls and streams per gRPC connection; clients queue the rest
     watchers_count: int = 1_000  # open event and log streams, across gRPC and HTTP
+    caller_requests_count: int = 10_000  # requests per second from one user or one attempt of a task
+    team_requests_count: int = 500  # requests per second from the users of one team while another team is active
+    failed_logins_count: int = 60  # failed authentications per minute from one address; valid tokens always work
     request_ms: int = 60_000  # timeout for a non-streaming call that sets no deadline
     heartbeat_ms: int = 15_000  # heartbeat interval of an idle HTTP event stream
     compile_inline_bytes: int = 8 << 10  # larger workflow files are compiled in a thread

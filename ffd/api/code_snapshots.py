@@ -16,6 +16,8 @@ import anyio.to_thread
 
 from ffd.api.engine import Engine
 from ffd.api.limits import ApiLimits, limit_exceeded
+from ffd.api.team_slots import TeamSlots
+from ffd.core.quota.teams import team_of
 from ffd.core.spec import WHOLE_SNAPSHOT, Spec
 from ffd.errors import Refusal
 from ffd.protocol.shapes import PENDING_CODE, CodeRequest, Submission
@@ -62,13 +64,13 @@ class SnapshotReader:
 
     def __init__(self, limits: ApiLimits) -> None:
         self._limits = limits
-        self._readers = anyio.Semaphore(READERS_COUNT)
+        self._readers = TeamSlots(READERS_COUNT)
         self._remembered: OrderedDict[tuple[str, bytes], dict[str, str]] = OrderedDict()
 
     async def inspect(self, engine: Engine, project: str, digest: str, work: Callable[[Archive], T]) -> T:
         """Call `work` with a snapshot, in a thread. Raise `Refusal` if the project lacks it or it is invalid."""
         await _require(engine, project, digest)
-        async with self._readers:
+        async with self._readers.slot(team_of(project)):
             data = await engine.project_blobs().read(project, digest)
             return await anyio.to_thread.run_sync(self._open, data, work)
 

@@ -1,7 +1,7 @@
 """Track in-flight gRPC and HTTP requests, for fair stream limits and graceful shutdown.
 
-`limits.watchers_count` limits the number of open streams. The limit is shared between teams, where a team is a set of
-callers with the same projects. At the limit, the server can accept a new stream by closing a stream of the team that
+`limits.watchers_count` limits the number of open streams. The limit is shared between teams (see
+`ffd.core.quota.teams`). At the limit, the server can accept a new stream by closing a stream of the team that
 has the most. For example, if team `llm` has all 10 allowed streams, team `robotics` can still open 5.
 
 At shutdown, streams fail with `Unavailable`, so that clients resume them on another daemon. Other calls get a grace
@@ -64,7 +64,7 @@ class RequestTracker:
     def stream(self, team: str) -> Iterator[None]:
         """Count a stream against `limits.watchers_count` for the duration of the block. Nest this inside `call()`.
 
-        `team` names the group of callers that have the same projects. Teams share the limit fairly.
+        `team` is the caller's team. Teams share the limit fairly.
 
         Raises:
             Unavailable: As soon as the server starts to shut down.

@@ -11,15 +11,17 @@ the others wait. All ten then send the same update. The page's version number in
     3         full     all rows, with `gap` set           subscribers still at version 1
 
 Updates are never queued, so a slow subscriber uses no extra memory. Each page is refreshed at most
-`MAX_REFRESHES_PER_S` times per second. Refreshes slow down further if all pages together would exceed `CPU_SHARE`.
+`MAX_REFRESHES_PER_S` times per second. Refreshes slow down further if all pages together would exceed `CPU_SHARE`,
+which is divided equally between the teams that are using it.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
 import anyio
 import msgspec
@@ -193,9 +195,13 @@ def _json_array(rows: Any) -> bytes:
 
 
 class RefreshThrottle:
-    """A throttle that limits the CPU time spent on refreshing dashboard lists to `CPU_SHARE` of one core."""
+    """A throttle that limits the CPU time spent on refreshing one team's dashboard lists.
 
-    def __init__(self) -> None:
+    The throttles in `teams`, which include this one, share `CPU_SHARE` of one core.
+    """
+
+    def __init__(self, teams: Mapping[str, RefreshThrottle] | None = None) -> None:
+        self._teams = {} if teams is None else teams
         self._queue = anyio.Lock()
         self._next_allowed_s = 0.0
 
@@ -211,7 +217,9 @@ class RefreshThrottle:
         await Metered(page.refresh(), self._spend)
 
     def _spend(self, took_s: float) -> None:
-        self._next_allowed_s = max(self._next_allowed_s, anyio.current_time()) + took_s / CPU_SHARE
+        now_s = anyio.current_time()
+        busy_count = 1 + sum(other is not self and other._next_allowed_s > now_s for other in self._teams.values())
+        self._next_allowed_s = max(self._next_allowed_s, now_s) + took_s * busy_count / CPU_SHARE
 
 
 class Metered(Generator[Any, Any, None]):
@@ -246,7 +254,7 @@ class LivePages:
     """The registry of the automatically updating lists that clients are currently watching."""
 
     def __init__(self) -> None:
-        self._throttle = RefreshThrottle()
+        self._throttles: WeakValueDictionary[str, RefreshThrottle] = WeakValueDictionary()  # of teams with open pages
         self._pages: dict[tuple[LiveQuery, tuple[str, ...]], LivePage] = {}
 
     async def watch(self, access: Access, query: LiveQuery) -> AsyncIterator[LivePageUpdate]:
@@ -273,7 +281,8 @@ class LivePages:
         key = (query, ("*",) if access.sees_all else tuple(access.scopes))
         page = self._pages.get(key)
         if page is None:
-            page = self._pages[key] = LivePage(query, access, access.engine.changes(query.workflow), self._throttle)
+            throttle = self._throttles.setdefault(access.team, RefreshThrottle(self._throttles))
+            page = self._pages[key] = LivePage(query, access, access.engine.changes(query.workflow), throttle)
         page.watchers_count += 1
         try:
             yield page

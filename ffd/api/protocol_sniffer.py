@@ -20,6 +20,7 @@ class ProtocolSniffer(asyncio.Protocol):
         is_full: Returns whether the connection limit is exceeded, counting this connection.
         http2: Creates the protocol for an HTTP/2 connection.
         http1: Creates the protocol for an HTTP/1.1 connection.
+        admit: Decides whether to keep the connection, given its transport and the result of `is_full`.
     """
 
     def __init__(
@@ -28,7 +29,9 @@ class ProtocolSniffer(asyncio.Protocol):
         is_full: Callable[[], bool],
         http2: Callable[[], asyncio.Protocol],
         http1: Callable[[], Awaitable[asyncio.Protocol]],
+        admit: Callable[[asyncio.Transport, bool], bool] = lambda transport, is_full: not is_full,
     ) -> None:
+        self._admit = admit
         self._sniffers = everyone
         self._is_full = is_full
         self._http2 = http2
@@ -41,7 +44,7 @@ class ProtocolSniffer(asyncio.Protocol):
         self._transport = transport
         self._sniffers.add(self)
         self._idle_timer = asyncio.get_running_loop().call_later(IDLE_TIMEOUT_S, transport.abort)
-        if self._is_full():
+        if not self._admit(transport, self._is_full()):
             transport.abort()
 
     def data_received(self, data: bytes) -> None:

@@ -16,6 +16,7 @@ from ffd.api.refusal_log import RefusalLog
 from ffd.core.commands import Accepted, Answer, AnyCommand
 from ffd.core.handlers.tenants import refuse_path
 from ffd.core.model import AttemptId
+from ffd.core.quota.teams import team_of
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.ports import Principal, is_within
 from ffd.plugins.records import Attachment, Changes
@@ -74,14 +75,14 @@ class RequestContext(msgspec.Struct, frozen=True, dict=True):
             if not any(char == "/" and project[:index] in projects for index, char in enumerate(project))
         ]
 
-    @property
+    @cached_property
     def team(self) -> str:
-        """The name of the caller's team. A team is the group of callers that have access to the same projects.
+        """The team whose share of the daemon's limits a user's requests use (see `core.quota.teams`).
 
-        The server divides its limit on open streams fairly between teams. A caller with access to all projects is a
-        team of one.
+        It is the top-level project of the user's roles. Users with roles in the same several top-level projects form a
+        team of their own, and a user with access to all projects is a team of one.
         """
-        return self.principal.name if self.sees_all else " ".join(self.scopes)
+        return f"* {self.principal.name}" if self.sees_all else " ".join(sorted(set(map(team_of, self.projects))))
 
     def may_use(self, project: str) -> bool:
         """Return whether the caller can read `project`. To allow anything more, use `require`."""

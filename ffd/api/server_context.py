@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ffd.api import roles
 from ffd.api.access import Access
+from ffd.api.anonymous_connections import AnonymousConnections
 from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
 from ffd.api.engine import Engine
 from ffd.api.inflight import RequestTracker
@@ -21,9 +22,11 @@ from ffd.api.members import Members
 from ffd.api.peers import REMOTE, identify
 from ffd.api.permissions import holds
 from ffd.api.project_secrets import ProjectSecrets
+from ffd.api.rate_limits import RateLimits
 from ffd.api.refusal_log import RefusalLog
 from ffd.api.schedules import Schedules
 from ffd.api.submission import Submitter
+from ffd.api.team_slots import TeamSlots
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.errors import Refusal, Unavailable, only_error
 from ffd.plugins.ports import Capabilities, Principal
@@ -53,10 +56,12 @@ class ServerContext:
         self.engine = engine
         self.limits = limits
         self.stop = stop
-        self.submitter = Submitter(limits, capabilities)
+        self.rates = RateLimits(limits)
+        self.anonymous = AnonymousConnections()
+        self.submitter = Submitter(limits, capabilities, self.rates)
         self.traffic = RequestTracker(limits)
         self.refusals = RefusalLog(engine)
-        self.uploads, self.downloads = anyio.Semaphore(UPLOADS_COUNT), anyio.Semaphore(DOWNLOADS_COUNT)
+        self.uploads, self.downloads = TeamSlots(UPLOADS_COUNT), TeamSlots(DOWNLOADS_COUNT)
         self.members = Members(gate.auth)
         self.secrets = ProjectSecrets(capabilities)
         self.schedules = Schedules(engine, self.submitter, gate.auth, limits, lambda: time.time_ns() // 1_000_000)
@@ -64,7 +69,13 @@ class ServerContext:
         self._peers: WeakKeyDictionary[asyncio.BaseTransport, str] = WeakKeyDictionary()
 
     async def access(
-        self, verb: str, authorization: str, transport: asyncio.BaseTransport | None, task_token: str = ""
+        self,
+        verb: str,
+        authorization: str,
+        transport: asyncio.BaseTransport | None,
+        task_token: str = "",
+        *,
+        is_new: bool = True,
     ) -> Access:
         """Authenticate the caller, and check that it may perform the operation `verb`, such as "submit".
 
@@ -73,6 +84,8 @@ class ServerContext:
 
         A local task connects without a token as the daemon's user. If it also sends its `task_token`, its requests are
         recorded under the name of the user who submitted its workflow. Its permissions do not change.
+
+        Rate limits apply only if `is_new` is true, and not when the caller of an open request is checked again.
         """
         if REQUIRED_PERMISSIONS[verb] == "public":
             return Access(self.engine, ANONYMOUS, self.limits, verb)
@@ -83,7 +96,10 @@ class ServerContext:
                 raise Refusal("your credentials have expired", code="unauthenticated", hint="log in again")
         except Refusal as refusal:
             self.refusals.add("", source, "authenticate", refusal.code)
-            raise
+            raise (await self.rates.failed_login(source, refusal) if is_new else refusal) from None
+        if is_new:
+            self.anonymous.discard(transport)
+            self.rates.check_caller(principal.name)
         principal, roles_error = await self._with_stored_roles(principal, verb)
         checked_s = time.monotonic()
 
@@ -92,6 +108,9 @@ class ServerContext:
                 await self._check_unchanged(principal, verb, authorization, transport)
 
         access = Access(self.engine, principal, self.limits, verb, source, self.refusals, roles_error, recheck)
+        # Tasks are not delayed, because their number already limits them, and a late report can fail a task.
+        if is_new and principal.kind == "user" and verb not in STATUS_OPERATIONS:
+            await self.rates.wait_for_turn(access.team)
         try:
             permit(principal, verb)
         except Refusal as refusal:
@@ -165,7 +184,7 @@ class ServerContext:
         if _seconds_left(principal) < EXPIRY_MARGIN_S:
             await anyio.sleep(EXPIRY_MARGIN_S)
             raise Unavailable("your credentials expired while the request was open", hint="reconnect to continue")
-        current = (await self.access(verb, authorization, transport)).principal
+        current = (await self.access(verb, authorization, transport, is_new=False)).principal
         if replace(current, name=principal.name, expires_at_ms=principal.expires_at_ms) != principal:
             raise Unavailable("your permissions changed while the request was open", hint="reconnect to continue")
 

@@ -3,13 +3,14 @@
 Compiled workflows are kept in an LRU cache. Submitting the same file with different parameters reuses the entry,
 unless the file uses a parameter in a field that is evaluated at compile time.
 
-To keep the event loop responsive, large files are compiled in a thread and very large files in a subprocess. Callers
-with the same projects compile one file at a time, so one team's backlog cannot block other teams. The compiler itself
+To keep the event loop responsive, large files are compiled in a thread and very large files in a subprocess. Each
+team compiles one file at a time, so one team's backlog cannot block other teams. The compiler itself
 is in `ffd.core.document`.
 """
 
 from __future__ import annotations
 
+import math
 import re
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
@@ -28,6 +29,7 @@ from ffd.api.capability_warnings import RESOLVED_BY_CODE, capability_warnings, s
 from ffd.api.code_snapshots import SnapshotReader, check_code_fields, code_request, missing_snapshot_error
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.api.local_files import LocalFiles, local_files
+from ffd.api.rate_limits import RateLimits
 from ffd.api.secret_checks import check_secrets
 from ffd.api.staging_checks import StagingNeeds, check_staging, staging_needs
 from ffd.core.commands import Accepted, Submit
@@ -84,13 +86,14 @@ class Submitter:
     never waits for a very large one.
     """
 
-    def __init__(self, limits: ApiLimits, capabilities: Capabilities) -> None:
+    def __init__(self, limits: ApiLimits, capabilities: Capabilities, rates: RateLimits | None = None) -> None:
         self._limits = limits
+        self._rates = rates or RateLimits(limits)
         self._capabilities = capabilities
         self._compile_limiters = {
             is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)
         }
-        self._team_locks: WeakValueDictionary[tuple[bool, tuple[str, ...]], anyio.Lock] = WeakValueDictionary()
+        self._team_locks: WeakValueDictionary[tuple[bool, str], anyio.Lock] = WeakValueDictionary()
         self._snapshots = SnapshotReader(limits)
         self._cached_bytes = 0
         self._compiled: OrderedDict[tuple[str, ...], _Compiled] = OrderedDict()
@@ -112,7 +115,7 @@ class Submitter:
         `command` is the `Submit` command that starts the workflow, or None for a dry run.
         """
         self._check(submission)
-        compiled = await self._compile(submission, access.projects)
+        compiled = await self._compile(submission, access.team)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(_project_of(submission, compiled.spec))
         secret_warnings = await self._check_policy(access, compiled, project)
@@ -180,7 +183,7 @@ class Submitter:
         existing = {name: value for name, value in existing.items() if name not in submission.params_text}
         owner = await access.project_of(ref, project)
         merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
-        compiled = await self._compile(merged, access.projects)
+        compiled = await self._compile(merged, access.team)
         await self._check_policy(access, compiled, owner)
         params = _submitted_params(compiled.spec, submission)
         warnings = number_warnings(compiled.spec, submission.params_text)
@@ -257,7 +260,7 @@ class Submitter:
         if len(msgspec.json.encode([submission.params, submission.params_text])) > limits.params_bytes:
             raise limit_exceeded("params_bytes", "the parameters are larger than", limits.params_bytes)
 
-    async def _compile(self, submission: Submission, projects: tuple[str, ...]) -> _Compiled:
+    async def _compile(self, submission: Submission, team: str) -> _Compiled:
         digest = _source_digest(submission)
         compiled = self._cache_get(submission, digest)
         if compiled is not None:
@@ -267,7 +270,7 @@ class Submitter:
         if size <= self._limits.compile_inline_bytes and not _EXPANDS.search(submission.source):
             return self._cache_put(submission, _compile(submission, digest, self._capabilities))
         is_huge = size > self._limits.compile_thread_bytes
-        async with self._compile_slot(is_huge, projects):
+        async with self._compile_slot(is_huge, team):
             compiled = self._cache_get(submission, digest)  # another request may have compiled it by now
             if compiled is None:
                 worker_output = await _compile_in_subprocess(submission) if is_huge else None
@@ -276,10 +279,10 @@ class Submitter:
         return compiled
 
     @asynccontextmanager
-    async def _compile_slot(self, is_huge: bool, projects: tuple[str, ...]) -> AsyncIterator[None]:
-        lock = self._team_locks.get((is_huge, projects))
+    async def _compile_slot(self, is_huge: bool, team: str) -> AsyncIterator[None]:
+        lock = self._team_locks.get((is_huge, team))
         if lock is None:
-            lock = self._team_locks[is_huge, projects] = anyio.Lock()
+            lock = self._team_locks[is_huge, team] = anyio.Lock()
         async with lock, self._compile_limiters[is_huge]:
             yield
 
@@ -318,7 +321,10 @@ class Submitter:
             )
         results: list[SubmitResult | FfdError] = []
         commands: list[tuple[int, Submit]] = []
+        # Each entry counts as a request of the team: half for compiling it, and half for starting it.
+        wait_for_turn = partial(self._rates.wait_for_turn, access.team, cost=0.5, max_wait_s=math.inf)
         for submission in submissions:
+            await wait_for_turn()
             try:
                 if isinstance(submission, FfdError):
                     raise submission
@@ -331,6 +337,7 @@ class Submitter:
                 commands.append((len(results) - 1, command))
         async with anyio.create_task_group() as group:
             for index, command in commands:
+                await wait_for_turn()
                 group.start_soon(self._submit_into, access, command, results, index)
         return results
 

@@ -305,11 +305,13 @@ class RetryBudget:
             if self._connection._connection_failed
             else math.inf
         )
-        if not self._connection._reached or now + self._backoff_s >= min(self._deadline, self._reconnect_deadline):
+        pause_s = max(self._backoff_s, error.retry_after_ms / 1000)
+        if not self._connection._reached or now + pause_s >= min(self._deadline, self._reconnect_deadline):
             raise error
-        redirected = self._connection._follow_redirect(error.hint, is_long=self._backoff_s >= LONGEST_PAUSE_S)
+        is_long = self._backoff_s >= LONGEST_PAUSE_S and not error.retry_after_ms  # a rate limit is not an outage
+        redirected = self._connection._follow_redirect(error.hint, is_long=is_long)
         self._notify(error, now, redirected)
-        await anyio.sleep(self._backoff_s)
+        await anyio.sleep(pause_s)
         self._backoff_s = min(2 * self._backoff_s, LONGEST_PAUSE_S)
 
     def _notify(self, error: FfdError, now: float, redirected: bool) -> None:

@@ -22,9 +22,11 @@ def api_server(current: Any, *args: Any, **kwargs: Any) -> Any:
     return current(*args, **kwargs)
 
 
-def grpc_server(current: Any, self: Any, handlers: Any, bound: Any, limits: Any, http: Any = None) -> None:
+def grpc_server(
+    current: Any, self: Any, handlers: Any, bound: Any, limits: Any, http: Any = None, anonymous: Any = None
+) -> None:
     """Serve only gRPC if no HTTP server is given."""
-    current(self, handlers, bound, limits, http)
+    current(self, handlers, bound, limits, http, anonymous)
     if http is None:
 
         async def always_http2() -> Any:

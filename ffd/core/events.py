@@ -39,11 +39,15 @@ class SpecAdded(Event, frozen=True, gc=False):
 
 
 class KeyRemembered(Event, frozen=True, gc=False):
-    """An idempotency key was recorded. `scope` has the form "project/CommandName/key"."""
+    """An idempotency key was recorded. `scope` has the form "project/CommandName/key".
+
+    The key replaces the one in the row `slot`. Events without a slot (-1) use the rows in rotation.
+    """
 
     scope: str
     payload_digest: str
     workflow: int
+    slot: int = -1
 
 
 class WorkflowAccepted(Event, frozen=True, gc=False):
@@ -381,6 +385,7 @@ class ResultKept(Event, frozen=True, gc=False):
     attempt: AttemptId
     key: str
     dropped: tuple[str, ...]
+    team: str = ""  # whose share of the cache the result uses; empty before storage format 5
 
 
 # ----------------------------------------------------------------------------------------------------- inventory

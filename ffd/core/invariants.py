@@ -14,6 +14,7 @@ from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_health import closed_text
 from ffd.core.model import ALLOCATED_STATES, TERMINAL, Attempt, AttemptId, Item
 from ffd.core.queue.deferred_work import DeferredWork
+from ffd.core.quota.teams import team_of
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenant, TenantTree
 from ffd.core.resources import amounts_on
 from ffd.core.scheduler.cycle import plan
@@ -89,10 +90,15 @@ def _check_node_health(state: State) -> Iterator[str]:
 
 def _check_counters(state: State) -> Iterator[str]:
     """Check that the incrementally updated counters and indexes match values that are recomputed from scratch."""
-    items = sum(max(1, len(task.items)) for live in state.workflows.values() for task in live.tasks.values())
+    items: Counter[str] = Counter()
+    for live in state.workflows.values():
+        items[team_of(live.row.project)] += sum(max(1, len(task.items)) for task in live.tasks.values())
+    teams = Counter(team_of(live.row.project) for live in state.workflows.values())
     users = Counter(live.row.spec for live in state.workflows.values())
     for name, actual, expected in (
-        ("item_count", state.item_count, items),
+        ("item_count", state.item_count, sum(items.values())),
+        ("the item count by team", state.team_items.amounts, dict(+items)),
+        ("the workflow count by team", state.team_workflows.amounts, dict(teams)),
         ("the allocation index", sorted(state.allocations), sorted(_active_attempts(state))),
         ("dag_users", {digest: n for digest, n in state.dag_users.items() if n}, dict(users)),
         ("the list of loaded specs", sorted(state.dags), sorted(users)),

@@ -20,11 +20,12 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     output_bytes: int = 1 << 20  # total JSON size of an attempt's outputs
     output_value_bytes: int = 256 << 10  # JSON size of one output value
     tail_bytes: int = 4 << 10  # size of the log excerpt that is stored with a failure
-    idempotency_keys_count: int = 100_000  # stored idempotency keys; the oldest is evicted first
+    idempotency_keys_count: int = 100_000  # stored idempotency keys; the team with the most loses its oldest
     stop_grace_ms: int = 10_000  # time from SIGTERM to SIGKILL for tasks without a checkpoint grace period
     cycle_work_count: int = 2_000  # work units (about 10 us each) before a scheduling cycle yields to other inputs
     portion_count: int = 1_000  # tasks opened and items finalized per step; the rest is deferred
-    results_count: int = 300_000  # cached results across all projects; the oldest are evicted first
+    results_count: int = 300_000  # cached results across all projects; the team with the most loses its oldest
     results_bytes: int = 64 << 20  # total size of the cached results, including their outputs
     learnt_durations_count: int = 10_000  # tasks with a duration estimate; the oldest estimate is evicted first
     tenants_count: int = 10_000  # tenants that are declared or have unfinished work; each level of a path counts
+    checkpoint_bytes: int = 1 << 20  # JSON size of the checkpoint value that a task reports

@@ -3,6 +3,9 @@
 Commands and reports have separate FIFO queues, each limited to `limits.inbox_count` entries. Commands are taken first,
 so a cancellation does not wait behind a backlog of task reports.
 
+Teams share the command queue (see `core.quota.teams`). If a batch cannot hold all commands, the teams take turns. The
+commands of one team stay in order, and nothing overtakes or is overtaken by a write of records.
+
 When the command queue is full, new commands are rejected with Unavailable and can safely be retried. When the report
 queue is full, senders block. The watcher then stops reading, and the runtime keeps its undelivered reports.
 
@@ -12,11 +15,13 @@ The engine, the watcher and the timers add inputs. The controller is the only co
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
+from itertools import takewhile
 from typing import NamedTuple
 
-from ffd.core.commands import Answer, AnyCommand
+from ffd.core.commands import Answer, AnyCommand, Command
+from ffd.core.quota.teams import TeamUsage, team_of
 from ffd.core.reports import AnyReport, Poke, RecordsQueued
 from ffd.daemon.commit_size import BATCH_BYTES, payload_bytes
 from ffd.daemon.failpoints import Failpoints
@@ -47,6 +52,7 @@ class Inbox:
         self._limit_count = limit_count
         self._failpoints = failpoints
         self._commands: deque[Entry] = deque()
+        self._usage = TeamUsage()  # of `_commands`
         self._reports: deque[Entry] = deque()
         self._filled = asyncio.Event()
         self._not_full = asyncio.Event()
@@ -82,7 +88,7 @@ class Inbox:
         reason = self._closed or self._command_error
         if reason is not None:
             raise copy_of(reason)
-        if len(self._commands) >= self._limit_count:
+        if self._usage.room(_team(given), self._limit_count) <= 0:
             raise Unavailable(
                 f"the daemon is overloaded: {len(self._commands)} commands are already queued (limits.inbox_count)",
                 field="limits.inbox_count",
@@ -90,6 +96,7 @@ class Inbox:
             )
         waiter: Waiter = asyncio.get_running_loop().create_future()
         self._commands.append(Entry(given, waiter, attachment))
+        self._usage.add(_team(given), 1)
         self._filled.set()
         await self._failpoints.reach("inbox.accepted")
         return await waiter
@@ -155,7 +162,11 @@ class Inbox:
             await self._filled.wait()
         commands, reports = self._commands, self._reports
         command_count = min(len(commands), max(most - len(reports), (most + 1) // 2))
+        if len(commands) > command_count and len(self._usage.amounts) > 1:
+            _interleave_teams(commands)
         taken = _take_from(commands, command_count)
+        for entry in taken:
+            self._usage.add(_team(entry.given), -1)
         taken += _take_from(reports, most - len(taken))
         if self._is_poked and any(type(entry.given) is Poke for entry in taken):
             self._is_poked = False
@@ -173,6 +184,7 @@ class Inbox:
         """
         self._command_error = reason
         if reason is not None:
+            self._usage = TeamUsage()
             while self._commands:
                 resolve_waiter(self._commands.popleft().waiter, reason)
 
@@ -183,6 +195,25 @@ class Inbox:
         for waiting in (self._commands, self._reports):
             while waiting:
                 resolve_waiter(waiting.popleft().waiter, reason)
+
+
+def _team(given: AnyCommand | AnyReport) -> str:
+    return team_of(given.project) if isinstance(given, Command) else ""
+
+
+def _interleave_teams(queue: deque[Entry]) -> None:
+    """Reorder the commands before the first write of records: each team's first command, then its second, and so on."""
+    seen: Counter[str] = Counter()
+
+    def turn(entry: Entry) -> int:
+        team = _team(entry.given)
+        seen[team] += 1
+        return seen[team]
+
+    ordered = sorted(takewhile(lambda entry: isinstance(entry.given, Command), queue), key=turn)
+    for _ in ordered:
+        queue.popleft()
+    queue.extendleft(reversed(ordered))
 
 
 def _take_from(queue: deque[Entry], count: int) -> list[Entry]:

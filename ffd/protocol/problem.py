@@ -82,6 +82,7 @@ class Problem(msgspec.Struct, kw_only=True, omit_defaults=True):
     column: int = 0
     path: str = ""
     faults: tuple[Any, ...] = ()
+    retry_after_ms: int = 0
 
 
 def problem(error: FfdError) -> Problem:
@@ -93,6 +94,7 @@ def problem(error: FfdError) -> Problem:
         code=error.code,
         field=error.field,
         hint=error.hint,
+        retry_after_ms=error.retry_after_ms,
     )
     if isinstance(error, DocumentRefusal):
         first = error.faults[0]
@@ -105,7 +107,11 @@ def http_status(error: FfdError) -> int:
         return HTTP_BAD_DOCUMENT
     if error.code == "limit" and error.field.endswith("_bytes"):
         return HTTP_TOO_LARGE
-    return CODES.get(error.code, CODES["internal"])[1]
+    return _statuses(error)[1]
+
+
+def _statuses(error: FfdError) -> tuple[Status, int]:
+    return CODES.get("limit" if error.retry_after_ms else error.code, CODES["internal"])
 
 
 # -------------------------------------------------------------------------------------------------------------- gRPC
@@ -113,7 +119,7 @@ def http_status(error: FfdError) -> int:
 
 def to_grpc(error: FfdError) -> GRPCError:
     """Convert an ffd error to the `GRPCError` that a handler should raise."""
-    status, _ = CODES.get(error.code, CODES["internal"])
+    status, _ = _statuses(error)
     return GRPCError(status, error.message[:MESSAGE_CHARS], to_detail(error))
 
 
@@ -141,6 +147,7 @@ def to_detail(error: FfdError) -> errors_pb2.ErrorDetail:
         message=error.message[:MESSAGE_CHARS],
         field=error.field[:MESSAGE_CHARS],
         hint=error.hint[:MESSAGE_CHARS],
+        retry_after_ms=error.retry_after_ms,
     )
     if isinstance(error, DocumentRefusal):
         detail.faults.extend(_diagnostics_within(error.faults, DETAIL_BYTES - 2 * len(detail.message)))
@@ -156,7 +163,9 @@ def from_detail(detail: errors_pb2.ErrorDetail) -> FfdError:
         refusal.message, refusal.args = detail.message, (detail.message,)
         return refusal
     kind = {"unavailable": Unavailable, "fenced": Unavailable, "plugin": PluginError, "internal": FfdError}
-    return kind.get(detail.code, Refusal)(detail.message, code=detail.code, field=detail.field, hint=detail.hint)
+    error = kind.get(detail.code, Refusal)(detail.message, code=detail.code, field=detail.field, hint=detail.hint)
+    error.retry_after_ms = detail.retry_after_ms
+    return error
 
 
 def _diagnostics_within(faults: Iterable[Fault], limit_bytes: int) -> list[errors_pb2.Fault]:

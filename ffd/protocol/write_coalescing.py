@@ -25,6 +25,10 @@ class CoalescingTransport(asyncio.Transport):
         self._buffer: list[bytes] = []
         self._size = 0
 
+    @property
+    def inner(self) -> asyncio.Transport:
+        return self._transport
+
     def write(self, data: Any) -> None:
         if not self._buffer:
             self._call_soon(self._flush)

@@ -25,6 +25,7 @@ from ffd.sdk.blob_manifest import MAX_BLOB_BYTES, check_digest
 from ffd.sdk.context import content_of, read_env
 from ffd.sdk.lines import notice
 from ffd.sdk.retry import delays_s
+from ffd.sdk.retry_after import delay_after, rate_limit_error
 from ffd.sdk.target import Target
 
 SILENCE_S = 120.0  # timeout for each read from or write to a connection
@@ -120,7 +121,8 @@ class BlobClient:
                 return self._try(target, method, route, query, body)
             except Unavailable as error:
                 self._leader = target.address
-                now_s, delay_s, needs_repair = time.monotonic(), next(delays), error.code in _NEEDS_REPAIR
+                now_s, needs_repair = time.monotonic(), error.code in _NEEDS_REPAIR
+                delay_s = delay_after(error, next(delays))
                 failed_at_s = first_failures.setdefault(needs_repair, now_s)
                 patience_s = self._repair_s if needs_repair else self._patience_s
                 if not self._has_connected or now_s + delay_s - failed_at_s > patience_s:
@@ -156,7 +158,8 @@ class BlobClient:
         except _CONNECTION_ERRORS as error:
             raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
         self._has_connected = True
-        if response.status == 401 and may_renew and self._tokens.renew(token):
+        is_rejected = response.status == 401 or (response.status == 429 and b'"unauthenticated"' in response.body)
+        if is_rejected and may_renew and self._tokens.renew(token):
             return self._ask_daemon(target, method, path, body, may_renew=False)
         return response
 
@@ -164,6 +167,8 @@ class BlobClient:
         problem = {"code": "unavailable", "detail": f"HTTP status {response.status}", "hint": "", "field": ""}
         with suppress(ValueError, TypeError):
             problem.update(json.loads(response.body))
+        if limited := rate_limit_error(problem):
+            return limited
         code, message, hint = problem["code"], problem["detail"], problem["hint"]
         if hint == "see /openapi.json":
             return Refusal("this daemon is too old to transfer files", code="unsupported", hint="upgrade the daemon")

@@ -29,6 +29,7 @@ from ffd.sdk.http1 import Answer, BadAnswer, Event, Http
 from ffd.sdk.json_transport import read_problem
 from ffd.sdk.lines import notice
 from ffd.sdk.retry import delays_s, within
+from ffd.sdk.retry_after import delay_after, rate_limit_error
 from ffd.sdk.target import Target
 from ffd.sdk.thread import LoopThread
 
@@ -85,7 +86,7 @@ class Calls:
                     raise
                 has_new_token = True
                 continue
-            delay_s = next(delays)
+            delay_s = delay_after(error, next(delays))
             if not self._reached or time.monotonic() + delay_s > deadline_s:
                 raise error
             await asyncio.sleep(delay_s)
@@ -130,7 +131,7 @@ class Calls:
             if not has_warned and time.monotonic() - lost_at_s > OUTAGE_NOTICE_S:
                 has_warned = True
                 notice(f"{error.message}; retrying until the daemon is available")
-            await asyncio.sleep(next(delays))
+            await asyncio.sleep(delay_after(error, next(delays)))
 
     async def _renew(self, refusal: Refusal, token: str) -> bool:
         """Return whether `refusal` rejected the token of a saved login, and there is now a new one to try."""
@@ -159,6 +160,8 @@ class Calls:
 
     def _handle_error_response(self, response: Answer) -> FfdError:
         problem = read_problem(response)
+        if limited := rate_limit_error(problem):
+            return limited
         is_final = response.status < 500 or problem["code"] == "unsupported"
         message, hint = problem["detail"], problem["hint"]
         if problem.get("faults"):

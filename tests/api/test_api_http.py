@@ -324,7 +324,7 @@ async def test_cross_origin_requests_are_rejected(tmp_path: Path) -> None:
 
 async def test_every_non_public_route_requires_authentication(tmp_path: Path) -> None:
     auth = RejectAllAuth()
-    async with http(tmp_path, auth=auth) as api:
+    async with http(tmp_path, auth=auth, limits=ApiLimits(failed_logins_count=len(ROUTES))) as api:
         for route in ROUTES:
             path = route.path.replace("{id:.+}", "a.1/t").replace("{id}", "a.1").replace("{task}", "t")
             path = path.replace("{", "").replace("}", "")

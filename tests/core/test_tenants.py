@@ -210,8 +210,8 @@ def test_exhausted_gpu_model_quota_falls_back_to_next_model() -> None:
 def test_tenant_count_limit_rejects_new_projects() -> None:
     cluster = make_cluster(tenants_count=4)
     cluster.send(SetTenant(tenant="a"), submit(work(), project="b/c"))
-    assert rejection(cluster.send(submit(work(), project="d"))).field == "limits.tenants_count"
-    assert rejection(cluster.send(SetTenant(tenant="d"))).field == "limits.tenants_count"
+    assert rejection(cluster.send(submit(work(), project="b/d"))).field == "limits.tenants_count"
+    assert rejection(cluster.send(SetTenant(tenant="b/d"))).field == "limits.tenants_count"
     cluster.run()
     assert not isinstance(cluster.send(submit(work(), project="d/e"))[0], Refusal), "idle projects must be evicted"
     assert sorted(cluster.state.tenancy.nodes) == ["", "a", "d", "d/e"]

@@ -25,12 +25,17 @@ from google.protobuf.message import DecodeError
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.protocol import H2Protocol
+from h2.errors import ErrorCodes
+from h2.events import StreamReset
 from h2.settings import SettingCodes
 
+from ffd.api import protocol_sniffer
 from ffd.api.access import Access
+from ffd.api.anonymous_connections import AnonymousConnections
 from ffd.api.limits import ApiLimits, limit_exceeded, single_authorization
 from ffd.api.listen import BoundSocket
 from ffd.api.protocol_sniffer import ProtocolSniffer
+from ffd.api.rate_limits import TokenBuckets
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.address import with_leader_address
@@ -47,6 +52,7 @@ Stream = grpclib.server.Stream[Any, Any]
 Handler = Callable[[Any, Stream], Coroutine[Any, Any, None]]
 Send = Callable[[Any], Awaitable[None]]
 CLOSE_WAIT_S = 1.0
+RESETS_PER_S = 200  # sustained rate at which a connection may cancel calls; it may also cancel all open calls twice
 _PREFIX = struct.Struct(">?I")  # gRPC message prefix: compression flag and length
 
 
@@ -101,7 +107,7 @@ def streaming(verb: str) -> Callable[[Callable[[Any, Access, Any, Send], Awaitab
             with _errors_as_status(stream), serving.traffic.call():
                 authorization = _authorization(stream)
                 access = await serving.access(verb, authorization, _transport(stream))
-                with _time_limit(stream, serving.limits):
+                with _time_limit(stream, serving.limits, ignores_deadline=True):
                     request = await _single_request(stream, serving.limits)
                 await access.recheck()
                 async with serving.stream(access, verb, authorization, _transport(stream)):
@@ -126,8 +132,8 @@ def _errors_as_status(stream: Stream) -> Iterator[None]:
 
 
 @contextmanager
-def _time_limit(stream: Stream, limits: ApiLimits) -> Iterator[None]:
-    if stream.deadline is not None:
+def _time_limit(stream: Stream, limits: ApiLimits, *, ignores_deadline: bool = False) -> Iterator[None]:
+    if stream.deadline is not None and not ignores_deadline:
         yield
         return
     try:
@@ -201,12 +207,19 @@ async def _receive(stream: Stream, limit_bytes: int) -> Any:
 
 
 class _Connection(CoalescingProtocol):
-    """An HTTP/2 connection from one client, with a limit on concurrent streams."""
+    """An HTTP/2 connection from one client, with limits on concurrent streams and on the rate of stream resets.
 
-    def __init__(self, template: H2Protocol, connections: set[_Connection], limits: ApiLimits) -> None:
+    The connection is closed if it is idle and has not authenticated within `protocol_sniffer.IDLE_TIMEOUT_S`.
+    """
+
+    def __init__(
+        self, template: H2Protocol, connections: set[_Connection], limits: ApiLimits, anonymous: AnonymousConnections
+    ) -> None:
         super().__init__(template.handler, template.config, template.h2_config)
         self._connections = connections
         self._limits = limits
+        self._anonymous = anonymous
+        self._resets = TokenBuckets(RESETS_PER_S, 2 * max(limits.connection_streams_count, RESETS_PER_S))
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -214,8 +227,32 @@ class _Connection(CoalescingProtocol):
         limit = self._limits.connection_streams_count
         self.connection._connection.update_settings({SettingCodes.MAX_CONCURRENT_STREAMS: limit})
         self.connection.flush()
+        self.processor.processors[StreamReset] = self._stream_reset
+        self._check_login_later(transport)
+
+    def _check_login_later(self, transport: asyncio.BaseTransport) -> None:
+        def check() -> None:
+            if transport in self._anonymous and self.processor.streams:  # such as a health check that watches
+                self._check_login_later(transport)
+            elif transport in self._anonymous:
+                self._go_away(ErrorCodes.NO_ERROR)
+
+        self._login_timer = asyncio.get_running_loop().call_later(protocol_sniffer.IDLE_TIMEOUT_S, check)
+
+    def _stream_reset(self, event: Any) -> None:
+        """Disconnect a client that opens and resets streams in bulk, which evades the limit on concurrent streams."""
+        if event.stream_id in self.processor.streams and self._resets.take(""):
+            asyncio.get_running_loop().call_soon(self._go_away, ErrorCodes.ENHANCE_YOUR_CALM)
+        self.processor.process_stream_reset(event)
+
+    def _go_away(self, code: ErrorCodes) -> None:
+        if not self.connection.is_closing():
+            self.connection._connection.close_connection(code)
+            self.connection.flush()
+            self.close()
 
     def connection_lost(self, exc: BaseException | None) -> None:
+        self._login_timer.cancel()
         self._connections.discard(self)
         super().connection_lost(exc)
 
@@ -225,17 +262,24 @@ class _Connection(CoalescingProtocol):
 
 
 class GrpcServer(grpclib.server.Server):
-    """A gRPC server for one listening socket. Connections beyond `limits.connections_count` are closed immediately.
+    """A gRPC server for one listening socket. Connections beyond `limits.connections_count` are closed immediately,
+    unless an unauthenticated connection can be closed instead.
 
     HTTP/1.1 clients on the same socket are passed to a server that the `http` factory creates. The factory is not
     called until the first such client connects, because the HTTP server is slow to import.
     """
 
     def __init__(
-        self, handlers: Collection[IServable], bound: BoundSocket, limits: ApiLimits, http: Callable[[], HttpServer]
+        self,
+        handlers: Collection[IServable],
+        bound: BoundSocket,
+        limits: ApiLimits,
+        http: Callable[[], HttpServer],
+        anonymous: AnonymousConnections | None = None,
     ) -> None:
         super().__init__(handlers, status_details_codec=DetailsCodec())
         self.bound = bound
+        self._anonymous = anonymous or AnonymousConnections()
         self._sniffers: set[ProtocolSniffer] = set()
         self._connections: set[_Connection] = set()
         self._limits = limits
@@ -244,14 +288,20 @@ class GrpcServer(grpclib.server.Server):
         self._http_lock = asyncio.Lock()
 
     def _protocol_factory(self) -> Any:
-        return ProtocolSniffer(self._sniffers, self._is_full, self._http2, self._http1)
+        return ProtocolSniffer(self._sniffers, self._is_full, self._http2, self._http1, self._admit)
+
+    def _admit(self, transport: asyncio.Transport, is_full: bool) -> bool:
+        if is_full and not self._anonymous.make_room(self.bound, transport):
+            return False
+        self._anonymous.add(transport, self.bound)
+        return True
 
     def _is_full(self) -> bool:
         count = len(self._sniffers) + len(self._connections) + (self._http.connections_count if self._http else 0)
         return count > self._limits.connections_count
 
     def _http2(self) -> asyncio.Protocol:
-        return _Connection(super()._protocol_factory(), self._connections, self._limits)
+        return _Connection(super()._protocol_factory(), self._connections, self._limits, self._anonymous)
 
     async def _http1(self) -> asyncio.Protocol:
         async with self._http_lock:

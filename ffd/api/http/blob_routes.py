@@ -15,6 +15,8 @@ from aiohttp.http_exceptions import HttpProcessingError
 from ffd.api.http.route import BINARY_TYPE, PREFIX, Call, Route
 from ffd.api.http.schemas import Query
 from ffd.api.submission import DEFAULT_PROJECT
+from ffd.api.team_slots import TeamSlots
+from ffd.core.quota.teams import team_of
 from ffd.errors import FfdError, Refusal, Unavailable
 
 PIECE_BYTES = 1 << 20  # an upload is passed to the blob store in pieces of about this size
@@ -44,7 +46,7 @@ async def download(call: Call, request: web.Request, response: web.StreamRespons
     response.content_type, response.content_length = BINARY_TYPE, size
     if request.method == "HEAD":
         return
-    async with transfer_slot(call.serving.downloads):
+    async with transfer_slot(call.serving.downloads, team_of(project)):
         try:
             async for piece in blobs.stream(project, digest, size):
                 with anyio.fail_after(STALL_S):
@@ -61,7 +63,7 @@ async def upload(call: Call, request: web.Request, response: web.StreamResponse)
     project, digest, blobs = await _project(call), call.path["sha256"], call.access.engine.project_blobs()
     if request.content_length is None or request.headers.get("Content-Encoding", "identity") != "identity":
         raise Refusal("a blob must be sent uncompressed, with a Content-Length header", field="body")
-    async with transfer_slot(call.serving.uploads):
+    async with transfer_slot(call.serving.uploads, team_of(project)):
         await blobs.write(project, digest, request.content_length, _pieces(request))
     if call.query.manifest:
         await blobs.mark_manifest(project, digest)
@@ -81,16 +83,16 @@ async def _project(call: Call) -> str:
 
 
 @asynccontextmanager
-async def transfer_slot(transfers: anyio.Semaphore) -> AsyncIterator[None]:
+async def transfer_slot(transfers: TeamSlots, team: str) -> AsyncIterator[None]:
     """Wait for one of a limited number of slots, which bound the memory that transfers use."""
     with anyio.move_on_after(QUEUE_S) as waiting:
-        await transfers.acquire()
+        await transfers.acquire(team)
     if waiting.cancelled_caught:
         raise Unavailable("too many blobs are being transferred")
     try:
         yield
     finally:
-        transfers.release()
+        transfers.release(team)
 
 
 async def _pieces(request: web.Request) -> AsyncIterator[bytes]:

@@ -14,9 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import math
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from weakref import WeakSet
@@ -85,7 +87,9 @@ class HttpServer:
     def connection(self) -> asyncio.Protocol:
         """Create the asyncio protocol for a new connection."""
         assert self._runner.server is not None
-        return _Connection(self._runner.server, self._connections)
+        return _Connection(
+            self._runner.server, self._connections, partial(self._serving.anonymous.add, listener=self.bound)
+        )
 
     @property
     def connections_count(self) -> int:
@@ -100,7 +104,7 @@ class HttpServer:
 
     def _protocol(self) -> asyncio.Protocol:
         limit = self._serving.limits.connections_count
-        if self.connections_count >= limit:
+        if self.connections_count >= limit and not self._serving.anonymous.make_room(self.bound):
             return _RejectedConnection(
                 limit_exceeded(
                     "connections_count", "the number of open connections has reached", limit, "close idle connections"
@@ -191,13 +195,20 @@ class HttpServer:
 class _Connection(web.RequestHandler):
     """An HTTP connection that reports malformed requests and internal errors as RFC 9457 problem details."""
 
-    __slots__ = ("__weakref__", "_connections")
+    __slots__ = ("__weakref__", "_connections", "_on_open")
 
-    def __init__(self, server: web.Server, connections: WeakSet[_Connection]) -> None:
+    def __init__(
+        self, server: web.Server, connections: WeakSet[_Connection], on_open: Callable[[asyncio.BaseTransport], None]
+    ) -> None:
         options: dict[str, Any] = {"access_log": None, "auto_decompress": False, "keepalive_timeout": IDLE_S}
         super().__init__(server, loop=asyncio.get_running_loop(), max_field_size=MAX_HEADER_BYTES, **options)
         self._connections = connections
+        self._on_open = on_open
         connections.add(self)
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._on_open(transport)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._connections.discard(self)
@@ -334,7 +345,7 @@ def _error_response(error: FfdError, status: int = 0) -> web.Response:
     if details.status == HTTPStatus.UNAUTHORIZED:
         headers["WWW-Authenticate"] = "Bearer"
     if details.status in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS):
-        headers["Retry-After"] = RETRY_AFTER_S
+        headers["Retry-After"] = str(math.ceil(error.retry_after_ms / 1000) or RETRY_AFTER_S)
     return web.Response(status=details.status, body=msgspec.json.encode(details), headers=headers)
 
 

@@ -13,6 +13,7 @@ import msgspec
 
 from ffd.api.engine import ProjectBlobs
 from ffd.api.http.route import PREFIX, Call, Route
+from ffd.core.quota.teams import team_of
 from ffd.errors import Refusal
 from ffd.plugins.python_envs import uv_program
 
@@ -29,7 +30,7 @@ async def provide_uv(call: Call) -> UvBlob:
     project, blobs = await call.access.engine.project_of(call.access.attempt), call.access.engine.project_blobs()
     path, size, digest = await anyio.to_thread.run_sync(_locate)
     if not await _has(blobs, project, digest):
-        async with call.serving.uploads:
+        async with call.serving.uploads.slot(team_of(project)):
             if not await _has(blobs, project, digest):  # another task may have stored it during the wait
                 await blobs.write(project, digest, size, _pieces(path))
     return UvBlob(digest)

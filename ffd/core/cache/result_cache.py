@@ -1,4 +1,7 @@
-"""The result cache, which maps cache keys to task results and evicts the oldest results first.
+"""The result cache, which maps cache keys to task results.
+
+A full cache evicts the oldest result of the team that uses the most (see `quota.teams`). Results from before storage
+format 5 have no team, and are evicted first.
 
 Each result is stored as one row and outlives the workflow that produced it. `State` updates the cache, and
 `handlers.cache_lookup` reads it.
@@ -14,14 +17,25 @@ import msgspec
 
 from ffd.core.limits import Limits
 from ffd.core.model import Result
+from ffd.core.quota.teams import TeamUsage
 
 WILDCARD_PATH = "/"  # matches every artifact path; used when there are too many stale artifacts to list
 _encode = msgspec.msgpack.Encoder().encode
 
 
 Row = tuple[int, Result]  # (increasing sequence number, result)
-_decode = msgspec.msgpack.Decoder(Row).decode
-_decode_number = msgspec.msgpack.Decoder(tuple[int, msgspec.Raw]).decode
+
+
+class _StoredRow(msgspec.Struct, array_like=True, gc=False):
+    """A `Row`, optionally followed by its team, with the result still encoded."""
+
+    number: int
+    result: msgspec.Raw
+    team: str = ""
+
+
+_decode_row = msgspec.msgpack.Decoder(_StoredRow).decode
+_decode_result = msgspec.msgpack.Decoder(Result).decode
 
 
 def with_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> Iterator[tuple[Result, list[str]]]:
@@ -31,7 +45,7 @@ def with_artifacts(rows: Iterable[bytes], tasks: Collection[str]) -> Iterator[tu
     skipped without being decoded.
     """
     for row in rows:
-        if b"size" in row and (result := _decode(row)[1]).origin.task in tasks:
+        if b"size" in row and (result := _decode_result(_decode_row(row).result)).origin.task in tasks:
             yield result, artifact_paths(result.outputs)
 
 
@@ -47,11 +61,13 @@ def artifact_paths(outputs: dict[str, Any]) -> list[str]:
 class ResultCache:
     """The table of cached results. Results stay encoded to save memory, because most are never read."""
 
-    __slots__ = ("_next_number", "_rows", "size_bytes")
+    __slots__ = ("_next_number", "_rows", "_team_bytes", "_team_keys", "size_bytes")
 
     def __init__(self) -> None:
+        self._rows: dict[str, bytes] = {}  # oldest first
         # Oldest first. Unlike a dict, an OrderedDict finds its first entry quickly even after many deletions.
-        self._rows: OrderedDict[str, bytes] = OrderedDict()
+        self._team_keys: dict[str, OrderedDict[str, int]] = {}  # team -> key -> sequence number
+        self._team_bytes = TeamUsage()
         self._next_number = 1
         self.size_bytes = 0
 
@@ -64,37 +80,58 @@ class ResultCache:
     def find(self, key: str) -> tuple[Result, int] | None:
         """Return the cached result and its encoded size in bytes, or None on a cache miss."""
         row = self._rows.get(key)
-        return None if row is None else (_decode(row)[1], len(row))
+        return None if row is None else (_decode_result(_decode_row(row).result), len(row))
 
-    def keys_to_evict(self, more_bytes: int, limits: Limits) -> tuple[str, ...]:
-        """Return the keys to evict, oldest first, so that the cache has space for a new result of `more_bytes`."""
-        total_count, total_bytes = len(self._rows) + 1, self.size_bytes + more_bytes
+    def keys_to_evict(self, more_bytes: int, limits: Limits, team: str = "") -> tuple[str, ...]:
+        """Return the keys to evict so that the cache has space for a new result of `more_bytes` from `team`."""
+        excess_count = len(self._rows) + 1 - limits.results_count
+        excess_bytes = self.size_bytes + more_bytes - limits.results_bytes
+        if excess_count <= 0 and excess_bytes <= 0:
+            return ()
+        counts = {name: len(keys) + (name == team) for name, keys in self._team_keys.items()}
+        sizes = {name: size + more_bytes * (name == team) for name, size in self._team_bytes.amounts.items()}
+        remaining = {name: iter(keys.items()) for name, keys in self._team_keys.items()}
+        oldest = {name: next(keys) for name, keys in remaining.items()}
         evicted = []
-        for key, row in self._rows.items():
-            if total_count <= limits.results_count and total_bytes <= limits.results_bytes:
-                break
+        while oldest and (excess_count > 0 or excess_bytes > 0):
+            usage = sizes if excess_bytes > 0 else counts
+            victim = min([(name != "", -usage[name], number, name) for name, (_, number) in oldest.items()])[3]
+            key = oldest.pop(victim)[0]
+            if (following := next(remaining[victim], None)) is not None:
+                oldest[victim] = following
             evicted.append(key)
-            total_count -= 1
-            total_bytes -= len(row)
+            size = len(self._rows[key])
+            excess_count, excess_bytes = excess_count - 1, excess_bytes - size
+            counts[victim], sizes[victim] = counts[victim] - 1, sizes[victim] - size
         return tuple(evicted)
 
-    def keep(self, key: str, result: Result) -> bytes:
+    def keep(self, key: str, result: Result, team: str = "") -> bytes:
         """Store a result, replacing any result with the same key, and return its encoded row."""
-        row = _encode((self._next_number, result))
+        row = _encode((self._next_number, result, team) if team else (self._next_number, result))
         self._put(key, row)
-        self._next_number += 1
         return row
 
     def drop(self, key: str) -> None:
-        self.size_bytes -= len(self._rows.pop(key, b""))
+        row = self._rows.pop(key, None)
+        if row is None:
+            return
+        team = _decode_row(row).team
+        self.size_bytes -= len(row)
+        self._team_bytes.add(team, -len(row))
+        del self._team_keys[team][key]
+        if not self._team_keys[team]:
+            del self._team_keys[team]
 
     def load(self, rows: dict[str, bytes]) -> None:
         """Load stored results, oldest first. Raise `msgspec.DecodeError` if a row is invalid."""
-        for number, key in sorted((_decode_number(row)[0], key) for key, row in rows.items()):
+        for _, key in sorted((_decode_row(row).number, key) for key, row in rows.items()):
             self._put(key, rows[key])
-            self._next_number = number + 1
 
     def _put(self, key: str, row: bytes) -> None:
         self.drop(key)
+        stored = _decode_row(row)
         self._rows[key] = row
+        self._team_keys.setdefault(stored.team, OrderedDict())[key] = stored.number
+        self._team_bytes.add(stored.team, len(row))
         self.size_bytes += len(row)
+        self._next_number = stored.number + 1

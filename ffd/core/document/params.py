@@ -56,6 +56,12 @@ def compile_params(raw: dict[str, Any], faults: Diagnostics, limits: DocumentLim
         else:
             param = _short_form(name, value, path, faults, limits)
         params.append(param or Param(name=name, type="json"))  # A placeholder avoids follow-on errors.
+    size = len(msgspec.json.encode({param.name: param.default for param in params}))
+    if size > limits.param_bytes:  # only a warning, because a submission can replace the defaults
+        message = f"the defaults total {size} bytes, but the maximum is {limits.param_bytes} (limit param_bytes)"
+        faults.add(
+            ("params",), message, hint="a submission that uses them is rejected; pass a file instead", warning=True
+        )
     return tuple(params)
 
 
@@ -191,7 +197,7 @@ def resolve_params(
     size = len(msgspec.json.encode(values))
     if size > limits.param_bytes:
         message = f"the parameter values total {size} bytes as JSON, but the maximum is {limits.param_bytes}"
-        raise Refusal(message, code="limit", field="param_bytes")
+        raise Refusal(f"{message} (limit param_bytes)", code="limit", field="param_bytes")
     return values
 
 

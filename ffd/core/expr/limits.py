@@ -56,6 +56,8 @@ class ExprError(Refusal):
     code = "expression"
 
     def __init__(self, message: str, *, hint: str = "", field: str = "", problems: tuple[Problem, ...] = ()) -> None:
+        if field and field not in message:
+            message += f" (limit {field})"
         super().__init__(message, hint=hint, field=field, code="limit" if field else "")
         self.problems = problems or (Problem(message, hint=hint),)
 

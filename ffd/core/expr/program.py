@@ -152,9 +152,11 @@ def compile_expr(source: str, scope: Scope, *, expect: Expect = "any", limits: E
     reading = read(source)
     problems = list(reading.problems)
     if reading.nesting > limits.loop_nesting:
-        problems.append(Problem(f"loops are nested more than {limits.loop_nesting} levels deep"))
+        problems.append(Problem(f"loops are nested more than {limits.loop_nesting} levels deep (limit loop_nesting)"))
     if len(reading.names) > limits.references:
-        problems.append(Problem(f"the expression uses more than {limits.references} different variables"))
+        problems.append(
+            Problem(f"the expression uses more than {limits.references} different variables (limit references)")
+        )
     types: dict[str, str] = {}
     for name in reading.names:
         resolved = scope.type_of(name)

@@ -21,6 +21,7 @@ from ffd.core.effects import CheckArtifacts
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import AttemptId, Origin, Result
 from ffd.core.queue.deferred_work import DeferredWork
+from ffd.core.quota.teams import team_of
 from ffd.core.reports import ArtifactsChecked
 from ffd.core.spec import S3_SCHEME, SCHEME, STORE, STORED_SCHEME, Task
 from ffd.core.workflow.input_artifacts import file_artifacts
@@ -166,6 +167,7 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     if item.has_inputs:
         key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
-    size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings))))
+    team = team_of(live.row.project)
+    size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings), team)))
     if key and size_bytes <= limits.results_bytes:
-        work.emit(ev.ResultKept(attempt, key, work.state.result_cache.keys_to_evict(size_bytes, limits)))
+        work.emit(ev.ResultKept(attempt, key, work.state.result_cache.keys_to_evict(size_bytes, limits, team), team))

@@ -29,6 +29,7 @@ from ffd.core.model import (
     Outcome,
     Workflow,
 )
+from ffd.core.quota.teams import team_of
 from ffd.core.spec import Need, Retry
 from ffd.core.workflow.approval_gates import skipped_rejection
 from ffd.core.workflow.dag import is_met
@@ -120,7 +121,7 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
             return
         foreach, item_count = None, 1
         if spec.is_fanout:
-            foreach, item_count = fan_out(live, spec, _item_limits(work), work.meter)
+            foreach, item_count = fan_out(live, spec, _item_limits(work, live.row.project), work.meter)
     except ExprError as error:
         work.emit(ev.TaskEnded(workflow, name, "failed", Cause("expression", str(error))))
         return
@@ -143,12 +144,13 @@ def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
         open_task(work, live, event.task)
 
 
-def _item_limits(work: StepContext) -> dict[str, int]:
+def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
     """Return the maximum number of instances that each daemon limit allows a new fan-out, keyed by limit name."""
     state, limits = work.state, work.state.limits
     return {
         "fanout_items_count": limits.fanout_items_count,
-        "live_tasks_count": limits.live_tasks_count - state.item_count + 1,  # the task already counts as one item
+        "live_tasks_count": state.team_items.room(team_of(project), limits.live_tasks_count)
+        + 1,  # 1 is the task itself
     }
 
 

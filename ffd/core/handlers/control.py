@@ -131,7 +131,7 @@ def retry(work: StepContext, command: Retry) -> None:
         work.answer(Refusal(f"workflow {command.workflow} not found", code="not_found"))
         return
     row = loaded.workflows[command.workflow].row
-    error = refuse_if_full(state, loaded.item_count) or refuse_by_tenant(state, row.project)
+    error = refuse_if_full(state, loaded.item_count, row.project) or refuse_by_tenant(state, row.project)
     if error is not None:
         work.answer(error)
         return
@@ -249,5 +249,5 @@ def _answered_before(work: StepContext, command: AnyCommand, workflow: int) -> b
 def respond_done(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
     scope = key_scope(command)
     if scope:
-        work.emit(KeyRemembered(scope, command.payload_digest, live.row.id))
+        work.emit(KeyRemembered(scope, command.payload_digest, live.row.id, work.state.key_slot_for(scope)))
     work.answer(Done(live.row.id, live.row.handle, live.row.state))

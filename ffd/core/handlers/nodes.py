@@ -110,7 +110,7 @@ def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
         return
     scope = key_scope(command)
     if scope:
-        work.emit(ev.KeyRemembered(scope, command.payload_digest, 0))
+        work.emit(ev.KeyRemembered(scope, command.payload_digest, 0, work.state.key_slot_for(scope)))
     work.answer(_response(work, command, names))
 
 

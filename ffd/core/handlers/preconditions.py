@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from ffd.core.commands import Command
 from ffd.core.quota.admission import QuotaBlock, check_quota, disabled_by
+from ffd.core.quota.teams import TeamUsage, team_of
 from ffd.core.quota.tenant_rules import forbidding_tenant, nearest
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW
 from ffd.core.state.apply import State
@@ -43,16 +44,18 @@ def no_task(handle: str, name: str, known: Sequence[str]) -> Refusal:
     return Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)
 
 
-def refuse_if_full(state: State, task_count: int) -> Refusal | None:
-    """Return an error if one more workflow with `task_count` tasks would exceed the daemon's workflow or task limit."""
-    for name, used, added in (
-        ("live_workflows_count", len(state.workflows), 1),
-        ("live_tasks_count", state.item_count, task_count),
+def refuse_if_full(state: State, task_count: int, project: str = "default") -> Refusal | None:
+    """Return an error if the project's team has no room for one more workflow with `task_count` tasks."""
+    team = team_of(project)
+    for name, usage, added in (
+        ("live_workflows_count", state.team_workflows, 1),
+        ("live_tasks_count", state.team_items, task_count),
     ):
         bound = getattr(state.limits, name)
-        if used + added > bound:
+        if added > usage.room(team, bound):
             return Refusal(
-                f"this workflow would exceed the daemon's {name} limit ({used} of {bound} in use)",
+                f"this workflow would exceed the daemon's {name} limit ({usage.total} of {bound} in use, "
+                f"{usage.amounts.get(team, 0)} by {team})",
                 code="limit",
                 field=f"limits.{name}",
                 hint=f"wait until other workflows end, or raise limits.{name} in the daemon's settings",
@@ -64,10 +67,17 @@ def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
     """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`."""
     tenancy, bound = state.tenancy, state.limits.tenants_count
     new = tenancy.new_count(*paths)
-    if not new or len(tenancy.nodes) + new <= bound or tenancy.count_without_idle(*paths) <= bound:
+    if not new or len(tenancy.nodes) + new <= bound:
+        return None
+    usage = TeamUsage()
+    for path in tenancy.paths_in_use():
+        usage.add(team_of(path), 1)
+    if tenancy.count_without_idle(*paths) - 1 - usage.total <= usage.room(
+        team_of(paths[0]), bound - 1
+    ):  # 1 is the root
         return None
     return Refusal(
-        f"adding this tenant would exceed the tenants_count limit ({tenancy.count_without_idle()} of {bound} in use)",
+        f"adding this tenant would exceed the tenants_count limit ({usage.total + 1} of {bound} in use)",
         code="limit",
         field="limits.tenants_count",
         hint="use an existing project, or raise limits.tenants_count in the daemon's settings",

@@ -328,9 +328,14 @@ def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -
         _refuse_stale(work)
         return
     try:
-        size_bytes(report.value)
+        size = size_bytes(report.value)
     except ValueError as error:
         work.answer(Refusal(f"the checkpoint {error}", field="checkpoint"))
+        return
+    if size > (limit := work.state.limits.checkpoint_bytes):
+        message = f"the checkpoint is {size} bytes of JSON, which exceeds limits.checkpoint_bytes ({limit})"
+        hint = "write large data to FFD_CHECKPOINT_DIR, and save its path"
+        work.answer(Refusal(message, code="limit", field="limits.checkpoint_bytes", hint=hint))
         return
     work.emit(ev.CheckpointSaved(report.attempt, report.value))
     work.answer(None)

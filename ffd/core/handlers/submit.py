@@ -74,7 +74,7 @@ def submit(work: StepContext, command: Submit) -> None:
     )
     state.prebuilt = None
     if scope:
-        work.emit(KeyRemembered(scope, command.payload_digest, workflow))
+        work.emit(KeyRemembered(scope, command.payload_digest, workflow, state.key_slot_for(scope)))
     work.emit(WorkflowStarted(workflow))
     warnings = (*rule_warnings(tenant, dag, requested), *_warnings(state, dag, command.project))
     work.answer(Accepted(workflow, f"{spec.name}.{number}", command.project, warnings=warnings))
@@ -111,6 +111,6 @@ def _duplicate_response(state: State, command: Submit, scope: str) -> Accepted |
 def _refuse(state: State, command: Submit) -> Refusal | None:
     if command.priority is not None and not 0 <= command.priority <= 1000:
         return Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority")
-    full = refuse_if_full(state, len(command.spec.tasks) + len(command.spec.finally_tasks))
+    full = refuse_if_full(state, len(command.spec.tasks) + len(command.spec.finally_tasks), command.project)
     charged = user_tenant(state.tenancy, command.project, command.by)
     return full or refuse_by_tenant(state, command.project) or refuse_if_too_many_tenants(state, charged)

@@ -227,5 +227,5 @@ def _answered_before(work: StepContext, command: AnyTenantCommand) -> bool:
 def _done(work: StepContext, command: AnyTenantCommand) -> None:
     scope = key_scope(command)
     if scope:
-        work.emit(KeyRemembered(scope, command.payload_digest, 0))
+        work.emit(KeyRemembered(scope, command.payload_digest, 0, work.state.key_slot_for(scope)))
     work.answer(TenantSet(command.tenant))

@@ -209,6 +209,11 @@ class TenantTree:
         kept = {path: node for path, node in self.nodes.items() if path not in idle}
         return len(kept) + len(_missing(paths, kept))
 
+    def paths_in_use(self) -> list[str]:
+        """Return the paths of the tenants that `drop_idle` would keep, except for the root."""
+        idle = self._idle()
+        return [path for path in self.nodes if path and path not in idle]
+
     def forget(self, path: str) -> None:
         """Remove a tenant and its descendants. The tenant must have no usage and no declared descendants."""
         for node in reversed(self._parents_first(self.nodes[path])):

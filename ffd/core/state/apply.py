@@ -51,8 +51,7 @@ class State(TenantState):
             self._dirty_specs[e.digest] = _encode(e.spec) if prebuilt is None else prebuilt.row
 
     def _key_remembered(self, e: ev.KeyRemembered, at_ms: TimestampMs) -> None:
-        slot = self.key_count % self.limits.idempotency_keys_count
-        self._add_idempotency_key(self.key_count, e.scope, e.payload_digest, e.workflow)
+        slot = self._add_idempotency_key(self.key_count, e.scope, e.payload_digest, e.workflow, e.slot)
         self._dirty_meta[f"key/{slot}"] = _encode((self.key_count - 1, e.scope, e.payload_digest, e.workflow))
 
     def _workflow_accepted(self, e: ev.WorkflowAccepted, at_ms: TimestampMs) -> None:
@@ -219,8 +218,8 @@ class State(TenantState):
             )
             tasks[name] = LiveTask(new, vertex, len(vertex.spec.needs))
             self._dirty_tasks[(row.id, name)] = new
-        self.item_count += sum(max(1, len(task.items)) for task in tasks.values())
-        self.item_count -= sum(max(1, len(task.items)) for task in old.values())
+        self._count_live_items(row, sum(max(1, len(task.items)) for task in tasks.values()))
+        self._count_live_items(row, -sum(max(1, len(task.items)) for task in old.values()))
         row.mended, row.params, row.gone = encoded_spec, params, removed
         live.dag, live.tasks, live.critical_paths = dag, tasks, []
         self._clear_lookup_cache()
@@ -240,7 +239,7 @@ class State(TenantState):
             Task(attempts_before=attempts, forgotten_count=forgotten_count, since_round=since_round), old.vertex
         )
         self._dirty_tasks[(live.row.id, name)] = task.row
-        self.item_count -= max(1, len(old.items)) - 1
+        self._count_live_items(live.row, 1 - max(1, len(old.items)))
         live.tasks[name] = task
         self._clear_lookup_cache()
 
@@ -318,7 +317,7 @@ class State(TenantState):
         row.foreach, row.item_count, row.opened_at_ms = e.foreach, count, at_ms
         task.make_items(count)
         task.left = count
-        self.item_count += max(1, count) - 1
+        self._count_live_items(live.row, max(1, count) - 1)
         self._queue(live, e.task, range(count))
 
     def _task_ended(self, e: ev.TaskEnded, at_ms: TimestampMs) -> None:
@@ -528,7 +527,7 @@ class State(TenantState):
         number = attempt.item if task.vertex.spec.is_fanout else -1
         origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)
         result = Result(origin, item.outputs or {}, item.warnings)
-        self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result)
+        self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result, e.team)
 
 
 _APPLY: dict[type, Callable[[State, Any, int], None]] = {

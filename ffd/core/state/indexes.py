@@ -6,7 +6,7 @@ and the scheduler read the indexes to make their decisions.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -41,6 +41,7 @@ from ffd.core.queue.groups import (
 )
 from ffd.core.queue.ready_queue import ReadyQueue
 from ffd.core.quota.accounting import UsageLedger
+from ffd.core.quota.teams import TeamUsage, team_of
 from ffd.core.quota.tenant_rules import capped_duration_ms, max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, TenantTree
 from ffd.core.spec import Request, Resources
@@ -95,13 +96,16 @@ class IndexedState(EligibilitySource):
         self.slot_grants: list[tuple[int, str, Sequence[int]]] = []
         self.now_ms = 0  # the latest timestamp of any step; used for estimates but never for ordering
         self.keys: dict[str, tuple[str, int]] = {}  # idempotency: scope -> (payload digest, workflow)
-        self.key_ring: dict[int, str] = {}  # ring buffer of idempotency keys: slot -> scope
+        self.key_ring: dict[int, str] = {}  # the rows that hold idempotency keys: slot -> scope
+        self.team_keys: dict[str, OrderedDict[str, tuple[int, int]]] = {}  # scope -> (sequence, slot), oldest first
         self.key_count = 0
         self.numbers: dict[str, int] = {}  # "project/name" -> last assigned run number
         self.store_identity: tuple[str, int] | None = None  # the fields of the `StoreIdentified` event
         self.first_number = 1  # minimum N for new `name.N` handles
         self.next_workflow = 1
         self.item_count = 0  # items and waiting tasks in memory, limited by `limits.live_tasks_count`
+        self.team_items = TeamUsage()  # `item_count` by team
+        self.team_workflows = TeamUsage()
         self.stale_count = 0  # number of reports dropped because their attempt was stale; not stored
         self.keeps_rows = True  # if False, the caller stores nothing and frequent row changes are not tracked
         self._last_lookup_id: AttemptId | None = None  # the key of the cached `find` result
@@ -228,7 +232,7 @@ class IndexedState(EligibilitySource):
 
     def _add_workflow(self, row: Workflow, tasks: dict[str, LiveTask] | None = None) -> LiveWorkflow:
         tenancy, path = self.tenancy, row.user_tenant or row.project
-        if len(tenancy.nodes) + tenancy.new_count(path) > self.limits.tenants_count:
+        if path not in tenancy.nodes and len(tenancy.nodes) + tenancy.new_count(path) > self.limits.tenants_count:
             tenancy.drop_idle()
             self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
         dag, prebuilt = dag_of(row.mended) if row.mended else self.dags[row.spec], self.prebuilt
@@ -240,8 +244,14 @@ class IndexedState(EligibilitySource):
         self.workflows[row.id] = live
         self.series.setdefault(live.series, {})[row.id] = live
         self.dag_users[row.spec] = self.dag_users.get(row.spec, 0) + 1
-        self.item_count += len(live.tasks)
+        self.team_workflows.add(team_of(row.project), 1)
+        self._count_live_items(row, len(live.tasks))
         return live
+
+    def _count_live_items(self, row: Workflow, change: int) -> None:
+        if change:
+            self.item_count += change
+            self.team_items.add(team_of(row.project), change)
 
     def _count_ended_task(self, live: LiveWorkflow, task: LiveTask) -> None:
         """Count a task as ended, both in its workflow and in the tasks that depend on it."""
@@ -264,12 +274,46 @@ class IndexedState(EligibilitySource):
         elif state == "cancelled":
             task.cancelled += by
 
-    def _add_idempotency_key(self, sequence: int, scope: str, payload_digest: str, workflow: int) -> None:
-        slot = sequence % self.limits.idempotency_keys_count
-        self.keys.pop(self.key_ring.pop(slot, ""), None)
+    def key_slot_for(self, scope: str) -> int:
+        """Choose the row for a new idempotency key: a free one, or that of the key to evict."""
+        if len(self.keys) >= self.limits.idempotency_keys_count:
+            return self._key_slot_to_evict(team_of(scope))
+        slot = len(self.key_ring)
+        while slot in self.key_ring:  # a change of the limit can leave gaps
+            slot += 1
+        return slot
+
+    def _key_slot_to_evict(self, adding_team: str) -> int:
+        """Return the row of the oldest key of the team that has the most, counting the key that is being added."""
+        return min(
+            (-len(keys) - (team == adding_team), next(iter(keys.values()))) for team, keys in self.team_keys.items()
+        )[1][1]
+
+    def _add_idempotency_key(
+        self, sequence: int, scope: str, payload_digest: str, workflow: int, slot: int = -1
+    ) -> int:
+        """Put a key into the row `slot`, or into the next row in rotation if that is -1. Return the row's number."""
+        if slot < 0:
+            slot = sequence % self.limits.idempotency_keys_count
+        team = team_of(scope)
+        if scope in self.keys:  # loaded from an outdated row
+            self._drop_idempotency_key(self.team_keys[team][scope][1])
+        if slot in self.key_ring:
+            self._drop_idempotency_key(slot)
+        elif len(self.keys) >= self.limits.idempotency_keys_count:  # the limit was lowered
+            self._drop_idempotency_key(self._key_slot_to_evict(team))
         self.key_ring[slot] = scope
         self.keys[scope] = (payload_digest, workflow)
+        self.team_keys.setdefault(team, OrderedDict())[scope] = (sequence, slot)
         self.key_count = max(self.key_count, sequence + 1)
+        return slot
+
+    def _drop_idempotency_key(self, slot: int) -> None:
+        scope = self.key_ring.pop(slot)
+        team = team_of(scope)
+        del self.keys[scope], self.team_keys[team][scope]
+        if not self.team_keys[team]:
+            del self.team_keys[team]
 
     def resources_of(self, attempt: AttemptId, live: LiveWorkflow) -> Resources:
         """Return the attempt's resource request per replica, including any override from a dry run."""

@@ -14,6 +14,7 @@ from ffd.core.cluster.node_health import NodeMark
 from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, AttemptId, DurationEstimate, Item, Listing, Node, Rows, Task, TenantRow, Workflow
 from ffd.core.policy import Policy
+from ffd.core.quota.teams import team_of
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Spec
 from ffd.core.state.indexes import IndexedState
@@ -102,8 +103,9 @@ class PersistentState(IndexedState):
         if not state.nodes:
             inventory = [name for name in sorted(rows.meta) if name.startswith("inventory/") and rows.meta[name]]
             state.nodes = tuple(_decode_node(rows.meta[name]) for name in inventory)
-        for key in sorted(_decode_key(blob) for name, blob in rows.meta.items() if name.startswith("key/")):
-            state._add_idempotency_key(*key)
+        keys = [(_decode_key(blob), name) for name, blob in rows.meta.items() if name.startswith("key/")]
+        for (sequence, scope, payload_digest, workflow), name in sorted(keys):
+            state._add_idempotency_key(sequence, scope, payload_digest, workflow, int(name.removeprefix("key/")))
         for estimate in sorted(
             _decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")
         ):
@@ -174,7 +176,7 @@ class PersistentState(IndexedState):
             task = self.workflows[workflow].tasks[name]
             task.row = _decode_task(blob)
             task.make_items(task.row.item_count)
-            self.item_count += max(1, len(task.items)) - 1
+            self._count_live_items(self.workflows[workflow].row, max(1, len(task.items)) - 1)
 
     def adopt_items(self, rows: dict[tuple[int, str, int], bytes]) -> None:
         for (workflow, name, number), blob in rows.items():
@@ -196,7 +198,7 @@ class PersistentState(IndexedState):
         if not row.mended and dag is not other.dag:  # share the DAG that is already in memory
             for name, task in tasks.items():
                 task.vertex = dag.vertices[name]
-        self.item_count += loaded.item_count - len(tasks)
+        self._count_live_items(row, loaded.item_count - len(tasks))
         live = self._add_workflow(row, tasks)
         self._recount_dependencies(live)
         return live
@@ -210,8 +212,9 @@ class PersistentState(IndexedState):
         if not series:
             del self.series[live.series]
         self.deferred_work.pop(workflow, None)
+        self.team_workflows.add(team_of(live.row.project), -1)
+        self._count_live_items(live.row, -sum([len(task.items) or 1 for task in live.tasks.values()]))
         for task in live.tasks.values():
-            self.item_count -= len(task.items) or 1
             if len(task.items) > 1:
                 self.deferred_frees.add(task.items)
         self.deferred_frees.add(tuple(live.tasks.values()))

@@ -139,7 +139,8 @@ def read_outputs(path: str, limit_bytes: int) -> Outputs:
     except OSError as error:
         if error.errno in TRANSIENT_ERRNOS:
             raise
-        return Outputs(fault=f"cannot read $FFD_OUTPUT: {error.strerror}")
+        reason = "it is a symbolic link; copy the file instead" if error.errno == errno.ELOOP else error.strerror
+        return Outputs(fault=f"cannot read $FFD_OUTPUT: {reason}")
     if len(data) > limit_bytes:
         end = _read(path, MAX_ARTIFACT_LINES_BYTES, is_tail=True)
         return parse_outputs(end, f"$FFD_OUTPUT is larger than {limit_bytes} bytes (limits.output_bytes)")
@@ -174,9 +175,10 @@ def _parse(data: bytes) -> Outputs:
 def _read(path: str, max_bytes: int, *, is_tail: bool = False) -> bytes:
     """Read up to `max_bytes` from the start of a regular file, or from its end if `is_tail` is set.
 
-    The file is opened in non-blocking mode because the task may have replaced it with a named pipe.
+    The file is opened in non-blocking mode because the task may have replaced it with a named pipe. A symbolic
+    link is not followed, because it could point to a file that only the daemon may read.
     """
-    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOFOLLOW)
     try:
         file_stat = os.fstat(fd)
         if not stat.S_ISREG(file_stat.st_mode):

@@ -1,0 +1,39 @@
+"""Inputs that must be refused by name instead of being silently accepted."""
+
+from __future__ import annotations
+
+from importlib.metadata import EntryPoint
+from pathlib import Path
+
+import pytest
+
+from ffd import extensions
+from ffd.core.expr import ExprError
+from ffd.errors import PluginError
+from ffd.plugins.runtime.exit_report import read_outputs
+from ffd.source import compile_source
+
+
+def test_two_packages_cannot_define_the_same_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
+    points = [EntryPoint("tokens", "one:Auth", "ffd.auth")] * 2  # a package can be on the path twice
+    monkeypatch.setattr(extensions, "entry_points", lambda group: points)
+    assert extensions.places("ffd.auth")["tokens"] == "one:Auth"
+    points.append(EntryPoint("tokens", "other:Auth", "ffd.auth"))
+    with pytest.raises(PluginError, match="one:Auth and other:Auth"):
+        extensions.places("ffd.auth")
+
+
+def test_an_output_file_that_is_a_link_is_not_followed(tmp_path: Path) -> None:
+    (tmp_path / "private").write_text("key=value\n")
+    (tmp_path / "output").symlink_to(tmp_path / "private")
+    outputs = read_outputs(str(tmp_path / "output"), 1_000)
+    assert "symbolic link" in outputs.fault and "value" not in repr(outputs).replace("values", "")
+
+
+def test_lint_warns_of_defaults_that_a_submission_cannot_use() -> None:
+    compiled = compile_source(b"params: {p: " + b"x" * 300_000 + b"}\ntasks: {t: {run: x}}", "w.yaml", "yaml")
+    assert any("limit param_bytes" in warning.message for warning in compiled.warnings)
+
+
+def test_an_expression_limit_error_names_its_limit() -> None:
+    assert ExprError("too long", field="input_bytes").message == "too long (limit input_bytes)"
