@@ -40,9 +40,9 @@ def code() -> None:
 @CODE
 @click.option("-o", "--output", "form", type=click.Choice(("text", "json")), default="text", help="Output format.")
 def ls(file: str, code_dir: str, form: str) -> int:
-    """List the files that submitting FILE would send, and those that are left out and why.
+    """List the files that submitting FILE would send.
 
-    This command needs no daemon.
+    The list also shows which files are left out, and why. This command needs no daemon.
     """
     from msgspec.structs import asdict
 
@@ -109,7 +109,10 @@ def code_field(source: Source) -> CodeRequest:
 @click.argument("directory", metavar="DIR")
 @pass_session
 def get(session: Session, target: refs.Target, directory: str) -> None:
-    """Restore a workflow's code, its workflow file and its Python lock files into DIR, which must be new or empty."""
+    """Restore a workflow's code into DIR.
+
+    This includes the workflow file and the Python lock files. DIR must be new or empty.
+    """
     from ffd.client.code_client import blob_client
     from ffd.sdk.code_archive import Archive
 

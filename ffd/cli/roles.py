@@ -46,7 +46,9 @@ def _chosen_project(session: Session) -> str:
 @ROLE
 @pass_session
 def grant(session: Session, subject: str, name: str) -> None:
-    """Give SUBJECT, which is user:NAME or group:NAME, a role in the project that --project names.
+    """Give a user or a group a role in a project.
+
+    SUBJECT is user:NAME or group:NAME. Name the project with --project.
 
     \b
       ffd role grant user:ana write --project research/llm
@@ -63,7 +65,10 @@ def grant(session: Session, subject: str, name: str) -> None:
 @ROLE
 @pass_session
 def revoke(session: Session, subject: str, name: str) -> None:
-    """Remove a role that `ffd role grant` has given to SUBJECT in the project that --project names."""
+    """Remove a role that `ffd role grant` has given.
+
+    SUBJECT is user:NAME or group:NAME. Name the project with --project.
+    """
     project = _chosen_project(session)
     change = session.call(lambda client: client.revoke_role(subject, name, project))
     output.write(terminal.cell(f"revoked the {name} role of {subject} in {_place(project)}") + "\n")
@@ -76,9 +81,10 @@ def revoke(session: Session, subject: str, name: str) -> None:
 @output.output_option
 @pass_session
 def ls(session: Session, subject: str, form: str) -> None:
-    """List the roles in the projects that you administer, or only those of SUBJECT.
+    """List the roles in the projects that you administer.
 
-    The list includes inherited roles and those from the daemon's settings.
+    With SUBJECT, list only the roles of that user or group. The list includes inherited roles and those from the
+    daemon's settings.
     """
     roles = session.read(lambda client: client.roles(session.config.project.text, subject=subject))
     columns = [

@@ -65,6 +65,7 @@ from ffd.plugins.auth.local import LocalAuth
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.ports import Chunk, ListQuery, Principal, is_within
 from ffd.plugins.runtime.log_truncation import record_timestamp
+from ffd.plugins.secret_keys import KeyFile
 from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import DetailsCodec
@@ -178,6 +179,7 @@ class ScriptedEngine:
         ]
         self.rows = Rows()
         self.stored_records = MemoryRecords()
+        self.secret_keys = KeyFile()
         self.commands: list[AnyCommand] = []
         self.reports: list[Any] = []
         self.superseded: set[AttemptId] = set()

@@ -90,8 +90,8 @@ def test_spec_is_shown_in_workflow_file_syntax() -> None:
     assert readable(spec) == {"name": "a", "cache": True, "checkpoint": True, "argv": ["x${{ p }}"]}
     env = {"A": "b", "FFD_ARTIFACT_m": templates[0], "FFD_ARTIFACT_u": "s3://x"}
     artifacts = {"m": {"path": "x${{ p }}"}, "u": {"uri": "s3://x"}}
-    shown = readable({"env": env, "outputs": {"loss": "float", "m": "json", "u": "json"}})
-    assert shown == {"env": {"A": "b"}, "outputs": {"loss": "float"}, "artifacts": artifacts}
+    shown = readable({"kind": "run", "env": env, "outputs": {"loss": "float", "m": "json", "u": "json"}})
+    assert shown == {"kind": "run", "env": {"A": "b"}, "outputs": {"loss": "float"}, "artifacts": artifacts}
     data = {"with": {"env": "test", "outputs": 3}}
     assert readable(data) == data
 

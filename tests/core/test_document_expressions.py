@@ -118,7 +118,7 @@ def test_reference_lists_exactly_the_fields_that_accept_expressions() -> None:
     at_submit, once_per_task, at_launch = ROWS
     assert list(dict.fromkeys(at_submit)) == list(dict.fromkeys((*DOCUMENT_FIELDS, *TASK_FIELDS)))
     assert set(once_per_task) == set(SINGLE_EXPRESSION)
-    assert set(at_launch) == {"run", "command", "env", "files", "workdir", "artifacts", *DEPENDENT_FIELDS}
+    assert set(at_launch) == {"run", "command", "env", "files", "workdir", "artifacts", "inputs", *DEPENDENT_FIELDS}
 
 
 @pytest.mark.parametrize("field", DEPENDENT_FIELDS)

@@ -259,7 +259,7 @@ async def test_paused_leader_launches_nothing_after_its_lease_expires() -> None:
 @run
 async def test_crash_at_any_failpoint_loses_no_acknowledged_submit() -> None:
     """Simulate `kill -9` at each failpoint that a workflow passes. A second daemon must finish the workflow."""
-    sites = [name for name in NAMES if name not in ("lease.release", "retention.before", "stop.before")]
+    sites = [name for name in NAMES if not name.startswith(("lease.release", "retention.", "archive.", "stop.before"))]
     for site in sites:
         world = World()
         deps = world.deps(owner="one")

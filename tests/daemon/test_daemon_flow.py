@@ -198,6 +198,7 @@ async def test_command_is_applied_even_if_its_caller_is_cancelled() -> None:
                 group.start_soon(submit, daemon)
                 await anyio.lowlevel.checkpoint()
                 scope.cancel()
+        await anyio.sleep(0.1)  # the workflow cannot be watched until the controller has taken the command
         assert await ended(daemon, 1) == "succeeded"
 
 

@@ -381,7 +381,7 @@ BUGS = [
     Bug(
         "quotas are not persisted",
         "S22",
-        "core/state/apply.py",
+        "core/state/apply_tenants.py",
         '        self._dirty_meta[f"tenant/{path}"] = _encode(row)\n',
         "",
         core("tenants", "test_restart_preserves_tenant_settings_and_usage"),
