@@ -56,12 +56,12 @@ class ArchivedWorkflow(Versions, frozen=True):
         first = bisect_left(
             self.entries, (after[0], after[1] + 1), key=lambda entry: (entry.number, entry.index + entry.count - 1)
         )
-        story = []
+        entries = []
         for entry in self.entries[first : first + limit]:
             skipped = max(0, after[1] + 1 - entry.index) if entry.number == after[0] else 0
             events = _decode_events(entry.events)[skipped:]
-            story.append(StoryEntry(entry.number, entry.index + skipped, entry.at_ms, events))
-        return story
+            entries.append(StoryEntry(entry.number, entry.index + skipped, entry.at_ms, events))
+        return entries
 
 
 def encode(listing: Listing, rows: Rows, entries: Sequence[Entry]) -> bytes:

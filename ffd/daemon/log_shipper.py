@@ -237,7 +237,7 @@ class LogShipper:
         return len(queued) == BATCH_COUNT
 
     async def _remove_expired(self, term: LeaderTerm) -> bool:
-        """Delete a batch of the logs whose TTL has passed since their workflows ended, and return whether to go on.
+        """Delete a batch of the logs whose TTL has passed since their workflows ended, and return whether to continue.
 
         Workflows are checked in the order of their submission, up to the first that is younger than every TTL.
         """

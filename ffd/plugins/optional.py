@@ -174,7 +174,7 @@ def require_archivable(store: Store, name: str) -> ports.SupportsArchiving:
 
 
 def hand_over_of(logs: LogStore) -> ports.SupportsHandOver | None:
-    """Return the log store if it must be told when the collection of a log starts and ends, and otherwise None."""
+    """Return the log store if it must be notified when the collection of a log starts and ends, and otherwise None."""
     return logs if _supports(logs, ports.SupportsHandOver) else None
 
 

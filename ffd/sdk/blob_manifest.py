@@ -102,7 +102,7 @@ def _check_sizes(manifest: Manifest) -> None:
 
 
 def _check_paths(entries: list[Entry]) -> None:
-    """Check that each entry lies in an earlier directory, so that nothing is ever written through a link.
+    """Check that each entry is in an earlier directory, so that nothing is ever written through a link.
 
     A link may only go up and then down. Otherwise, `other-link/..` could leave the tree.
     """

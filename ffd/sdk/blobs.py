@@ -67,7 +67,7 @@ class Stored(NamedTuple):
 
 
 class _Span(NamedTuple):
-    """The part of a file that lies in one chunk."""
+    """The part of a file that is stored in one chunk."""
 
     path: str
     offset: int

@@ -259,7 +259,7 @@ def home_directory() -> str:
 
 
 def is_inside(path: str, directory: str) -> bool:
-    """Return whether `path` is `directory` or lies below it. Both must be real, absolute paths."""
+    """Return whether `path` is `directory` or is below it. Both must be real, absolute paths."""
     return os.path.commonpath((path, directory)) == directory
 
 

@@ -21,7 +21,9 @@ from types import CodeType, ModuleType
 _OTHER_FILES = (
     "aio.py",
     "contexts.py",
+    "credentials.py",
     "errors.py",
+    "oauth.py",
     "subworkflow_files.py",
     "proto/__init__.py",
     "proto/ffd/__init__.py",

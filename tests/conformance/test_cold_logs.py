@@ -85,10 +85,10 @@ class Flaky:
         return getattr(self.store, name)
 
     async def put(self, *arguments):
-        fate = self.rng.random()
-        if fate >= self.rate / 2:
+        draw = self.rng.random()
+        if draw >= self.rate / 2:
             await self.store.put(*arguments)
-        if fate < self.rate:
+        if draw < self.rate:
             raise Unavailable("the cold store is down")
 
 

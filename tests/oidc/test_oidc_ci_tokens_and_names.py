@@ -12,7 +12,7 @@ from ffd import connect, contexts
 from ffd.api import roles
 from ffd.client.client import Client
 from ffd.credentials import TokenSource
-from ffd.errors import Refusal, Unavailable
+from ffd.errors import FfdError, Refusal, Unavailable
 
 PROJECT = WRITERS["project"]
 
@@ -57,17 +57,23 @@ def test_a_token_file_is_ignored_in_a_task_and_yields_to_a_token(token_file, mon
 
 
 def test_a_stream_continues_with_a_rotated_token_file(issuer, address, home, token_file):
-    expires_at_s = time.time() + 3
-    token_file.write_text(issuer.token(exp=expires_at_s))
+    first_token = issuer.token(exp=time.time() + 3)
+    token_file.write_text(first_token)
     (home / "w.yaml").write_text("tasks: {a: {run: x, approve: [user:sso:ana]}}")
     run = connect(address, project=PROJECT).submit(home / "w.yaml")
+
+    async def wait_for_expiry():
+        with pytest.raises(FfdError, match="expired"):
+            async with await Client.connect(address, token=first_token) as client:
+                async for _ in client.events(token="0.0"):
+                    pass
 
     async def follow():
         async with await Client.connect(address) as client, asyncio.timeout(WAIT_S):
             batches = client.events(token="0.0")
             await anext(batches)
             token_file.write_text(issuer.token())
-            await asyncio.sleep(expires_at_s + 0.5 - time.time())
+            await wait_for_expiry()
             await asyncio.to_thread(run.cancel)
             async for batch in batches:
                 if "cancel" in repr(batch).lower():

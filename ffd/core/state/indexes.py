@@ -537,7 +537,7 @@ class IndexedState(EligibilitySource):
         self._enqueue_granted(live, live.mark_feasible(name, self._runnable_items(live, name)))
 
     def set_infeasible_requests(self, live: LiveWorkflow, name: str, numbers: frozenset[int]) -> None:
-        """Record which per-item requests of a task are infeasible, and assign the task's `max_parallel` slots anew."""
+        """Record which per-item requests of a task are infeasible, and assign the task's `max_parallel` slots again."""
         self._enqueue_granted(live, live.mark_infeasible(name)[1:])  # only the items of other tasks
         live.infeasible_requests[name] = numbers
         self.set_infeasible(live, name, is_infeasible=False)
