@@ -87,6 +87,17 @@ async def test_a_response_means_success_a_refusal_or_a_retry(sink_type, response
         assert requests.statistics().current_buffer_used == 1
 
 
+async def test_a_gone_endpoint_is_reported_with_the_servers_reason():
+    async with endpoint(status=410, text="channel_is_archived") as (url, _):
+        sink = WebhookSink(SinkSettings(name="a", kind="webhook", url=url), SinkContext(suite.SOURCE, suite._history))
+        await sink.connect()
+        try:
+            with pytest.raises(RetryLater, match=r"delivery has stopped.*HTTP 410 channel_is_archived"):
+                await sink.send(suite.MESSAGES[:1])
+        finally:
+            await sink.close()
+
+
 async def test_credentials_and_headers_are_sent():
     async with endpoint() as (url, requests):
         await send_one(OtlpSink, url.replace("//", "//me:p%40@"), headers={"X-Key": "k"})

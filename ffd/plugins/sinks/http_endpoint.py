@@ -24,14 +24,18 @@ class Response(NamedTuple):
     body: bytes
     retry_after_ms: float
 
+    @property
+    def summary(self) -> str:
+        """The status and the start of the body, which usually explains an error."""
+        return f"HTTP {self.status} {self.body.decode(errors='replace')}".strip()
+
     def check(self, refusals: Container[int]) -> None:
         """Raise Refusal if the status is in `refusals`, and RetryLater for any other status except 2xx."""
         if 200 <= self.status < 300:
             return
-        message = f"HTTP {self.status} {self.body.decode(errors='replace')}".strip()
         if self.status in refusals:
-            raise Refusal(message, code="limit" if self.status == 413 else "invalid")
-        raise RetryLater(message, self.retry_after_ms)
+            raise Refusal(self.summary, code="limit" if self.status == 413 else "invalid")
+        raise RetryLater(self.summary, self.retry_after_ms)
 
 
 class HttpEndpoint:

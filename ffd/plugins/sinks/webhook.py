@@ -42,8 +42,8 @@ class WebhookSink:
             body = slack_body(message.event) if self._is_slack else message.body
             response = await self._endpoint.post(body, self._headers(message.key, body))
             if response.status == GONE:
-                reason = "HTTP 410: the endpoint is gone; delivery has stopped until a restart or a replay"
-                raise RetryLater(reason, math.inf)
+                reason = "the endpoint is gone, so delivery has stopped until a restart or a replay"
+                raise RetryLater(f"{reason}: {response.summary}", math.inf)
             response.check(REFUSALS)
 
     def _headers(self, message_id: str, body: bytes) -> dict[str, str]:
