@@ -169,9 +169,12 @@ def parse_type_pattern(pattern: str) -> tuple[list[str], str]:
     name, colon, state = pattern.partition(":")
     types = [each for each in PUBLIC_FORMS if name in (each, f"{each.partition('.')[0]}.*")]
     if not types:
-        raise ValueError(
-            f"unknown event type {name!r}; {did_you_mean(name, PUBLIC_FORMS) or 'see the event reference'}"
-        )
+        subject, _, verb = name.partition(".")
+        if verb in STATES and f"{subject}.ended" in PUBLIC_FORMS:
+            hint = f"did you mean {subject}.ended:{verb}?"
+        else:
+            hint = did_you_mean(name, PUBLIC_FORMS) or "see the event reference"
+        raise ValueError(f"unknown event type {name!r}; {hint}")
     if colon:
         types = [each for each in types if "state" in PUBLIC_FORMS[each].data]
         if not types:

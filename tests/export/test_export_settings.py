@@ -33,6 +33,7 @@ def load(text):
         (REDIS + 'format = "slack"', "format: does not apply"),
         (REDIS + 'tls_ca = "ca.pem"', "must start with rediss://"),
         (REDIS + 'types = ["workflow.endd"]', "workflow.ended"),
+        (REDIS + 'types = ["workflow.failed"]', "did you mean workflow.ended:failed"),
         (REDIS + 'types = ["workflow.ended:broken"]', "unknown state"),
         (REDIS + 'types = ["node.*:failed"]', "have no state"),
         (REDIS + 'projects = ["research/*"]', "write `research/`"),
