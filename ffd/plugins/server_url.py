@@ -44,7 +44,8 @@ class ServerUrl(NamedTuple):
         """Return the parts that may be credentials. A user name without a password is a token."""
         parts = re.split(r"[/&=]", f"{self.path}/{self.query}")
         long_parts = [part for part in parts if len(part) >= MIN_PATH_SECRET_CHARS]
-        return [self.password or self.user, *long_parts, *map(unquote, long_parts)]
+        pairs = [pair for pair in self.query.split("&") if "=" in pair]  # these cover short values too
+        return [self.password or self.user, *long_parts, *pairs, *map(unquote, long_parts + pairs)]
 
 
 def parse_url(url: str, schemes: Iterable[str] = ()) -> ServerUrl:

@@ -10,6 +10,7 @@ from click.testing import CliRunner
 from ffd import settings
 from ffd.cli.main import main
 from ffd.errors import Refusal, WrongSettings
+from ffd.plugins.server_url import without_secrets
 from ffd.plugins.sinks.loader import load_sink_types
 
 REDIS = 'kind = "redis"\nurl = "redis://:hunter2@localhost"\n'
@@ -53,6 +54,12 @@ def test_config_hides_urls_keys_and_headers(tmp_path):
     (tmp_path / "ffd.toml").write_text(f'[[export.sinks]]\nname = "bus"\n{text}')
     shown = CliRunner().invoke(main, ["config", "daemon", "--config", str(tmp_path / "ffd.toml"), "-o", "json"]).stdout
     assert '"bus"' in shown and "hunter2" not in shown + repr(load(text))
+
+
+def test_a_short_token_is_hidden_when_a_server_quotes_the_query():
+    (sink,) = load('kind = "webhook"\nurl = "https://localhost/v1?token=hunter2&n=4"').sinks
+    hidden = without_secrets("HTTP 404 Cannot POST /v1?token=hunter2&n=4", sink.secrets())
+    assert hidden == "HTTP 404 Cannot POST /v1?***&***"
 
 
 def test_an_unknown_kind_and_a_missing_extra_are_explained(monkeypatch):
