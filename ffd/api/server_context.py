@@ -58,7 +58,7 @@ class ServerContext:
         self.stop = stop
         self.rates = RateLimits(limits)
         self.anonymous = AnonymousConnections()
-        self.submitter = Submitter(limits, capabilities, self.rates)
+        self.submitter = Submitter(limits, capabilities, self.rates, auth=gate.auth)
         self.traffic = RequestTracker(limits)
         self.refusals = RefusalLog(engine)
         self.uploads, self.downloads = TeamSlots(UPLOADS_COUNT), TeamSlots(DOWNLOADS_COUNT)

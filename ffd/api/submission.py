@@ -30,6 +30,7 @@ from ffd.api.code_snapshots import SnapshotReader, check_code_fields, code_reque
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
 from ffd.api.local_files import LocalFiles, local_files
 from ffd.api.rate_limits import RateLimits
+from ffd.api.roles import subject_warnings
 from ffd.api.secret_checks import check_secrets
 from ffd.api.staging_checks import StagingNeeds, check_staging, staging_needs
 from ffd.core.commands import Accepted, Submit
@@ -40,7 +41,7 @@ from ffd.core.spec import Spec
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins import tenant_policy
-from ffd.plugins.ports import Capabilities
+from ffd.plugins.ports import Auth, Capabilities
 from ffd.protocol.problem import DocumentRefusal
 from ffd.protocol.shapes import PENDING_CODE, Submission, SubmitResult
 from ffd.source import compile_source, compile_worker
@@ -76,6 +77,7 @@ class _Compiled(msgspec.Struct, frozen=True):
     local_files: LocalFiles  # applies only if tasks have neither the submit directory nor a snapshot
     has_python: bool  # whether a task has a Python environment
     staging: StagingNeeds
+    approvers: tuple[str, ...]
     row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
 
 
@@ -86,7 +88,15 @@ class Submitter:
     never waits for a very large one.
     """
 
-    def __init__(self, limits: ApiLimits, capabilities: Capabilities, rates: RateLimits | None = None) -> None:
+    def __init__(
+        self,
+        limits: ApiLimits,
+        capabilities: Capabilities,
+        rates: RateLimits | None = None,
+        *,
+        auth: Auth | None = None,
+    ) -> None:
+        self._auth = auth
         self._limits = limits
         self._rates = rates or RateLimits(limits)
         self._capabilities = capabilities
@@ -126,7 +136,7 @@ class Submitter:
         faults = [fault for fault in compiled.warnings if not (has_code and fault.hint.endswith(ADD_CODE_HINT))]
         warnings = tuple(render(fault, None, submission.filename) for fault in faults)
         warnings += tuple(warning for warning in compiled.lacking if not (has_code and warning in RESOLVED_BY_CODE))
-        warnings += secret_warnings
+        warnings += secret_warnings + subject_warnings(self._auth, compiled.approvers)
         warnings += number_warnings(compiled.spec, submission.params_text)
         warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
         digests: dict[str, str] = {}
@@ -187,6 +197,7 @@ class Submitter:
         await self._check_policy(access, compiled, owner)
         params = _submitted_params(compiled.spec, submission)
         warnings = number_warnings(compiled.spec, submission.params_text)
+        warnings += subject_warnings(self._auth, compiled.approvers)
         code, commit = submission.code, submission.code_commit
         if not code and compiled.spec.code is not None:
             raise missing_snapshot_error()
@@ -480,6 +491,7 @@ def _compile(
         local_files(spec, capabilities.runs_images),
         any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
         staging_needs(spec, capabilities),
+        tuple(dict.fromkeys(name for task in (*spec.tasks, *spec.finally_tasks) for name in task.approve)),
         row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
     )
 

@@ -58,6 +58,8 @@ def grant(session: Session, subject: str, name: str) -> None:
     change = session.call(lambda client: client.grant_role(subject, name, project))
     text = f"{subject} {'now' if change.changed else 'already'} has the {name} role in {_place(project)}"
     output.write(terminal.cell(text) + "\n")
+    for warning in change.warnings:
+        terminal.say(f"warning: {warning}")
 
 
 @role.command(cls=ClientCommand)

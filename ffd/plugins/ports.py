@@ -792,6 +792,14 @@ class KnowsUsers(Protocol):
         ...
 
 
+class ChecksSubjects(Protocol):
+    """An auth plugin that can tell when the name of a user or group is probably a mistake."""
+
+    def subject_warning(self, subject: str) -> str:
+        """Return a warning about `user:NAME` or `group:NAME` in a role or a list of approvers, or ""."""
+        ...
+
+
 class DeclaresCapabilities(Protocol):
     """A runtime whose capabilities differ from the defaults."""
 

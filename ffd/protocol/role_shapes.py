@@ -34,10 +34,12 @@ class RoleChange(msgspec.Struct, frozen=True):
     Attributes:
         changed: False if the role was already granted, or already absent.
         remaining: After a revocation, the subject's other roles that still apply to the project.
+        warnings: After a grant, why the subject may not be the intended one.
     """
 
     changed: bool
     remaining: tuple[RoleBinding, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 class Verdict(msgspec.Struct, frozen=True):

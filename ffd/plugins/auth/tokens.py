@@ -172,6 +172,11 @@ class TokenAuth:
             for grant in principal.all_grants
         ]
 
+    def has_subject(self, subject: str) -> bool:
+        """Return whether a token had this `user:NAME` or `group:NAME` when the file was last read."""
+        kind, _, name = subject.partition(":")
+        return any(name in (each.groups if kind == "group" else (each.name,)) for each in self._principals.values())
+
     def _current(self) -> dict[str, Principal]:
         try:
             self._refresh()

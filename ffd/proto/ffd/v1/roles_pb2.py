@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from ffd.proto.ffd.v1 import cluster_pb2 as ffd_dot_v1_dot_cluster__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12\x66\x66\x64/v1/roles.proto\x12\x06\x66\x66\x64.v1\x1a\x14\x66\x66\x64/v1/cluster.proto\"=\n\x0bRoleRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\"E\n\nRoleChange\x12\x0f\n\x07\x63hanged\x18\x01 \x01(\x08\x12&\n\tremaining\x18\x02 \x03(\x0b\x32\x13.ffd.v1.RoleBinding\"B\n\x10ListRolesRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x0c\n\x04skip\x18\x03 \x01(\x03\"<\n\x08RoleList\x12\"\n\x05roles\x18\x01 \x03(\x0b\x32\x13.ffd.v1.RoleBinding\x12\x0c\n\x04more\x18\x02 \x01(\x08\";\n\nCanRequest\x12\x0c\n\x04verb\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\"*\n\x07Verdict\x12\x0f\n\x07\x61llowed\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\"v\n\x0c\x41uditRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\x13\n\x0bsince_at_ms\x18\x03 \x01(\x03\x12\x13\n\x0buntil_at_ms\x18\x04 \x01(\x03\x12\x0e\n\x06\x62\x65\x66ore\x18\x05 \x01(\t\x12\r\n\x05limit\x18\x06 \x01(\x03\"\xa6\x01\n\nAuditEntry\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05\x61t_ms\x18\x02 \x01(\x03\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x0e\n\x06source\x18\x04 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x05 \x01(\t\x12\x0f\n\x07project\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x08 \x01(\t\x12\x0f\n\x07outcome\x18\t \x01(\t\x12\r\n\x05\x63ount\x18\n \x01(\x03\">\n\tAuditPage\x12#\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x12.ffd.v1.AuditEntry\x12\x0c\n\x04next\x18\x02 \x01(\t2\xfe\x01\n\x05Roles\x12\x30\n\x05Grant\x12\x13.ffd.v1.RoleRequest\x1a\x12.ffd.v1.RoleChange\x12\x31\n\x06Revoke\x12\x13.ffd.v1.RoleRequest\x1a\x12.ffd.v1.RoleChange\x12\x32\n\x04List\x12\x18.ffd.v1.ListRolesRequest\x1a\x10.ffd.v1.RoleList\x12*\n\x03\x43\x61n\x12\x12.ffd.v1.CanRequest\x1a\x0f.ffd.v1.Verdict\x12\x30\n\x05\x41udit\x12\x14.ffd.v1.AuditRequest\x1a\x11.ffd.v1.AuditPageb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x12\x66\x66\x64/v1/roles.proto\x12\x06\x66\x66\x64.v1\x1a\x14\x66\x66\x64/v1/cluster.proto\"=\n\x0bRoleRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\"W\n\nRoleChange\x12\x0f\n\x07\x63hanged\x18\x01 \x01(\x08\x12&\n\tremaining\x18\x02 \x03(\x0b\x32\x13.ffd.v1.RoleBinding\x12\x10\n\x08warnings\x18\x03 \x03(\t\"B\n\x10ListRolesRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x0c\n\x04skip\x18\x03 \x01(\x03\"<\n\x08RoleList\x12\"\n\x05roles\x18\x01 \x03(\x0b\x32\x13.ffd.v1.RoleBinding\x12\x0c\n\x04more\x18\x02 \x01(\x08\";\n\nCanRequest\x12\x0c\n\x04verb\x18\x01 \x01(\t\x12\x0e\n\x06target\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\"*\n\x07Verdict\x12\x0f\n\x07\x61llowed\x18\x01 \x01(\x08\x12\x0e\n\x06reason\x18\x02 \x01(\t\"v\n\x0c\x41uditRequest\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\x13\n\x0bsince_at_ms\x18\x03 \x01(\x03\x12\x13\n\x0buntil_at_ms\x18\x04 \x01(\x03\x12\x0e\n\x06\x62\x65\x66ore\x18\x05 \x01(\t\x12\r\n\x05limit\x18\x06 \x01(\x03\"\xa6\x01\n\nAuditEntry\x12\n\n\x02id\x18\x01 \x01(\t\x12\r\n\x05\x61t_ms\x18\x02 \x01(\x03\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x0e\n\x06source\x18\x04 \x01(\t\x12\x0e\n\x06\x61\x63tion\x18\x05 \x01(\t\x12\x0f\n\x07project\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x0e\n\x06\x64\x65tail\x18\x08 \x01(\t\x12\x0f\n\x07outcome\x18\t \x01(\t\x12\r\n\x05\x63ount\x18\n \x01(\x03\">\n\tAuditPage\x12#\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x12.ffd.v1.AuditEntry\x12\x0c\n\x04next\x18\x02 \x01(\t2\xfe\x01\n\x05Roles\x12\x30\n\x05Grant\x12\x13.ffd.v1.RoleRequest\x1a\x12.ffd.v1.RoleChange\x12\x31\n\x06Revoke\x12\x13.ffd.v1.RoleRequest\x1a\x12.ffd.v1.RoleChange\x12\x32\n\x04List\x12\x18.ffd.v1.ListRolesRequest\x1a\x10.ffd.v1.RoleList\x12*\n\x03\x43\x61n\x12\x12.ffd.v1.CanRequest\x1a\x0f.ffd.v1.Verdict\x12\x30\n\x05\x41udit\x12\x14.ffd.v1.AuditRequest\x1a\x11.ffd.v1.AuditPageb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,21 +35,21 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ROLEREQUEST']._serialized_start=52
   _globals['_ROLEREQUEST']._serialized_end=113
   _globals['_ROLECHANGE']._serialized_start=115
-  _globals['_ROLECHANGE']._serialized_end=184
-  _globals['_LISTROLESREQUEST']._serialized_start=186
-  _globals['_LISTROLESREQUEST']._serialized_end=252
-  _globals['_ROLELIST']._serialized_start=254
-  _globals['_ROLELIST']._serialized_end=314
-  _globals['_CANREQUEST']._serialized_start=316
-  _globals['_CANREQUEST']._serialized_end=375
-  _globals['_VERDICT']._serialized_start=377
-  _globals['_VERDICT']._serialized_end=419
-  _globals['_AUDITREQUEST']._serialized_start=421
-  _globals['_AUDITREQUEST']._serialized_end=539
-  _globals['_AUDITENTRY']._serialized_start=542
-  _globals['_AUDITENTRY']._serialized_end=708
-  _globals['_AUDITPAGE']._serialized_start=710
-  _globals['_AUDITPAGE']._serialized_end=772
-  _globals['_ROLES']._serialized_start=775
-  _globals['_ROLES']._serialized_end=1029
+  _globals['_ROLECHANGE']._serialized_end=202
+  _globals['_LISTROLESREQUEST']._serialized_start=204
+  _globals['_LISTROLESREQUEST']._serialized_end=270
+  _globals['_ROLELIST']._serialized_start=272
+  _globals['_ROLELIST']._serialized_end=332
+  _globals['_CANREQUEST']._serialized_start=334
+  _globals['_CANREQUEST']._serialized_end=393
+  _globals['_VERDICT']._serialized_start=395
+  _globals['_VERDICT']._serialized_end=437
+  _globals['_AUDITREQUEST']._serialized_start=439
+  _globals['_AUDITREQUEST']._serialized_end=557
+  _globals['_AUDITENTRY']._serialized_start=560
+  _globals['_AUDITENTRY']._serialized_end=726
+  _globals['_AUDITPAGE']._serialized_start=728
+  _globals['_AUDITPAGE']._serialized_end=790
+  _globals['_ROLES']._serialized_start=793
+  _globals['_ROLES']._serialized_end=1047
 # @@protoc_insertion_point(module_scope)

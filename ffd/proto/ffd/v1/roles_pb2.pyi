@@ -17,12 +17,14 @@ class RoleRequest(_message.Message):
     def __init__(self, subject: _Optional[str] = ..., role: _Optional[str] = ..., project: _Optional[str] = ...) -> None: ...
 
 class RoleChange(_message.Message):
-    __slots__ = ("changed", "remaining")
+    __slots__ = ("changed", "remaining", "warnings")
     CHANGED_FIELD_NUMBER: _ClassVar[int]
     REMAINING_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
     changed: bool
     remaining: _containers.RepeatedCompositeFieldContainer[_cluster_pb2.RoleBinding]
-    def __init__(self, changed: bool = ..., remaining: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ...) -> None: ...
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, changed: bool = ..., remaining: _Optional[_Iterable[_Union[_cluster_pb2.RoleBinding, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListRolesRequest(_message.Message):
     __slots__ = ("project", "subject", "skip")
