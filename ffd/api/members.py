@@ -15,7 +15,7 @@ from ffd.api import audit
 from ffd.api.access import Access
 from ffd.api.limits import check_name, check_non_negative, page_size
 from ffd.api.permissions import ALL, SETTINGS, covers, holds, place
-from ffd.api.roles import ROLES, STORED, Pairs, stored_roles
+from ffd.api.roles import ROLES, STORED, Pairs, stored_roles, subject_warnings
 from ffd.core.text import did_you_mean
 from ffd.errors import Refusal
 from ffd.plugins.ports import INCLUDED, Auth, Permission
@@ -36,15 +36,16 @@ class Members:
     async def grant(self, access: Access, subject: str, role: str, project: str) -> RoleChange:
         """Give `subject` a role. Granting it again changes nothing."""
         pair = _checked(access, subject, role, project)
+        warnings = subject_warnings(self._auth, [subject])
         async with self._writing:
             view = await access.engine.records().cached(ROLES)
             held = stored_roles(view, subject)
             if pair in held:
-                return RoleChange(changed=False)
+                return RoleChange(changed=False, warnings=warnings)
             _check_room(project, view.get(ROLES + subject, b""), SUBJECT_ROLES_COUNT, f"roles of {subject}")
             _check_room(project, b"".join(view.values()), PROJECT_ROLES_COUNT, "roles")
             await _store(access, subject, [*held, pair], pair)
-        return RoleChange(changed=True)
+        return RoleChange(changed=True, warnings=warnings)
 
     async def revoke(self, access: Access, subject: str, role: str, project: str) -> RoleChange:
         """Remove a stored role. Raise `Refusal` (`not_found`) if there is none, so that a typo is not a success."""

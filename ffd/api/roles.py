@@ -9,10 +9,11 @@ All roles of one subject share a record, so adding them to a caller takes one lo
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import blake2b
+from itertools import islice
 
 import msgspec
 from msgspec.structs import replace
@@ -24,6 +25,7 @@ from ffd.plugins.records import Records
 ROLES = "role/"
 GROUPS = "groups/"
 STORED = "ffd role grant"  # the source of a stored role
+SUBJECT_WARNINGS_COUNT = 5
 Pairs = list[tuple[str, Permission]]  # (project, role)
 _PAIRS = msgspec.json.Decoder(Pairs)
 _SEEN = msgspec.json.Decoder(tuple[int, msgspec.Raw])
@@ -84,6 +86,12 @@ async def principal_of(records: Records, auth: Auth, name: str) -> Principal:
     if principal is None:
         return Principal(name, projects=(), permissions=())
     return await with_stored_roles(records, principal)
+
+
+def subject_warnings(auth: Auth | None, subjects: Iterable[str]) -> tuple[str, ...]:
+    """Return the first few warnings about `subjects`, if the auth plugin implements `ports.ChecksSubjects`."""
+    check = getattr(auth, "subject_warning", None)
+    return tuple(islice(filter(None, map(check, subjects)), SUBJECT_WARNINGS_COUNT)) if check else ()
 
 
 def _groups_key(name: str) -> str:

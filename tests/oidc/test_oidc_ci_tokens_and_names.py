@@ -12,7 +12,7 @@ from ffd import connect, contexts
 from ffd.api import roles
 from ffd.client.client import Client
 from ffd.credentials import TokenSource
-from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.errors import Refusal, Unavailable
 
 PROJECT = WRITERS["project"]
 
@@ -57,15 +57,16 @@ def test_a_token_file_is_ignored_in_a_task_and_yields_to_a_token(token_file, mon
 
 
 def test_a_stream_continues_with_a_rotated_token_file(issuer, address, home, token_file):
-    first_token = issuer.token(exp=time.time() + 3)
-    token_file.write_text(first_token)
+    token_file.write_text(issuer.token())
     (home / "w.yaml").write_text("tasks: {a: {run: x, approve: [user:sso:ana]}}")
     run = connect(address, project=PROJECT).submit(home / "w.yaml")
+    short_lived = issuer.token(exp=time.time() + 3)
+    token_file.write_text(short_lived)
 
     async def wait_for_expiry():
-        with pytest.raises(FfdError, match="expired"):
-            async with await Client.connect(address, token=first_token) as client:
-                async for _ in client.events(token="0.0"):
+        async with await Client.connect(address, token=short_lived) as client:
+            with pytest.raises(Refusal, match="expired"):
+                async for _ in client.events():
                     pass
 
     async def follow():
@@ -99,3 +100,17 @@ def test_can_takes_the_target_of_a_role_as_a_project(issuer, address, monkeypatc
     assert [ffd("can", *asked).exit_code for asked in (["admin", PROJECT], ["read", "robotics"])] == [4, 4]
     for asked in (["cancel", PROJECT], ["read", "llm.3"], ["read", "7"]):
         assert "there is no workflow" in ffd("can", *asked).stdout
+
+
+def test_grants_and_approvers_without_an_issuers_prefix_get_a_warning(issuer, home, monkeypatch):
+    tokens = home / "tokens.toml"
+    tokens.touch(0o600)
+    tokens.write_text(f'[[token]]\nname = "bot"\nsha256 = "{"0" * 64}"\nprojects = ["*"]\ngroups = ["leads"]\n')
+    meant = {"group:/ops": "group:sso:/ops", "user:leads": "user:sso:leads"}
+    with daemon_with(home, [issuer.entry()], tokens_file=str(tokens)):
+        monkeypatch.setenv("FFD_ADDRESS", f"unix:{home}/ffd.sock")
+        for subject in (*meant, *meant.values(), "user:bot", "group:leads"):
+            (home / "w.yaml").write_text(f"tasks: {{a: {{run: x, approve: ['{subject}']}}}}")
+            for result in (ffd("role", "grant", subject, "read", "--project", PROJECT), ffd("submit", "w.yaml")):
+                assert result.exit_code == 0
+                assert result.stderr.partition("for single sign-on, write ")[2].split("\n")[0] == meant.get(subject, "")

@@ -90,6 +90,15 @@ class OidcAuth:
             listed.append((f"{kind}:{issuer}:{name or '*'}", grant_of(binding)))
         return listed
 
+    def subject_warning(self, subject: str) -> str:
+        """Return a warning if `subject` has no issuer's prefix, unless it is the name or group of a static token."""
+        kind, _, name = subject.partition(":")
+        has_subject = getattr(self._fallback, "has_subject", None)
+        if name.startswith(self._prefixes) or (has_subject and has_subject(subject)):
+            return ""
+        meant = " or ".join(f"{kind}:{prefix}{name}" for prefix in self._prefixes)
+        return f"{subject} matches only static tokens and local users; for single sign-on, write {meant}"
+
     def _reserved_name(self, principal: Principal) -> str:
         """Return the first of the caller's names that has an issuer's prefix, or ""."""
         return next((name for name in (principal.name, *principal.groups) if name.startswith(self._prefixes)), "")
@@ -215,4 +224,5 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
 
     _auth: type[ports.Auth] = OidcAuth
+    _checks_subjects: type[ports.ChecksSubjects] = OidcAuth
     _knows_users: type[ports.KnowsUsers] = OidcAuth
