@@ -84,6 +84,7 @@ class Schedules:
         self._limits = limits
         self._now_ms = now_ms
         self._locks: WeakValueDictionary[str, anyio.Lock] = WeakValueDictionary()
+        self._waiting: dict[str, ScheduleRun] = {}  # by record key: the due times that could not be handled yet
 
     # ------------------------------------------------------------------------------------------------ user requests
 
@@ -123,13 +124,18 @@ class Schedules:
         stored = await self._engine.records().cached(PAGES)
         keys = sorted(key for key in stored if key > PAGES + after and access.may_use(_split(key)[0]))
         keys = [key for key in keys if not project or covers(project, _split(key)[0])]
-        pages = (decode_page(stored[key]) for key in keys[:LIST_COUNT])
+        pages = (self._with_waiting(decode_page(stored[key])) for key in keys[:LIST_COUNT])
         last = keys[LIST_COUNT - 1].removeprefix(PAGES) if len(keys) > LIST_COUNT else ""
         return ScheduleList(tuple(replace(page, history=page.history[:1]) for page in pages), last)
 
     async def get(self, access: Access, name: str, project: str) -> SchedulePage:
         async with self._found(access, name, project) as (_, page):
-            return _with_upcoming(page)
+            return _with_upcoming(self._with_waiting(page))
+
+    def _with_waiting(self, page: SchedulePage) -> SchedulePage:
+        """Add why a due run has not started to the history. That entry is never stored."""
+        run = self._waiting.get(f"{PAGES}{page.project} {page.name}")
+        return _noted(page, run) if run is not None and run.due_at_ms == page.next_at_ms else page
 
     async def pause(self, access: Access, name: str, project: str) -> SchedulePage:
         async with self._found(access, name, project) as (locked, page):
@@ -148,6 +154,7 @@ class Schedules:
     async def remove(self, access: Access, name: str, project: str) -> SchedulePage:
         async with self._found(access, name, project) as (locked, page):
             await locked.write(access, page, {PAGES + locked.key: None, SUBMISSIONS + locked.key: None})
+            self._waiting.pop(PAGES + locked.key, None)
         return page
 
     async def run(self, access: Access, name: str, project: str, key: str) -> SubmitResult:
@@ -169,25 +176,35 @@ class Schedules:
             page, now_ms = locked.page, self._now_ms()
             if page is None or not 0 < page.next_at_ms <= now_ms:
                 return None
-            owner = await roles.principal_of(self._engine.records(), self._auth, page.owner)
-            access = Access(self._engine, owner, self._limits, "run_schedule", f"schedule {page.name}")
-            earliest_ms = max(page.next_at_ms, now_ms - max(page.timetable.catch_up_ms, MIN_CATCH_UP_MS))
-            times = takewhile(lambda at_ms: at_ms <= now_ms, timetables.times_after(page.timetable, earliest_ms - 1))
-            due_ms = max(times, default=0)
-            if due_ms != page.next_at_ms:
-                detail = "no daemon was running from then until the next entry"
-                page = _noted(page, ScheduleRun(page.next_at_ms, "missed", detail=detail))
-            page = self._advanced(page, now_ms)
-            if due_ms and not access.may("submit", page.project):
-                reason = f"{page.owner} may no longer submit to {page.project}"
-                page = replace(_noted(page, ScheduleRun(due_ms, "refused", detail=reason)), paused=reason, next_at_ms=0)
-            elif due_ms:
-                run = await self._run_due(access, locked, page, due_ms)
-                if run.outcome == "started":
-                    return run
-                page = _noted(page, run)
-            await locked.write(access, page, locked.changes(page), page.history[0].outcome)
-            return page.history[0]
+            try:
+                run = await self._fire_due(locked, page, now_ms)
+            except FfdError as error:
+                detail = f"{error.message}; {error.hint}" if error.hint else error.message
+                self._waiting[key] = ScheduleRun(page.next_at_ms, "waiting", detail=detail[:DETAIL_CHARS])
+                raise
+            self._waiting.pop(key, None)
+            return run
+
+    async def _fire_due(self, locked: Locked, page: SchedulePage, now_ms: int) -> ScheduleRun:
+        owner = await roles.principal_of(self._engine.records(), self._auth, page.owner)
+        access = Access(self._engine, owner, self._limits, "run_schedule", f"schedule {page.name}")
+        earliest_ms = max(page.next_at_ms, now_ms - max(page.timetable.catch_up_ms, MIN_CATCH_UP_MS))
+        times = takewhile(lambda at_ms: at_ms <= now_ms, timetables.times_after(page.timetable, earliest_ms - 1))
+        due_ms = max(times, default=0)
+        if due_ms != page.next_at_ms:
+            detail = "no daemon could start runs from then until the next entry"
+            page = _noted(page, ScheduleRun(page.next_at_ms, "missed", detail=detail))
+        page = self._advanced(page, now_ms)
+        if due_ms and not access.may("submit", page.project):
+            reason = f"{page.owner} may no longer submit to {page.project}"
+            page = replace(_noted(page, ScheduleRun(due_ms, "refused", detail=reason)), paused=reason, next_at_ms=0)
+        elif due_ms:
+            run = await self._run_due(access, locked, page, due_ms)
+            if run.outcome == "started":
+                return run
+            page = _noted(page, run)
+        await locked.write(access, page, locked.changes(page), page.history[0].outcome)
+        return page.history[0]
 
     async def _run_due(self, access: Access, locked: Locked, page: SchedulePage, due_ms: int) -> ScheduleRun:
         """Apply the overlap policy and submit the workflow. `page` is stored only if the outcome is `started`."""

@@ -28,7 +28,8 @@ class ScheduleRun(msgspec.Struct, frozen=True):
     """What happened at one scheduled time.
 
     Attributes:
-        outcome: `started`, `skipped` (overlap), `missed` (downtime) or `refused`.
+        outcome: `started`, `skipped` (overlap), `missed` (downtime) or `refused`. While the daemon retries a due
+            run after a temporary error, it is `waiting`.
         workflow: The handle of the workflow that was started, or "".
         detail: Why no workflow was started.
     """

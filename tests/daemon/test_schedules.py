@@ -23,6 +23,7 @@ from ffd.daemon.fsck import check as fsck
 from ffd.daemon.schedule_runner import ScheduleRunner
 from ffd.errors import Refusal
 from ffd.limits import Limits
+from ffd.plugins.auth.tokens import TokenAuth, add_token
 from ffd.plugins.ports import Capabilities, Principal
 from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.schedule_shapes import Timetable
@@ -214,3 +215,24 @@ def test_an_invalid_timetable_names_its_field(fields):
 def test_the_core_formats_times_like_datetime():
     for seconds in Random(0).sample(range(5 * 10**9), 300):
         assert utc_text(seconds * 1000) == datetime.fromtimestamp(seconds, UTC).isoformat()
+
+
+def test_a_due_run_says_why_it_waits_while_the_tokens_file_is_invalid(tmp_path):
+    run(lambda: check_waiting_run(tmp_path / "tokens.toml"))()
+
+
+async def check_waiting_run(path):
+    site = Site()
+    add_token(path, "other", ["lab"], False)
+    valid = path.read_bytes()
+    site.users.lookup = TokenAuth(path, Users()).lookup
+    async with site.serving(runs=False):
+        site.set_time((await site.set("@daily")).next_at_ms)
+        path.write_text("[")
+        assert not await site.runner.fire_due() and not await site.runner.fire_due()
+        assert await site.outcomes() == ["waiting"]
+        (listed,) = (await site.schedules.page(site.access(), "", "")).schedules
+        assert "cannot check tokens" in listed.history[0].detail
+        path.write_bytes(valid)
+        assert await site.runner.fire_due()
+        assert await site.outcomes() == ["started"]
