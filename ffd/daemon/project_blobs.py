@@ -160,9 +160,11 @@ class StoredProjectBlobs:
             if stored + self._incoming_bytes[project] + size > quota and now_ms - counted_at_ms >= RECOUNT_MS:
                 stored = sum([info.size async for info in self._store.list(f"{PREFIX}{project}/{CONTENT}/")])
                 self._stored_bytes[project] = stored, now_ms
-            if stored + self._incoming_bytes[project] + size > quota:
+            incoming = self._incoming_bytes[project]
+            if stored + incoming + size > quota:
+                usage = f"stores {stored:,} bytes" + (f" and is uploading {incoming:,}" if incoming else "")
                 raise Refusal(
-                    f"project {project} stores {stored:,} bytes, and {size:,} more would exceed its quota of {quota:,}",
+                    f"project {project} {usage}, and {size:,} more would exceed its quota of {quota:,}",
                     code="limit",
                     field="blobs.project_bytes",
                     hint="store less or give workflows a shorter ttl, or ask the operator to raise blobs.project_bytes",

@@ -137,12 +137,12 @@ def _scan(root: str) -> list[Entry]:
             target = os.path.realpath(path)
             if not relative or os.path.commonpath((root, target)) != root:
                 hint = "replace the link with a copy of its target, or remove it"
-                raise Refusal(f"cannot store {path}: it is a link to {target}, outside the directory", hint=hint)
+                raise Refusal(f"{path} is a link to {target}, outside the directory", hint=hint)
             entries.append(Entry(relative, LINK, 0, os.path.relpath(target, os.path.dirname(path))))
         else:
-            raise Refusal(f"cannot store {path}: it is not a regular file, a directory or a link")
+            raise Refusal(f"{path} is not a regular file, a directory or a link")
         if len(entries) > MAX_ENTRIES_COUNT or relative.count("/") >= MAX_DEPTH:
-            message = f"cannot store {root}: it has more than {MAX_ENTRIES_COUNT:,} files or {MAX_DEPTH} levels"
+            message = f"{root} has more than {MAX_ENTRIES_COUNT:,} files or {MAX_DEPTH} levels"
             raise Refusal(message, code="limit", hint="pack the directory into an archive")
     return entries
 

@@ -293,3 +293,17 @@ def test_real_references_survive_collection(tmp_path):
             run = daemon.connect().submit(tmp_path / "project/w.json").wait(check=True)
             assert daemon.call(daemon.engine.tasks, 2)[0].reused_from and collect() == 0
         assert (run["t"].download("model", tmp_path / "new/best") / "weights").read_text() == "weights"
+
+
+def test_the_quota_error_counts_uploads_in_progress(tmp_path):
+    async def write_during_an_upload(blobs):
+        async def data():
+            await blobs.write("a", "1" * 64, 41, data())
+            yield b""
+
+        await blobs.write("a", "0" * 64, 50, data())
+
+    with serving(tmp_path, {"project_bytes": 100}) as daemon:
+        daemon.client().put(bytes(10))
+        error = refusal(daemon.call, write_during_an_upload, daemon.engine.term.blobs)
+    assert "stores 10 bytes and is uploading 50, and 41 more would exceed its quota of 100" in error.message

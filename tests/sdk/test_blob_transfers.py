@@ -146,10 +146,10 @@ def test_what_cannot_be_stored_is_refused_by_name(tmp_path):
         upload(FakeBlobs(), tree)
     tree.mkdir()
     (tree / "out").symlink_to("../tree-2")
-    with pytest.raises(Refusal, match=r"tree/out: it is a link .* outside"):
+    with pytest.raises(Refusal, match=r"^/\S*tree/out is a link .* outside"):
         upload(FakeBlobs(), tree)
     os.mkfifo(tree / "fifo")
-    with pytest.raises(Refusal, match="tree/fifo: it is not a regular file"):
+    with pytest.raises(Refusal, match="tree/fifo is not a regular file"):
         upload(FakeBlobs(), tree)
 
 
