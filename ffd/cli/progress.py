@@ -14,7 +14,7 @@ import click
 
 from ffd.cli import output, run_summary
 from ffd.cli.logs import Printer
-from ffd.cli.progress_text import describe_change, reasons
+from ffd.cli.progress_text import describe_change, reasons, start_blockers
 from ffd.core.pages import EventPage, PublicEvent, WorkflowPage
 from ffd.core.spec import PYTHON_RESOLVER
 from ffd.errors import only_error
@@ -29,6 +29,7 @@ MODES = ("auto", "tty", "plain", "json", "quiet")
 START = "0.0"  # the beginning of the event log
 LOGS_SECONDS = 5  # how long to wait for the remaining log lines after the workflow ends
 SILENCE_SECONDS = 10  # after this long without events, the plain view prints why tasks are waiting
+LAUNCH_POLL_SECONDS = 3  # how often the plain view asks what launching tasks are doing
 
 progress_option = click.option(
     "--progress",
@@ -111,7 +112,7 @@ class Plain(Quiet):
     """A progress view that prints one line to stderr for each task state change.
 
     For a fan-out, it reports every 10% of progress and every failed item. If no events arrive for a while, it prints
-    why tasks are waiting.
+    why tasks are waiting. It also prints the slow steps of a launch, such as installing packages.
     """
 
     event_count = 0
@@ -125,6 +126,25 @@ class Plain(Quiet):
         terminal.say("\n".join(lines))
 
     async def keep_fresh(self, client: Client) -> None:
+        import anyio
+
+        async with anyio.create_task_group() as group:
+            group.start_soon(self._report_launches, client)
+            group.start_soon(self._report_pending, client)
+
+    async def _report_launches(self, client: Client) -> None:
+        import anyio
+
+        previous: dict[str, str] = {}
+        while True:
+            await anyio.sleep(LAUNCH_POLL_SECONDS)
+            current = await start_blockers(client, self.board)
+            for name, blocker in current.items():
+                if previous.get(name) != blocker:
+                    terminal.say(terminal.cell(f"{_clock(terminal.now_ms())} {name} is starting: {blocker}"))
+            previous = current
+
+    async def _report_pending(self, client: Client) -> None:
         import anyio
 
         previous_reasons: dict[str, str] = {}

@@ -32,6 +32,19 @@ async def reasons(client: Client, board: WorkflowTracker) -> dict[str, str]:
     return by_task
 
 
+async def start_blockers(client: Client, board: WorkflowTracker) -> dict[str, str]:
+    """Fetch what the first few launching tasks are waiting for, such as the installation of their Python packages."""
+    by_task = {}
+    for row in board.in_state("launching")[:REASONS_COUNT]:
+        try:
+            headline = (await client.why(board.handle, row.name)).headline
+        except (Refusal, Unavailable):
+            continue
+        if blocker := headline.partition(" cannot start yet: ")[2]:
+            by_task[row.name] = blocker
+    return by_task
+
+
 async def steps(client: Client, board: WorkflowTracker) -> dict[str, str]:
     """Fetch the progress reported by the first few running tasks, keyed by task name.
 

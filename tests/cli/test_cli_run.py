@@ -502,6 +502,29 @@ def test_successful_run_prints_its_final_result(
     assert result.stderr.splitlines()[-3:] == ["hello.1 succeeded in 1m00s", *expected, "output:  ffd logs hello.1"]
 
 
+def test_plain_progress_reports_a_slow_step_of_a_launch_once(
+    ffd: Ffd, workflow_file: Path, event_log: EventLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network, hold, polls = event_log.network, anyio.Event(), []
+    event_log.add("TaskOpened", "hi", item_count=1, foreach=None)
+    event_log.add("ItemAdmitted", "hi", 0, 1, places=[["n1", [0]]])
+    event_log.add("AttemptLaunching", "hi", 0, 1)
+    headline = "hi is launching on n1; hi cannot start yet: installing the Python packages"
+    network.explains["hello.1", "hi", -1] = Explain(subject="hello.1/hi", state="launching", headline=headline)
+    network.hold = hold
+    monkeypatch.setattr("ffd.cli.progress.LAUNCH_POLL_SECONDS", 0.001)
+
+    def on_why(request: object) -> None:
+        polls.append(request)
+        if len(polls) == 3:
+            end(event_log, "cancelled")
+            hold.set()
+
+    network.on["why"] = on_why
+    result = ffd("run", str(workflow_file), *ADDRESS)
+    assert result.stderr.count("hi is starting: installing the Python packages") == 1
+
+
 def test_plain_progress_explains_why_tasks_are_pending(
     ffd: Ffd, workflow_file: Path, event_log: EventLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
