@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
 from collections.abc import Iterable, Mapping
 from hashlib import sha256
@@ -72,7 +73,15 @@ async def with_snapshot(calls: Calls, request: Mapping[str, Any], directory: str
     snapshot = await asyncio.to_thread(take_snapshot, code, source, filename, directory, blobs)
     for warning in snapshot.warnings:
         notice(warning)
+    if snapshot.ignored:
+        _notice_once(snapshot.describe())
     return {**request, "code": snapshot.digest, "code_commit": snapshot.commit}
+
+
+@functools.lru_cache(maxsize=64)
+def _notice_once(text: str) -> None:
+    """Print a notice, but do not repeat it for a script that submits in a loop."""
+    notice(text)
 
 
 def take_snapshot(

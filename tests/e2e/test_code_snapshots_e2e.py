@@ -139,6 +139,15 @@ def test_any_workflow_can_send_a_directory(project: Path, capsys: pytest.Capture
     assert "keeps its code snapshot" in cli("retry", "plain/t", "--with", "plain.json", "--dry-run").stdout
 
 
+def test_the_python_client_names_ignored_files_once(project: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    subprocess.run(["git", "init", "-q", str(project)], check=True)
+    (project / ".gitignore").write_text("*.csv")
+    (project / "data.csv").touch()
+    for _ in range(2):
+        ffd.connect(code=project).submit({"name": "ignoring", "tasks": {"t": {"run": "true"}}}).wait(check=True)
+    assert capsys.readouterr().err.count("ignore rules: data.csv") == 1
+
+
 def test_bad_snapshots_are_refused(daemon: tuple[str, str], project: Path) -> None:
     blobs, source = BlobClient(*daemon, "a"), b"tasks: {t: {run: a, cache: {files: [train.sh]}}}"
     good = blobs.put(pack(str(project), FILES))
