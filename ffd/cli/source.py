@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -142,6 +143,10 @@ def render_diagnostics(source: Source, faults: Iterable[Fault]) -> list[str]:
 
     faults = list(faults)
     texts = {file: source.documents.get(file, b"") if file else source.data for file in {f.file for f in faults}}
+    for file in {fault.file for fault in faults if fault.is_in_python}:
+        if file == source.filename.rpartition(":")[0]:  # the daemon's reply does not choose which file is read
+            with suppress(OSError):
+                texts[file] = Path(file).read_bytes()
     lines = {file: source_lines(text) for file, text in texts.items()}
     return [render(error, lines[error.file], source.filename) for error in faults]
 

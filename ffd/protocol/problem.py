@@ -53,7 +53,8 @@ class DocumentRefusal(Refusal):
     def __init__(self, faults: tuple[Fault, ...], filename: str = "") -> None:
         first = faults[0]
         filename = first.file or filename
-        location = f"{filename}:{first.line}:{first.column}: " if first.line else f"{filename}: "
+        column = "" if first.is_in_python else f":{first.column}"
+        location = f"{filename}:{first.line}{column}: " if first.line else f"{filename}: "
         path = f"{first.path}: " if first.path else ""
         more = f" (and {len(faults) - 1} more)" if len(faults) > 1 else ""
         super().__init__(

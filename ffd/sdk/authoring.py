@@ -21,13 +21,28 @@ import json
 import os
 import shutil
 import sys
+import types
 import typing
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ffd.sdk.placeholders import AuthoringError, Placeholder, Step, Value, cel, plain, value_of
+from ffd.sdk.placeholders import (
+    KINDS,
+    AuthoringError,
+    ListOf,
+    Placeholder,
+    Step,
+    Value,
+    cel,
+    depends_on_run,
+    element_kind,
+    formatted,
+    kind_of,
+    plain,
+    value_of,
+)
 
 if TYPE_CHECKING:
     from ffd.sdk.runs import Run
@@ -35,6 +50,9 @@ if TYPE_CHECKING:
 INPUTS_DIR, OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"  # in the task's private working directory
 _SCALARS: Mapping[Any, str] = {int: "int", float: "float", str: "string", bool: "bool"}
 _PARAM_TYPES: Mapping[Any, str] = {**_SCALARS, list: "list", tuple: "list", dict: "map"}
+_UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))  # the origins of Optional[int] and `int | None`
+# An argument's annotation -> the kinds of value that it accepts.
+_ACCEPTED: Mapping[Any, tuple[type, ...]] = {int: (int, bool), float: (float, int, bool), str: (str,), bool: (bool,)}
 
 
 class File(str):
@@ -123,13 +141,17 @@ class TaskFunction:
             if not isinstance(values, (Placeholder, list, tuple, range)):
                 hint = f"pass a list, or move it to fixed={{{name!r}: ...}}"
                 raise AuthoringError(f"`{name}` in map() is {type(values).__name__}, not a list", hint=hint)
-            if not isinstance(values, Placeholder) and not any(isinstance(each, Placeholder) for each in values):
+            if not depends_on_run(values):
                 fan_out.setdefault("matrix", {})[name] = values
-                arguments[name] = Value(f"matrix.{name}")
+                arguments[name] = Value(f"matrix.{name}", kind=element_kind(values))
             elif "foreach" in fan_out:
                 raise AuthoringError("only one list in map() can depend on parameters or outputs")
             else:
-                fan_out["foreach"], arguments[name] = Value(cel(values)), Value("item", _is_file(values))
+                fan_out["foreach"] = Value(cel(values))
+                kind = element_kind(values)
+                if not isinstance(values, Placeholder) and any(isinstance(each, str) for each in values):
+                    kind = str if all(isinstance(each, str) for each in values) else None  # f-strings are joined
+                arguments[name] = Value("item", _is_file(values), kind)
         return self._add((), arguments, fan_out)
 
     def _add(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fan_out: Mapping[str, Any]) -> Step:
@@ -148,6 +170,13 @@ class TaskFunction:
                 inputs[arguments[name]] = value
             elif _is_file(value):
                 raise AuthoringError(f"`{name}` receives a file", hint="annotate it as ffd.File or list[ffd.File]")
+            elif not _accepts(hints.get(name), kind := kind_of(value)):
+                expected = inspect.formatannotation(hints[name])
+                given = "list" if isinstance(kind, ListOf) else kind.__name__
+                raise AuthoringError(
+                    f"the argument `{name}` of {function.__name__} is annotated as {expected}, but receives {given}",
+                    hint="pass a value of that type, or change the annotation",
+                )
         results = _results_of(function, hints) if "outputs" not in fields else {}
         files = {name: {"path": f"{OUTPUTS_DIR}/{name}", "store": True} for name in results if results[name] is File}
         outputs = {name: _SCALARS.get(kind, "json") for name, kind in results.items() if kind is not File}
@@ -155,10 +184,14 @@ class TaskFunction:
             if added:
                 fields[key] = {**fields.get(key, {}), **added}
         name = fields.pop("name", function.__name__)
-        return step(name, call=f"{target}.with_files" if inputs or files else target, **fields)
+        is_wrapped = inputs or files or (results and _is_open(hints["return"]))
+        return step(name, call=f"{target}.with_files" if is_wrapped else target, **fields)
 
     def with_files(self, /, **arguments: Any) -> Any:
-        """Call the function in a task, converting between `File` values and the task's inputs and artifacts."""
+        """Call the function in a task, converting between `File` values and the task's inputs and artifacts.
+
+        If the return annotation allows None or a dict, such a value becomes the output `result` too.
+        """
         hints = _hints_of(self._function)
         for name, path in arguments.items():
             if hints.get(name) is File:
@@ -169,6 +202,8 @@ class TaskFunction:
         places = {name: os.path.abspath(path) for name, path in os.environ.items() if name.startswith("FFD_ARTIFACT_")}
         result = self._function(**arguments)
         result = asyncio.run(result) if inspect.iscoroutine(result) else result
+        if _is_open(hints.get("return")) and os.environ.get("FFD_OUTPUT_NAMES", "result") == "result":
+            return {"result": result}
         outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
         for name, kind in _results_of(self._function, hints).items():
             path = outputs.pop(name, None) if kind is File else None
@@ -208,6 +243,30 @@ def _mentions_file(hint: Any) -> bool:
     return hint is File or any(map(_mentions_file, typing.get_args(hint)))
 
 
+def _is_open(hint: Any) -> bool:
+    """Return whether an annotation allows values of several types."""
+    return hint is Any or typing.get_origin(hint) in _UNIONS
+
+
+def _accepts(hint: Any, kind: Any) -> bool:
+    """Return whether an argument's annotation allows a kind of value. What is not known is allowed."""
+    if kind is None:
+        return True
+    if typing.get_origin(hint) in _UNIONS:
+        return any(_accepts(each, kind) for each in typing.get_args(hint) if each is not type(None))
+    if (typing.get_origin(hint) or hint) is list:
+        return isinstance(kind, ListOf)
+    return kind in _ACCEPTED[hint] if isinstance(hint, type) and hint in _ACCEPTED else True
+
+
+def _is_json(hint: Any) -> bool:
+    origin = typing.get_origin(hint) or hint
+    if origin in _UNIONS:
+        return all(map(_is_json, typing.get_args(hint)))
+    is_known = origin in _PARAM_TYPES or origin in (Any, type(None))
+    return is_known or not isinstance(origin, type) or hasattr(origin, "__total__")
+
+
 def _hints_of(owner: Any) -> dict[str, Any]:
     try:
         return typing.get_type_hints(owner)
@@ -223,8 +282,7 @@ def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[
     hint = "return a number, a string, a list, an ffd.File, or a TypedDict of these"
     for name, each in results.items():
         origin = typing.get_origin(each) or each
-        is_json = origin in _PARAM_TYPES or each is Any or not isinstance(origin, type) or hasattr(origin, "__total__")
-        if each is not File and (not is_json or _mentions_file(each) or (origin is dict and not is_typed_dict)):
+        if each is not File and (not _is_json(each) or _mentions_file(each) or (origin is dict and not is_typed_dict)):
             raise AuthoringError(f"ffd cannot store the output `{name}` of {function.__name__}, {each}", hint=hint)
     return results
 
@@ -271,11 +329,12 @@ class Workflow:
         directory = code.get("path", ".") if isinstance(code, dict) else code
         draft = _Draft(function, os.path.realpath(os.path.join(os.path.dirname(path), directory)), {})
         params, values = _params_of(function)
-        token = _draft.set(draft)
+        token, formatted_token = _draft.set(draft), formatted.set({})
         try:
             function(**values)
         finally:
             _draft.reset(token)
+            formatted.reset(formatted_token)
         if not draft.tasks:
             raise AuthoringError(f"{function.__name__} adds no task", hint="add tasks with .step(...) or .map(...)")
         header = plain({**({"params": params} if params else {}), **self._fields}, "a workflow field")
@@ -307,5 +366,5 @@ def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, 
             advice = "annotate it as int, float, str, bool, list, dict or ffd.File"
             raise AuthoringError(f"the parameter `{name}` of {function.__name__} has no supported type", hint=advice)
         params[name] = {"type": kind, **({"required": True} if is_required else {"default": parameter.default})}
-        values[name] = Value(f"params.{name}", _holds_files(hint))
+        values[name] = Value(f"params.{name}", _holds_files(hint), KINDS.get(kind))
     return params, values

@@ -4,12 +4,24 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Callable, Mapping
-from typing import Any, NoReturn, cast
+from contextvars import ContextVar
+from typing import Any, NamedTuple, NoReturn, cast
 
 from ffd.errors import Refusal
 
 REPR_MARKER = "<ffd placeholder "
+KINDS: Mapping[str, type] = {"int": int, "float": float, "string": str, "bool": bool}  # by declared type
+
+# The placeholders that were put into f-strings during the current build, by their text.
+formatted: ContextVar[dict[str, Value]] = ContextVar("ffd_formatted")
+
+
+class ListOf(NamedTuple):
+    """The kind of a list whose elements all have the kind `element`."""
+
+    element: Any
 
 
 class AuthoringError(Refusal):
@@ -19,8 +31,17 @@ class AuthoringError(Refusal):
         return f"{self.message}; {self.hint}" if self.hint else self.message
 
 
-def _operator(form: str) -> Callable[[Value, Any], Value]:
-    return lambda left, right: Value(form.format(left.source, cel(right)))
+def _operator(form: str, result: type | None = None) -> Callable[[Value, Any], Value]:
+    """Return a binary operator. As in Python, an int is converted if the other operand is a float."""
+
+    def apply(left: Value, right: Any) -> Value:
+        sources, kinds = [left.source, cel(right)], [left.kind, kind_of(right)]
+        if kinds in ([int, float], [float, int]) and "double" not in form:
+            sources[kinds.index(int)] = f"double({sources[kinds.index(int)]})"
+            kinds = [float, float]
+        return Value(form.format(*sources), kind=result or (kinds[0] if kinds[0] == kinds[1] else None))
+
+    return apply
 
 
 class Placeholder:
@@ -53,32 +74,35 @@ class Placeholder:
 class Value(Placeholder):
     """A parameter, an output, or an expression over them. In an f-string it becomes `${{ ... }}`."""
 
-    def __init__(self, source: str, is_file: bool = False) -> None:
+    def __init__(self, source: str, is_file: bool = False, kind: Any = None) -> None:
         self.source = source
         self.is_file = is_file  # whether it is the URI of a stored artifact, or a list of them
+        self.kind = kind  # int, float, str, bool, a `ListOf`, or None if the type is unknown
 
     def _describe(self) -> str:
         return f"`{self.source}`"
 
     def __str__(self) -> str:
-        return "${{ " + self.source + " }}"
+        text = "${{ " + self.source + " }}"
+        formatted.get({})[text] = self
+        return text
 
     def __format__(self, spec: str) -> str:
         return self._unknown("with a format", "format it inside the task") if spec else str(self)
 
     def __getitem__(self, key: Any) -> Value:
         if isinstance(key, int) and key < 0:
-            return Value(f"{self.source}[size({self.source}) - {-key}]", self.is_file)
-        return Value(f"{self.source}[{cel(key)}]", self.is_file)
+            return Value(f"{self.source}[size({self.source}) - {-key}]", self.is_file, element_kind(self))
+        return Value(f"{self.source}[{cel(key)}]", self.is_file, element_kind(self))
 
     def size(self) -> Value:
-        return Value(f"size({self.source})")
+        return Value(f"size({self.source})", kind=int)
 
     def argmin(self) -> Value:
-        return Value(f"argmin({self.source})")
+        return Value(f"argmin({self.source})", kind=int)
 
     def argmax(self) -> Value:
-        return Value(f"argmax({self.source})")
+        return Value(f"argmax({self.source})", kind=int)
 
     def min(self) -> Value:
         return self[self.argmin()]
@@ -87,19 +111,20 @@ class Value(Placeholder):
         return self[self.argmax()]
 
     def __neg__(self) -> Value:
-        return Value(f"(-{self.source})")
+        return Value(f"(-{self.source})", kind=self.kind)
 
     def __invert__(self) -> Value:
-        return Value(f"(!{self.source})")
+        return Value(f"(!{self.source})", kind=bool)
 
     __add__, __sub__, __mul__ = _operator("({0} + {1})"), _operator("({0} - {1})"), _operator("({0} * {1})")
     __radd__, __rsub__, __rmul__ = _operator("({1} + {0})"), _operator("({1} - {0})"), _operator("({1} * {0})")
     # Python's `/` never rounds, but that of expressions does for integers.
-    __truediv__, __rtruediv__ = _operator("(double({0}) / double({1}))"), _operator("(double({1}) / double({0}))")
-    __lt__, __le__ = _operator("({0} < {1})"), _operator("({0} <= {1})")
-    __gt__, __ge__ = _operator("({0} > {1})"), _operator("({0} >= {1})")
-    __eq__, __ne__ = _operator("({0} == {1})"), _operator("({0} != {1})")  # type: ignore[assignment]
-    __and__, __or__ = _operator("({0} && {1})"), _operator("({0} || {1})")
+    __truediv__ = _operator("(double({0}) / double({1}))", float)
+    __rtruediv__ = _operator("(double({1}) / double({0}))", float)
+    __lt__, __le__ = _operator("({0} < {1})", bool), _operator("({0} <= {1})", bool)
+    __gt__, __ge__ = _operator("({0} > {1})", bool), _operator("({0} >= {1})", bool)
+    __eq__, __ne__ = _operator("({0} == {1})", bool), _operator("({0} != {1})", bool)  # type: ignore[assignment]
+    __and__, __or__ = _operator("({0} && {1})", bool), _operator("({0} || {1})", bool)
 
 
 class Step(Placeholder):
@@ -138,9 +163,12 @@ class Step(Placeholder):
         if name in fields.get("artifacts", ()):
             return Value(f"{prefix}artifacts.{name}.uri", bool(fields["artifacts"][name].get("store")))
         if name in fields.get("outputs", ()) or "use" in fields:
-            return Value(f"{prefix}outputs.{name}")
+            declared = fields.get("outputs", {}).get(name) if isinstance(fields.get("outputs"), dict) else None
+            kind = KINDS.get(declared) if isinstance(declared, str) else None
+            is_list = "matrix" in fields or "foreach" in fields
+            return Value(f"{prefix}outputs.{name}", kind=ListOf(kind) if is_list else kind)
         if self._part and name in fields.get("matrix", ()):
-            return Value(f"{prefix}matrix.{name}")
+            return Value(f"{prefix}matrix.{name}", kind=kind_of(fields["matrix"][name]))
         if self._part and fields.get("with", {}).get(name) == str(Value("item")):
             return Value(f"{prefix}item")
         known = ", ".join([*fields.get("outputs", ()), *fields.get("artifacts", ())])
@@ -153,6 +181,44 @@ def value_of(placeholder: Placeholder) -> Value:
     return placeholder["result"] if isinstance(placeholder, Step) else cast(Value, placeholder)
 
 
+def kind_of(value: Any) -> Any:
+    """Return the type that a placeholder or a constant has at run time, in the form of `Value.kind`."""
+    if isinstance(value, Placeholder):
+        return value_of(value).kind
+    if isinstance(value, (list, tuple, range)):
+        kinds = {kind_of(each) for each in (value[:1] if isinstance(value, range) else value)}
+        return ListOf(kinds.pop() if len(kinds) == 1 else None)
+    if isinstance(value, str) and "${{" in value:  # a lone expression keeps its type
+        return kind_of(formatted.get({}).get(value)) if value.startswith("${{") and value.endswith("}}") else str
+    return next((kind for kind in (bool, int, float, str) if isinstance(value, kind)), None)
+
+
+def element_kind(value: Any) -> Any:
+    kind = kind_of(value)
+    return kind.element if isinstance(kind, ListOf) else None
+
+
+def depends_on_run(value: Any) -> bool:
+    """Return whether a value is or contains a placeholder, including one in an f-string."""
+    if isinstance(value, (list, tuple, dict)):
+        return any(map(depends_on_run, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, Placeholder) or (isinstance(value, str) and "${{" in value)
+
+
+def _concatenation(text: str) -> str:
+    """Return the expression for an f-string: `"a" + string(params.n)` for `f"a{n}"`."""
+    values, terms = formatted.get({}), []
+    for piece in filter(None, re.split(f"({'|'.join(map(re.escape, values))})", text) if values else [text]):
+        if piece in values and values[piece].kind in (str, int, bool):  # string() formats floats differently
+            terms.append(f"string({values[piece].source})")
+        elif "${{" in piece:
+            message = "an f-string in a list or an expression can contain only str, int and bool placeholders"
+            raise AuthoringError(message, hint="join strings with +, or format the value inside the task")
+        else:
+            terms.append(cel(piece))
+    return f"({' + '.join(terms)})"
+
+
 def cel(value: Any) -> str:
     """Return the expression for a placeholder or a JSON value."""
     if isinstance(value, Placeholder):
@@ -160,7 +226,7 @@ def cel(value: Any) -> str:
     if isinstance(value, (list, tuple)):
         return f"[{', '.join(map(cel, value))}]"
     if isinstance(value, str) and "${{" in value:
-        raise AuthoringError("an f-string cannot be part of an expression", hint="join the strings with + instead")
+        return _concatenation(value)
     if isinstance(value, dict):
         return "{" + ", ".join(f"{cel(key)}: {cel(each)}" for key, each in value.items()) + "}"
     return json.dumps(plain(value, "an expression"), ensure_ascii=False)

@@ -31,6 +31,7 @@ from ffd.core.document import (
 )
 from ffd.core.document.diagnostics import Nowhere, TooManyErrors
 from ffd.source.json_text import RootKeys, has_duplicate_keys, read_json, report_syntax_error
+from ffd.source.python_faults import for_python
 from ffd.source.tree import Builder, ParseAborted, Positions
 from ffd.source.yaml_text import read_yaml
 from ffd.subworkflow_files import as_utf8 as as_utf8  # re-exported
@@ -79,7 +80,19 @@ def compile_source(
             refers to the key `flows/train.yaml`.
         checkpoint: Called often during the work. An exception that it raises is passed on to the caller.
     """
-    limits = limits or DocumentLimits()
+    compiled = _compile(data, filename, format, limits or DocumentLimits(), given, documents, checkpoint)
+    return for_python(compiled, filename)
+
+
+def _compile(
+    data: bytes,
+    filename: str,
+    format: str,
+    limits: DocumentLimits,
+    given: Given | None,
+    documents: Mapping[str, bytes] | None,
+    checkpoint: Callable[[], None] | None,
+) -> Compiled:
     data, name = as_utf8(data), name_of(filename)
     if chosen_format(data, filename, format) == "json" and len(data) <= limits.source_bytes:
         compiled = _compile_json(data, limits, name)

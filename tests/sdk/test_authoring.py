@@ -9,6 +9,7 @@ import sys
 import pytest
 from msgspec.structs import replace
 
+from ffd.cli.source import read_source, render_diagnostics
 from ffd.sdk.placeholders import AuthoringError
 from ffd.source import compile_source
 
@@ -31,6 +32,8 @@ async def train(lr: float) -> Fit:
 def merge(models: list[ffd.File], best: ffd.File) -> str: return " ".join(open(m).read() for m in [*models, best])
 @ffd.task
 def unstorable() -> bytes: ...
+@ffd.task
+def maybe(text: str | None) -> int | None: return len(text) if text == "n3" else None
 @ffd.workflow
 def w(n: int = 3, lr=0.5):
 """
@@ -102,6 +105,32 @@ ffd.step('c', run='x', env={'A': -a.state, 'B': b.succeeded.n})"""
     assert [env[name].parts[1] for name in "AB"] == ["(-tasks.a.outputs.state)", "tasks.square.succeeded.item"]
 
 
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "lr < 1",
+        "train.map(lr=[0.5]).succeeded.lr[0] < 1",
+        "1 - lr >= n",
+        "n * 0.5 == 1",
+        "train.map(lr=[1]).loss.min() < 1",
+        "square.step(n).result > n",
+    ],
+)
+def test_ints_and_floats_mix(build, condition):
+    assert build(f"ffd.step('a', run='x', when={condition})").faults == ()
+
+
+def test_a_validation_error_shows_the_python_line_and_a_python_hint(tmp_path):
+    write(tmp_path, "square.step(1, scale=lr + 'x')\nffd.step('a', run='${{ 1 + 1.0 }}')")
+    source = read_source(f"{tmp_path}/flow.py")
+    text = "\n".join(render_diagnostics(source, compile_source(source.data, source.filename).faults))
+    assert text.splitlines()[:2] == [
+        f"{tmp_path}/flow.py:{FIRST_LINE}: task `square`, argument `scale`: `+` cannot be applied to (float, string)",
+        f"  {FIRST_LINE} |     square.step(1, scale=lr + 'x')",
+    ]
+    assert "hint: ints and floats cannot be mixed" in text and "double(" not in text and "^" not in text
+
+
 def test_a_validation_error_has_the_line_of_the_statement(build):
     body = "for k in (1, 2):\n  square.options(name=f'a{k}').step(k)\n\n  ffd.step(f'b{k}', run='x', gang=k - 1)"
     assert [(fault.path, fault.line) for fault in build(body).faults] == [("tasks.b1.gang", FIRST_LINE + 3)]
@@ -123,12 +152,19 @@ def test_a_validation_error_has_the_line_of_the_statement(build):
         ("square.step(1); square.step(2)", "options"),
         ("square.step(m=1)", "missing a required argument"),
         ("square.step({1})", "not a JSON value: set"),
-        ("square.step(float('nan'))", "not a JSON value"),
+        ("square.step(1, float('nan'))", "not a JSON value"),
         ("square.step(1).loss", "its outputs are: result"),
         ("square.step(train.step(1).model)", "annotate it as ffd.File"),
         ("square.map(n='abc')", "not a list"),
         ("square.map(n=[n], scale=[lr])", "only one list"),
         ("ffd.task(lambda: 1).step()", "lambdas"),
+        ("square.step('3')", "`n` of square is annotated as int, but receives str"),
+        ("square.step(lr)", "receives float"),
+        ("square.step(merge.step([], 'x'))", "receives str"),
+        ("square.step(1, train.map(lr=[1]).loss)", "receives list"),
+        ("square.map(n=['a'])", "receives str"),
+        ("maybe.step(n)", "receives int"),
+        ("maybe.map(text=[f'a{lr}'])", "only str, int and bool"),
         ("unstorable.step()", "cannot store"),
     ],
 )
@@ -144,7 +180,8 @@ def test_the_command_line_runs_files_between_tasks_and_names_the_line_of_an_erro
 
     project = tmp_path / "project"
     project.mkdir()
-    write(project, SWEEP)
+    check = "ffd.step('check', run='test $A = [2,null]', env={'A': maybe.map(text=[f'n{n}', 'b'])})"
+    write(project, f"{check}\n{SWEEP}")
     done = ffd("run", f"{project}/flow.py:w", "--state", str(tmp_path / "state"))
     assert done.returncode == 0 and "0.3 0.1 0.1" in done.stderr, done.stderr
     write(project, "if n: pass")

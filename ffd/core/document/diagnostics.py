@@ -20,6 +20,7 @@ from ffd.core.spec import Spec
 Path = tuple[str | int, ...]
 _SHOWN_COLUMNS = 120
 _COUNTED_PER_LISTED = 10
+_TASK_FIELD = re.compile(r"tasks\.([^.]+)\.(?:with\.|matrix\.|inputs\.ffd-inputs/)?(.+)")
 ZERO_PADDED_NUMBER = re.compile(r"[-+]?(0[0-9]+(\.[0-9]*)?|[0-9]*\.[0-9]+0)", re.ASCII)
 
 
@@ -41,6 +42,11 @@ class Fault(msgspec.Struct, frozen=True):
     hint: str = ""
     code: str = "invalid"
     file: str = ""
+
+    @property
+    def is_in_python(self) -> bool:
+        """Whether the workflow is written in Python. `file` is then the Python file, and there is no column."""
+        return not self.column and self.file.endswith(".py")
 
 
 class Locate(Protocol):
@@ -292,13 +298,17 @@ def render(fault: Fault, source_lines: Sequence[str] | None, filename: str) -> s
     """
     location = clean(fault.file or filename)
     if fault.line:
-        location += f":{fault.line}:{fault.column}"
+        location += f":{fault.line}" if fault.is_in_python else f":{fault.line}:{fault.column}"
     path = f"{fault.path}: " if fault.path else ""
+    if fault.is_in_python and (field := _TASK_FIELD.fullmatch(fault.path)):
+        path = f"task `{field[1]}`, argument `{field[2]}`: "
     lines = [f"{location}: {path}{clean(fault.message)}"]
     if source_lines is not None and 0 < fault.line <= len(source_lines):
         excerpt, caret = _window(source_lines[fault.line - 1], max(fault.column, 1) - 1)
         number = str(fault.line)
-        lines += [f"  {number} | {excerpt}", f"  {' ' * len(number)} | {' ' * caret}^"]
+        lines.append(f"  {number} | {excerpt}")
+        if not fault.is_in_python:
+            lines.append(f"  {' ' * len(number)} | {' ' * caret}^")
     if fault.hint:
         lines.append(f"  hint: {clean(fault.hint)}")
     return "\n".join(lines)
