@@ -7,6 +7,7 @@ changes. Quota amounts are interpreted by the daemon.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -16,7 +17,7 @@ from ffd.cli.output import Column
 from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session
 from ffd.core.quota.parsing import UNBOUNDED, quota_changes
 from ffd.core.text import duration_text
-from ffd.errors import Refusal
+from ffd.errors import FfdError, Refusal
 from ffd.view import terminal
 
 if TYPE_CHECKING:
@@ -159,9 +160,26 @@ def tenant_move(session: Session, name: str, parent: str, key: str) -> None:
 def tenant_rm(session: Session, name: str, key: str) -> None:
     """Remove an unused tenant, including its weight and quotas.
 
-    The tenant's finished workflows are kept.
+    The project's finished workflows, roles, secrets and schedules are kept, and a warning lists them.
     """
     _update_tenant(session, lambda client: client.remove_tenant(name, key=key), "removed")
+    with suppress(FfdError):  # the tenant is already removed, and an older daemon cannot list all of these
+        if kept := session.call(lambda client: _kept_data(client, name)):
+            terminal.say(f"warning: project {name} still has {', '.join(kept)}")
+            terminal.say("hint: they belong to the project's name, so do not reuse it for a different team")
+
+
+async def _kept_data(client: Client, project: str) -> list[str]:
+    """Name the kinds of data that a project or its subprojects have, each with the command that lists it."""
+    found = {
+        "workflows (`ffd ls`)": await client.list(project=f"{project}/", limit=1),
+        "roles (`ffd role ls`)": [
+            role for role in await client.roles(project) if f"{role.project}/".startswith(f"{project}/")
+        ],
+        "secrets (`ffd secret ls`)": await client.secrets(project),
+        "schedules (`ffd schedule ls`)": await client.schedules(project),
+    }
+    return [kind for kind, entries in found.items() if entries]
 
 
 # ------------------------------------------------------------------------------------------------------------ quota

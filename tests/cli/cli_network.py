@@ -40,6 +40,7 @@ from ffd.core.pages import (
 )
 from ffd.core.views.public_events import FORMS
 from ffd.errors import FfdError, Refusal
+from ffd.protocol.role_shapes import RoleBinding
 from ffd.protocol.shapes import Caller, EventBatch, LogBatch, LogLines, Submission, SubmitResult, WatchPage
 
 NOW_MS = 1_790_000_000_000  # the CLI's frozen clock
@@ -80,6 +81,7 @@ class Network:
         self.tenant_pages: list[TenantPage] = []
         self.quota_pages: list[QuotaPage] = []
         self.share_pages: list[SharePage] = []
+        self.role_bindings: list[RoleBinding] = []
         self.daemon = DaemonPage(version="0.1.0", role="leader")
         self.caller = Caller("ada", ("read", "write"), ("research/llm",), ("get", "submit"))
         self.submitted = SubmitResult(1, "hello.1", "default", False, ())
@@ -143,12 +145,22 @@ class Client:
         pages = [
             page
             for page in self.network.workflows
-            if (not query["states"] or page.state in query["states"])
-            and query["project"] in ("", page.project)
-            and query["name"] in ("", page.name)
-            and (query["before"] == 0 or page.id < query["before"])
+            if (not query.get("states") or page.state in query["states"])
+            and query["project"] in ("", page.project, f"{page.project}/")
+            and query.get("name", "") in ("", page.name)
+            and (not query.get("before") or page.id < query["before"])
         ]
         return sorted(pages, key=lambda page: -page.id)[: query["limit"]]
+
+    async def roles(self, project: str) -> builtins.list[RoleBinding]:
+        self.network._call("roles", project=project)
+        return self.network.role_bindings
+
+    async def secrets(self, project: str) -> builtins.list[Any]:
+        return []
+
+    async def schedules(self, project: str) -> builtins.list[Any]:
+        return []
 
     async def all_tasks(self, ref: str) -> AsyncIterator[TaskPage]:
         self.network._call("all_tasks", ref=ref)

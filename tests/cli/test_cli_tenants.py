@@ -9,6 +9,8 @@ import pytest
 from cli_network import Ffd, Network
 
 from ffd.cli.tenants import read_changes
+from ffd.errors import Refusal
+from ffd.protocol.role_shapes import RoleBinding
 
 
 @pytest.mark.parametrize(
@@ -54,3 +56,11 @@ def test_each_command_sends_one_request_with_its_idempotency_key(ffd: Ffd, netwo
     assert network.calls_to("remove_tenant") == [{"tenant": "a/b", "key": ""}]
     (call,) = network.calls_to("set_quota")
     assert (call["tenant"], list(call["changes"])) == ("/", ["pods"])
+
+
+def test_removing_a_tenant_warns_of_what_its_project_keeps(ffd: Ffd, network: Network) -> None:
+    network.role_bindings = [RoleBinding("user:ana", project, "read", "ffd role grant") for project in ("*", "lab")]
+    assert ffd("tenant", "rm", "lab/old").stderr == ""  # inherited roles do not belong to the project
+    assert "warning: project lab still has roles (`ffd role ls`)\n" in ffd("tenant", "rm", "lab").stderr
+    network.fail["roles"] = Refusal("unknown method", code="unsupported")
+    assert ffd("tenant", "rm", "lab").exit_code == 0
