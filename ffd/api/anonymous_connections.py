@@ -7,12 +7,11 @@ There is no fixed limit per address, because all users of a proxy share one.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import Counter
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
-
-from ffd.protocol.write_coalescing import CoalescingTransport
 
 GRACE_S = 2.0  # time for a new connection to send its first request before another from its address may replace it
 
@@ -32,12 +31,14 @@ class AnonymousConnections:
     def __contains__(self, transport: asyncio.BaseTransport) -> bool:
         return transport in self._opened
 
-    def add(self, transport: asyncio.BaseTransport, listener: object) -> None:
-        self._opened.setdefault(transport, _Opened(listener, _address(transport), time.monotonic()))
+    def add(self, transport: asyncio.BaseTransport, listener: object, *, has_grace: bool = True) -> None:
+        at_s = time.monotonic() if has_grace else -math.inf
+        self._opened.setdefault(transport, _Opened(listener, _address(transport), at_s))
 
-    def discard(self, transport: asyncio.BaseTransport | None) -> None:
-        if transport is not None:
-            self._opened.pop(transport.inner if isinstance(transport, CoalescingTransport) else transport, None)
+    def pop(self, transport: asyncio.BaseTransport) -> object | None:
+        """Remove a connection and return its listener, or None if the connection is unknown."""
+        opened = self._opened.pop(transport, None)
+        return opened.listener if opened else None
 
     def make_room(self, listener: object, newcomer: asyncio.BaseTransport | None = None) -> bool:
         """Close one of the listener's connections in favor of `newcomer`, and return whether there was one to close."""

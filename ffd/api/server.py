@@ -120,7 +120,7 @@ class ApiServer:
             Secrets(serving),
             Health(serving, SERVICES),
         )
-        return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound), serving.anonymous)
+        return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound), serving.connections)
 
     def _create_http_server(self, bound: BoundSocket) -> HttpServer:
         from ffd.api.http.server import HttpServer  # imported lazily: it adds a third of the daemon's imports

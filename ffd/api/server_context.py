@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from ffd.api import roles
 from ffd.api.access import Access
-from ffd.api.anonymous_connections import AnonymousConnections
 from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
 from ffd.api.engine import Engine
 from ffd.api.inflight import RequestTracker
@@ -26,6 +25,7 @@ from ffd.api.rate_limits import RateLimits
 from ffd.api.refusal_log import RefusalLog
 from ffd.api.schedules import Schedules
 from ffd.api.submission import Submitter
+from ffd.api.team_connections import TASKS, TeamConnections
 from ffd.api.team_slots import TeamSlots
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.errors import Refusal, Unavailable, only_error
@@ -57,7 +57,7 @@ class ServerContext:
         self.limits = limits
         self.stop = stop
         self.rates = RateLimits(limits)
-        self.anonymous = AnonymousConnections()
+        self.connections = TeamConnections(limits.connections_count)
         self.submitter = Submitter(limits, capabilities, self.rates, auth=gate.auth)
         self.traffic = RequestTracker(limits)
         self.refusals = RefusalLog(engine)
@@ -98,7 +98,6 @@ class ServerContext:
             self.refusals.add("", source, "authenticate", refusal.code)
             raise (await self.rates.failed_login(source, refusal) if is_new else refusal) from None
         if is_new:
-            self.anonymous.discard(transport)
             self.rates.check_caller(principal.name)
         principal, roles_error = await self._with_stored_roles(principal, verb)
         checked_s = time.monotonic()
@@ -108,6 +107,8 @@ class ServerContext:
                 await self._check_unchanged(principal, verb, authorization, transport)
 
         access = Access(self.engine, principal, self.limits, verb, source, self.refusals, roles_error, recheck)
+        if is_new:
+            self.connections.admit(transport, TASKS if principal.kind == "task" else access.team)
         # Tasks are not delayed, because their number already limits them, and a late report can fail a task.
         if is_new and principal.kind == "user" and verb not in STATUS_OPERATIONS:
             await self.rates.wait_for_turn(access.team)

@@ -23,10 +23,10 @@ def api_server(current: Any, *args: Any, **kwargs: Any) -> Any:
 
 
 def grpc_server(
-    current: Any, self: Any, handlers: Any, bound: Any, limits: Any, http: Any = None, anonymous: Any = None
+    current: Any, self: Any, handlers: Any, bound: Any, limits: Any, http: Any = None, teams: Any = None
 ) -> None:
     """Serve only gRPC if no HTTP server is given."""
-    current(self, handlers, bound, limits, http, anonymous)
+    current(self, handlers, bound, limits, http, teams)
     if http is None:
 
         async def always_http2() -> Any:

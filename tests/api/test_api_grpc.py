@@ -413,11 +413,11 @@ async def test_frames_of_an_unknown_kind_are_ignored(tmp_path: Path) -> None:
         writer.close()
 
 
-async def test_too_many_connections_are_closed(tmp_path: Path) -> None:
+async def test_too_many_connections_are_rejected(tmp_path: Path) -> None:
     async with served(tmp_path, limits=ApiLimits(connections_count=1)) as daemon, daemon.client() as client:
         await client.status()
-        async with daemon.client() as other:
-            with pytest.raises(Unavailable):
+        async with daemon.client(timeout_ms=500) as other:
+            with pytest.raises(Unavailable, match="connections_count"):
                 await other.status()
         await client.status()
 

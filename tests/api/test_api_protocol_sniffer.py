@@ -79,10 +79,10 @@ async def test_http_and_grpc_share_the_connection_limit(tmp_path: Path) -> None:
     ):
         async with daemon.client() as client:
             await client.status()
-            async with session.get("/healthz") as reply:
+            async with session.get("/api/v1/whoami") as reply:
                 assert reply.status == 200
-            async with daemon.client() as other:
-                with pytest.raises(Unavailable):
+            async with daemon.client(timeout_ms=500) as other:
+                with pytest.raises(Unavailable, match="connections_count"):
                     await other.status()
         async with http_session(daemon) as another, another.get("/healthz") as reply:  # a slot is free again
             assert reply.status == 200

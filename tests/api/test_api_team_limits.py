@@ -128,7 +128,7 @@ async def test_connections_without_a_token_make_room(tmp_path: Path, monkeypatch
     async with limited(tmp_path, connections_count=3) as (_, path):
         async with await Client.connect(f"unix:{path}", token="token-ana") as client:
             await client.status()
-            idle = [await open_http2(path) for _ in range(2)]
+            idle = [await open_http2(path) for _ in range(3)]  # one more than the limit leaves
             assert (await get(path, "token-ana"))[0] == 200
             await idle[0][1].read()  # the oldest unauthenticated connection was closed, not the client's older one
             assert not idle[1][1].at_eof()

@@ -37,6 +37,7 @@ from ffd.api.listen import BoundSocket
 from ffd.api.protocol_sniffer import ProtocolSniffer
 from ffd.api.rate_limits import TokenBuckets
 from ffd.api.server_context import ServerContext
+from ffd.api.team_connections import TeamConnections
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.address import with_leader_address
 from ffd.protocol.codec import to_proto
@@ -262,8 +263,7 @@ class _Connection(CoalescingProtocol):
 
 
 class GrpcServer(grpclib.server.Server):
-    """A gRPC server for one listening socket. Connections beyond `limits.connections_count` are closed immediately,
-    unless an unauthenticated connection can be closed instead.
+    """A gRPC server for one listening socket. A connection for which `teams` has no room is closed immediately.
 
     HTTP/1.1 clients on the same socket are passed to a server that the `http` factory creates. The factory is not
     called until the first such client connects, because the HTTP server is slow to import.
@@ -275,11 +275,11 @@ class GrpcServer(grpclib.server.Server):
         bound: BoundSocket,
         limits: ApiLimits,
         http: Callable[[], HttpServer],
-        anonymous: AnonymousConnections | None = None,
+        teams: TeamConnections | None = None,
     ) -> None:
         super().__init__(handlers, status_details_codec=DetailsCodec())
         self.bound = bound
-        self._anonymous = anonymous or AnonymousConnections()
+        self._teams = teams or TeamConnections(limits.connections_count)
         self._sniffers: set[ProtocolSniffer] = set()
         self._connections: set[_Connection] = set()
         self._limits = limits
@@ -291,17 +291,19 @@ class GrpcServer(grpclib.server.Server):
         return ProtocolSniffer(self._sniffers, self._is_full, self._http2, self._http1, self._admit)
 
     def _admit(self, transport: asyncio.Transport, is_full: bool) -> bool:
-        if is_full and not self._anonymous.make_room(self.bound, transport):
+        if is_full and not self._teams.make_room(self.bound, self._count(), transport):
             return False
-        self._anonymous.add(transport, self.bound)
+        self._teams.anonymous.add(transport, self.bound)
         return True
 
+    def _count(self) -> int:
+        return len(self._sniffers) + len(self._connections) + (self._http.connections_count if self._http else 0)
+
     def _is_full(self) -> bool:
-        count = len(self._sniffers) + len(self._connections) + (self._http.connections_count if self._http else 0)
-        return count > self._limits.connections_count
+        return self._count() > self._limits.connections_count
 
     def _http2(self) -> asyncio.Protocol:
-        return _Connection(super()._protocol_factory(), self._connections, self._limits, self._anonymous)
+        return _Connection(super()._protocol_factory(), self._connections, self._limits, self._teams.anonymous)
 
     async def _http1(self) -> asyncio.Protocol:
         async with self._http_lock:

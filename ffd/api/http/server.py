@@ -88,7 +88,9 @@ class HttpServer:
         """Create the asyncio protocol for a new connection."""
         assert self._runner.server is not None
         return _Connection(
-            self._runner.server, self._connections, partial(self._serving.anonymous.add, listener=self.bound)
+            self._runner.server,
+            self._connections,
+            partial(self._serving.connections.anonymous.add, listener=self.bound),
         )
 
     @property
@@ -104,7 +106,7 @@ class HttpServer:
 
     def _protocol(self) -> asyncio.Protocol:
         limit = self._serving.limits.connections_count
-        if self.connections_count >= limit and not self._serving.anonymous.make_room(self.bound):
+        if not self._serving.connections.make_room(self.bound, self.connections_count + 1):
             return _RejectedConnection(
                 limit_exceeded(
                     "connections_count", "the number of open connections has reached", limit, "close idle connections"
@@ -245,6 +247,7 @@ class _RejectedConnection(asyncio.Protocol):
         details = problem(self._error)
         body = msgspec.json.encode(details)
         head = f"HTTP/1.1 {details.status} {HTTPStatus(details.status).phrase}\r\nConnection: close\r\n"
+        head += f"Retry-After: {RETRY_AFTER_S}\r\n"
         head += f"Content-Type: {PROBLEM_TYPE}\r\nContent-Length: {len(body)}\r\n\r\n"
         assert isinstance(transport, asyncio.WriteTransport)
         transport.write(head.encode() + body)
