@@ -2,8 +2,10 @@
 
 The daemon handles all requests in one thread, so a team that keeps it busy delays everyone. While only one team sends
 requests, that team may use the whole daemon. While several do, the requests of each team are spaced out. With
-`limits.team_requests_count = 500`, a team that sends 600 requests at once gets 100 through immediately, and then one
-every 2 ms. The requests wait inside the daemon, so clients see only a slower response.
+`limits.team_requests_count = 500`, a team that sends 600 requests at once gets 10 through immediately. The others
+queue inside the daemon, so clients see only a slower response. Each leaves the queue 2 ms after the one before, which
+prevents a burst after the daemon was busy. If a team below its rate has just sent a request, the queue also pauses for
+that request to finish.
 """
 
 from __future__ import annotations
@@ -18,8 +20,11 @@ import anyio
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.limits import Limits
 
-TEAM_BURST_S = 0.2  # a team that was idle may send this many seconds' worth of requests at once
+# A team that was idle may send this many seconds' worth of requests at once. Keep it small: a slow daemon never reaches
+# the rate limit, so only the size of their bursts shows which team is flooding it.
+TEAM_BURST_S = 0.02
 TEAM_ACTIVE_S = 10.0  # how long after its last request a team counts as using the daemon
+PRIORITY_S = 0.006  # how long queued requests pause for a request of a team that is below its rate
 MAX_WAIT_S = 10.0  # a request that would wait longer for its team's turn is rejected instead
 FAILED_LOGIN_DELAY_S = 0.25  # slows down a client that ignores Retry-After
 KEYS_COUNT = 50_000  # callers or addresses tracked by one limit; the least recently charged is forgotten
@@ -47,6 +52,14 @@ class TokenBuckets:
         return wait_s
 
 
+class _TeamQueue:
+    """The requests of one team that are waiting for their turn."""
+
+    def __init__(self) -> None:
+        self.lock = anyio.Lock(fast_acquire=True)
+        self.cost = 0.0
+
+
 class RateLimits:
     """The rate limits of one server."""
 
@@ -56,6 +69,8 @@ class RateLimits:
         self._callers = TokenBuckets(limits.caller_requests_count, limits.caller_requests_count, now_s)
         self._teams = TokenBuckets(limits.team_requests_count, limits.team_requests_count * TEAM_BURST_S, now_s)
         self._failures = TokenBuckets(limits.failed_logins_count / 60, limits.failed_logins_count, now_s)
+        self._queues: dict[str, _TeamQueue] = {}
+        self._priority_until_s = -math.inf
         self._last_team = ""
         self._last_request_s = self._other_team_request_s = -math.inf
 
@@ -72,11 +87,26 @@ class RateLimits:
         self._last_request_s = now_s
         if now_s - self._other_team_request_s > TEAM_ACTIVE_S:
             return
-        wait_s = self._teams.take(team, max_wait_s, cost)
-        if wait_s > max_wait_s:
-            raise self._too_fast("your team", "team_requests_count", wait_s)
-        if wait_s:
-            await anyio.sleep(wait_s)
+        if team not in self._queues and not self._teams.take(team, cost=cost):
+            self._priority_until_s = now_s + PRIORITY_S
+            return
+        interval_s = 1 / self._limits.team_requests_count
+        queue = self._queues.setdefault(team, _TeamQueue())
+        wait_s = queue.cost * interval_s
+        if wait_s < max_wait_s:
+            queue.cost += cost
+            try:
+                with anyio.move_on_after(max_wait_s):
+                    async with queue.lock:
+                        await anyio.sleep(max(cost * interval_s, self._teams.take(team, math.inf, cost)))
+                        if (pause_s := self._priority_until_s - self._now_s()) > 0:
+                            await anyio.sleep(pause_s)
+                        return
+            finally:
+                queue.cost -= cost
+                if not queue.cost:
+                    del self._queues[team]
+        raise self._too_fast("your team", "team_requests_count", wait_s)
 
     async def failed_login(self, source: str, refusal: Refusal) -> Refusal:
         """Count a failed authentication, and return the error to raise.

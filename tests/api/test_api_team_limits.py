@@ -101,26 +101,52 @@ async def test_failed_logins_are_limited_but_valid_tokens_from_the_address_work(
 
 
 async def test_a_team_is_paced_only_while_another_is_active(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s, waits = [100.0], []
+    now_s, passed = [100.0], []
 
     async def sleep(seconds: float) -> None:
-        waits.append(seconds)
+        await anyio.lowlevel.checkpoint()
+        now_s[0] += seconds
+
+    async def request(team: str) -> None:
+        try:
+            await rates.wait_for_turn(team)
+            passed.append(round(now_s[0] - 100, 3))
+        except Unavailable as error:
+            assert "team_requests_count" in error.message and error.retry_after_ms == 10_000
+
+    async def flood() -> list[float]:
+        passed.clear()
+        await asyncio.gather(*(request("research") for _ in range(200)))
+        return passed
 
     monkeypatch.setattr(rate_limits.anyio, "sleep", sleep)
     rates = RateLimits(Limits(team_requests_count=10), lambda: now_s[0])
-    for _ in range(1_000):
-        await rates.wait_for_turn("research")
+    assert await flood() == [0] * 200
     await rates.wait_for_turn("robotics")
-    assert waits == []
-    with pytest.raises(Unavailable, match="team_requests_count"):
-        for _ in range(1_000):
-            await rates.wait_for_turn("research")
-    await rates.wait_for_turn("robotics")
-    assert waits == pytest.approx([number / 10 for number in range(1, 101)])
-    now_s[0] += rate_limits.TEAM_ACTIVE_S + 1
-    for _ in range(1_000):
+    assert await flood() == [number / 10 for number in range(101)]  # the others would wait too long
+    now_s[0] += rate_limits.TEAM_ACTIVE_S
+    assert await flood() == [20] * 200
+
+
+async def test_queued_requests_pause_for_another_team_and_never_catch_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_s, passed = [0.0], []
+    stalls_s = {2: 1.0}  # the daemon is busy for a second while the third request waits
+
+    async def sleep(seconds: float) -> None:
+        await anyio.lowlevel.checkpoint()
+        now_s[0] += seconds + stalls_s.pop(len(passed), 0)
+        if len(passed) == 4 and seconds == 0.1:
+            await rates.wait_for_turn("robotics")
+
+    async def request() -> None:
         await rates.wait_for_turn("research")
-    assert len(waits) == 100
+        passed.append(round(now_s[0], 3))
+
+    monkeypatch.setattr(rate_limits.anyio, "sleep", sleep)
+    rates = RateLimits(Limits(team_requests_count=10), lambda: now_s[0])
+    await rates.wait_for_turn("robotics")
+    await asyncio.gather(*(request() for _ in range(6)))
+    assert passed == [0, 0.1, 1.2, 1.3, 1.406, 1.506]
 
 
 async def test_connections_without_a_token_make_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
