@@ -281,6 +281,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.api.submission": {
         "NO_IMAGES": "ffd.compat.removed:NO_IMAGES",
         "NO_PLACE": "NO_BASE_DIR_WARNING",
+        "DEFAULT_PROJECT": "ffd.api.submission_compiler:DEFAULT_PROJECT",
         "Submitter.change": "compile_update",
     },
     "ffd.cli.about": {

@@ -17,7 +17,7 @@ import msgspec
 
 from ffd.api.access import Access
 from ffd.api.permissions import covers
-from ffd.api.submission import DEFAULT_PROJECT
+from ffd.api.submission_compiler import DEFAULT_PROJECT
 from ffd.core.document.tasks import is_secret_reference
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities

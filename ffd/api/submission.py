@@ -1,58 +1,42 @@
-"""Handle submissions: compile the workflow file, resolve its parameters and send a `Submit` command to the engine.
+"""Handle submissions: check the request, resolve its parameters and send a `Submit` command to the engine.
 
-Compiled workflows are kept in an LRU cache. Submitting the same file with different parameters reuses the entry,
-unless the file uses a parameter in a field that is evaluated at compile time.
-
-To keep the event loop responsive, large files are compiled in a thread and very large files in a subprocess. Each
-team compiles one file at a time, so one team's backlog cannot block other teams. The compiler itself
-is in `ffd.core.document`.
+`submission_compiler` compiles the workflow file.
 """
 
 from __future__ import annotations
 
 import math
-import re
-from collections import OrderedDict
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
 from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
-from weakref import WeakValueDictionary
 
 import anyio
 import anyio.to_thread
 import msgspec
 
 from ffd.api.access import Access, Change
-from ffd.api.capability_warnings import RESOLVED_BY_CODE, capability_warnings, shared_files_warnings
+from ffd.api.capability_warnings import RESOLVED_BY_CODE
 from ffd.api.code_snapshots import SnapshotReader, check_code_fields, code_request, missing_snapshot_error
 from ffd.api.limits import ApiLimits, check_name, limit_exceeded
-from ffd.api.local_files import LocalFiles, local_files
 from ffd.api.rate_limits import RateLimits
 from ffd.api.roles import subject_warnings
 from ffd.api.secret_checks import check_secrets
-from ffd.api.staging_checks import StagingNeeds, check_staging, staging_needs
+from ffd.api.staging_checks import check_staging
+from ffd.api.submission_compiler import CompiledFile, SubmissionCompiler, source_bytes, submitted_project
 from ffd.core.commands import Accepted, Submit
-from ffd.core.document import DocumentLimits, Fault, Given, cache_file_paths, render, resolve_params
+from ffd.core.document import cache_file_paths, render, resolve_params
 from ffd.core.document.cache import ADD_CODE_HINT
 from ffd.core.document.params import number_warnings
 from ffd.core.spec import Spec
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
-from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.errors import FfdError, Refusal
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import Auth, Capabilities
-from ffd.protocol.problem import DocumentRefusal
 from ffd.protocol.shapes import PENDING_CODE, Submission, SubmitResult
-from ffd.source import compile_source, compile_worker
 
 if TYPE_CHECKING:
     from ffd.sdk.code_archive import Archive
 
-_EXPANDS = re.compile(rb"""\buse["']?\s*:|[\s\[{,]&\w|^\xff\xfe|^\xfe\xff""")  # `use`, a YAML anchor or UTF-16
-DEFAULT_PROJECT = "default"
-STORED_BYTES = DocumentLimits().stored_bytes
-SMALL_SPEC_BYTES = 32 << 10  # a larger spec is always submitted with its encoded form, so that its size is known
 FORMATS = ("auto", "yaml", "json")
 NO_BASE_DIR_WARNING = (
     "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files; "
@@ -63,30 +47,8 @@ SAME_CODE_WARNING = (
 )
 
 
-class _Compiled(msgspec.Struct, frozen=True):
-    spec: Spec
-    spec_digest: str
-    source_digest: str
-    kept_bytes: int  # the size counted against `compile_cache_bytes`
-    warnings: tuple[Fault, ...]
-    lacking: tuple[str, ...]  # warnings about features that the runtime does not support
-    by_params: bool  # whether the spec depends on the parameter values
-    asked: tenant_policy.RequestedResources  # resources that the project needs permission to use
-    cache_files: tuple[str, ...]
-    shared_dir_warnings: tuple[str, ...]  # apply only if tasks run in the submit directory
-    local_files: LocalFiles  # applies only if tasks have neither the submit directory nor a snapshot
-    has_python: bool  # whether a task has a Python environment
-    staging: StagingNeeds
-    approvers: tuple[str, ...]
-    row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
-
-
 class Submitter:
-    """The handler for a server's workflow submissions. It compiles workflow files and caches the results.
-
-    Very large files are compiled in subprocesses, which have their own concurrency limit. An ordinary file therefore
-    never waits for a very large one.
-    """
+    """The handler for a server's workflow submissions."""
 
     def __init__(
         self,
@@ -100,13 +62,8 @@ class Submitter:
         self._limits = limits
         self._rates = rates or RateLimits(limits)
         self._capabilities = capabilities
-        self._compile_limiters = {
-            is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)
-        }
-        self._team_locks: WeakValueDictionary[tuple[bool, str], anyio.Lock] = WeakValueDictionary()
         self._snapshots = SnapshotReader(limits)
-        self._cached_bytes = 0
-        self._compiled: OrderedDict[tuple[str, ...], _Compiled] = OrderedDict()
+        self._compiler = SubmissionCompiler(limits, capabilities)
 
     async def submit(self, access: Access, submission: Submission) -> SubmitResult:
         """Submit a workflow and return once it is stored durably.
@@ -125,9 +82,9 @@ class Submitter:
         `command` is the `Submit` command that starts the workflow, or None for a dry run.
         """
         self._check(submission)
-        compiled = await self._compile(submission, access.team)
+        compiled = await self._compiler.compile(submission, access.team)
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
-        project = access.check_project(_project_of(submission, compiled.spec))
+        project = access.check_project(submitted_project(submission, compiled.spec))
         secret_warnings = await self._check_policy(access, compiled, project)
         has_code = bool(submission.code) or compiled.spec.code is not None
         if has_code and not submission.code and not submission.dry_run:
@@ -193,7 +150,7 @@ class Submitter:
         existing = {name: value for name, value in existing.items() if name not in submission.params_text}
         owner = await access.project_of(ref, project)
         merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
-        compiled = await self._compile(merged, access.team)
+        compiled = await self._compiler.compile(merged, access.team)
         await self._check_policy(access, compiled, owner)
         params = _submitted_params(compiled.spec, submission)
         warnings = number_warnings(compiled.spec, submission.params_text)
@@ -209,11 +166,11 @@ class Submitter:
         warnings += await check_staging(access.engine, self._capabilities, compiled.staging, owner, params, bool(code))
         return Change(compiled.spec, params, warnings, code, commit, digests)
 
-    async def _with_python_files(self, access: Access, compiled: _Compiled, project: str, code: str) -> _Compiled:
+    async def _with_python_files(self, access: Access, compiled: CompiledFile, project: str, code: str) -> CompiledFile:
         """Add the files of the snapshot `code`, if any, that the workflow's Python requirements refer to."""
         from ffd.api.python_files import with_python_files  # imported lazily because it loads the SDK
 
-        def complete(snapshot: Archive | None) -> _Compiled:
+        def complete(snapshot: Archive | None) -> CompiledFile:
             spec = with_python_files(compiled.spec, snapshot)
             if spec is compiled.spec:
                 return compiled
@@ -231,7 +188,7 @@ class Submitter:
         warnings, modules = prepared.warnings + answer.warnings, prepared.python_modules
         return SubmitResult(answer.workflow, answer.handle, answer.project, answer.duplicate, warnings, None, modules)
 
-    async def _check_policy(self, access: Access, compiled: _Compiled, project: str) -> tuple[str, ...]:
+    async def _check_policy(self, access: Access, compiled: CompiledFile, project: str) -> tuple[str, ...]:
         """Check that the project may use what the workflow requests, and return warnings about its secrets."""
         try:
             tenant_policy.check(
@@ -243,7 +200,7 @@ class Submitter:
 
     def _check(self, submission: Submission) -> None:
         limits = self._limits
-        if _size(submission) > limits.document_bytes:
+        if source_bytes(submission) > limits.document_bytes:
             raise limit_exceeded("document_bytes", "the workflow file is larger than", limits.document_bytes)
         if submission.format not in FORMATS:
             raise Refusal(
@@ -270,53 +227,6 @@ class Submitter:
             raise Refusal(f"parameter {min(duplicates)} is set in both params and params_text", field="params")
         if len(msgspec.json.encode([submission.params, submission.params_text])) > limits.params_bytes:
             raise limit_exceeded("params_bytes", "the parameters are larger than", limits.params_bytes)
-
-    async def _compile(self, submission: Submission, team: str) -> _Compiled:
-        digest = _source_digest(submission)
-        compiled = self._cache_get(submission, digest)
-        if compiled is not None:
-            return compiled
-        size = _size(submission)
-        # Sub-workflows and aliases can make a small file expensive, so it is compiled inline only if it has neither.
-        if size <= self._limits.compile_inline_bytes and not _EXPANDS.search(submission.source):
-            return self._cache_put(submission, _compile(submission, digest, self._capabilities))
-        is_huge = size > self._limits.compile_thread_bytes
-        async with self._compile_slot(is_huge, team):
-            compiled = self._cache_get(submission, digest)  # another request may have compiled it by now
-            if compiled is None:
-                worker_output = await _compile_in_subprocess(submission) if is_huge else None
-                compiled = await _compile_in_thread(submission, digest, self._capabilities, worker_output)
-                self._cache_put(submission, compiled)
-        return compiled
-
-    @asynccontextmanager
-    async def _compile_slot(self, is_huge: bool, team: str) -> AsyncIterator[None]:
-        lock = self._team_locks.get((is_huge, team))
-        if lock is None:
-            lock = self._team_locks[is_huge, team] = anyio.Lock()
-        async with lock, self._compile_limiters[is_huge]:
-            yield
-
-    def _cache_get(self, submission: Submission, digest: str) -> _Compiled | None:
-        for by_params in (False, True):
-            key = _cache_key(submission, digest, by_params)
-            if key in self._compiled:
-                self._compiled.move_to_end(key)
-                return self._compiled[key]
-        return None
-
-    def _cache_put(self, submission: Submission, compiled: _Compiled) -> _Compiled:
-        """Cache a compiled workflow, evicting the least recently used entries as needed.
-
-        A workflow larger than the whole cache is not stored.
-        """
-        key = _cache_key(submission, compiled.source_digest, compiled.by_params)
-        if key not in self._compiled and compiled.kept_bytes <= self._limits.compile_cache_bytes:
-            self._compiled[key] = compiled
-            self._cached_bytes += compiled.kept_bytes
-            while self._cached_bytes > self._limits.compile_cache_bytes:
-                self._cached_bytes -= self._compiled.popitem(last=False)[1].kept_bytes
-        return compiled
 
     async def submit_all(
         self, access: Access, submissions: list[Submission | FfdError]
@@ -361,139 +271,6 @@ class Submitter:
             results[index] = await self.ask(access, command, prepared)
         except FfdError as error:
             results[index] = error
-
-
-def _project_of(submission: Submission, spec: Spec) -> str:
-    return submission.project or spec.project or submission.default_project or DEFAULT_PROJECT
-
-
-def _cache_key(submission: Submission, source_digest: str, by_params: bool) -> tuple[str, ...]:
-    """Return a submission's key in the cache of compiled workflows.
-
-    The key includes the file name because it can determine the workflow's name, and the project because the runtime
-    may adjust resource requests for it. If `by_params` is true, the key also includes the parameter values. Use that
-    for a file whose compiled form depends on its parameters.
-    """
-    key = (source_digest, submission.format, submission.filename, submission.project, submission.default_project)
-    if not by_params:
-        return key
-    params = msgspec.json.encode([submission.params, submission.params_text], order="sorted")
-    return (*key, sha256(params).hexdigest())
-
-
-def _size(submission: Submission) -> int:
-    return len(submission.source) + sum(map(len, submission.documents.values()))
-
-
-def _source_digest(submission: Submission) -> str:
-    """Hash the workflow file together with its sub-workflow files."""
-    digest = sha256(submission.source)
-    for path, text in sorted(submission.documents.items()):
-        digest.update(sha256(path.encode()).digest() + sha256(text).digest())
-    return digest.hexdigest()
-
-
-def _compile_params(submission: Submission) -> Given:
-    """Bundle the submission's typed and string-valued parameters into the form that the workflow compiler accepts."""
-    return Given(submission.params, submission.params_text)
-
-
-async def _compile_in_subprocess(submission: Submission) -> bytes:
-    """Compile the workflow file in a subprocess, and return the encoded result."""
-    request = compile_worker.encode_request(
-        submission.source, submission.filename, submission.format, _compile_params(submission), submission.documents
-    )
-    process = await anyio.run_process(compile_worker.COMMAND, input=request, check=False, stderr=None)
-    if process.returncode:
-        raise Unavailable(
-            f"the process compiling the workflow file exited with code {process.returncode}",
-            hint="try again; if the error persists, the daemon's host may have too little memory for a file this large",
-        )
-    return process.stdout
-
-
-async def _compile_in_thread(
-    submission: Submission, source_digest: str, capabilities: Capabilities, worker_output: bytes | None
-) -> _Compiled:
-    """Compile the workflow file in a thread, which stops early if the request is cancelled or times out."""
-    has_ended = False
-
-    def checkpoint() -> None:
-        if has_ended:
-            raise Unavailable("the request ended before its workflow file was compiled")
-
-    work = partial(_compile, submission, source_digest, capabilities, worker_output, True, checkpoint)
-    try:
-        return await anyio.to_thread.run_sync(work, abandon_on_cancel=True)
-    finally:
-        has_ended = True
-
-
-def _compile(
-    submission: Submission,
-    source_digest: str,
-    capabilities: Capabilities,
-    worker_output: bytes | None = None,
-    keeps_row: bool = False,
-    checkpoint: Callable[[], None] | None = None,
-) -> _Compiled:
-    """Compile a submission and build its entry for the cache of compiled workflows.
-
-    Args:
-        worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
-        keeps_row: Whether the entry also keeps the workflow definition in encoded form. The daemon can then store the
-            definition without encoding it again.
-        checkpoint: Called often during the work, which it can abandon by raising an exception.
-    """
-    if worker_output is None:
-        compiled = compile_source(
-            submission.source,
-            submission.filename,
-            submission.format,
-            given=_compile_params(submission),
-            documents=submission.documents,
-            checkpoint=checkpoint,
-        )
-        spec, faults, warnings, by_params = compiled.spec, compiled.faults, compiled.warnings, compiled.by_params
-        row = msgspec.msgpack.encode(spec)
-    else:
-        result = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
-        spec, faults, warnings, by_params, row = (
-            result.spec(),
-            result.faults,
-            result.warnings,
-            result.by_params,
-            result.row,
-        )
-    if spec is None:
-        raise DocumentRefusal(faults, submission.filename)
-    templated = tenant_policy.with_templates(spec, capabilities)
-    templated = tenant_policy.with_adjusted_resources(templated, _project_of(submission, spec), capabilities)
-    if templated is not spec:
-        spec, row = templated, msgspec.msgpack.encode(templated)
-    if len(row) > STORED_BYTES:
-        message = (
-            f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
-        )
-        raise DocumentRefusal((Fault(message, hint="split the workflow", code="limit"),), submission.filename)
-    kept_bytes = max(_size(submission), len(row))  # sub-workflows can make the spec far larger than its source
-    return _Compiled(
-        spec,
-        sha256(row).hexdigest(),
-        source_digest,
-        kept_bytes,
-        warnings,
-        capability_warnings(spec, capabilities),
-        by_params,
-        tenant_policy.requested_resources(spec),
-        cache_file_paths(spec),
-        shared_files_warnings(spec),
-        local_files(spec, capabilities.runs_images),
-        any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
-        staging_needs(spec, capabilities),
-        tuple(dict.fromkeys(name for task in (*spec.tasks, *spec.finally_tasks) for name in task.approve)),
-        row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
-    )
 
 
 def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:

@@ -29,7 +29,7 @@ def _json_bytes(value: Any) -> int:
         return 0  # The core rejects such a value, so it is not stored.
 
 
-# A submission without a `draft` has a small definition (see `api.submission.SMALL_SPEC_BYTES`).
+# A submission without a `draft` has a small definition (see `api.submission_compiler.SMALL_SPEC_BYTES`).
 _PAYLOAD_BYTES: dict[type, Callable[[Any], int]] = {
     Submit: lambda command: _json_bytes(command.params) + (len(command.draft.row) if command.draft else 0),
     Retry: lambda command: BATCH_BYTES if command.mended else 0,  # too slow to measure, so it ends the batch

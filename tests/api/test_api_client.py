@@ -18,7 +18,7 @@ import pytest
 import structlog
 from scripted import HELLO, ScriptedEngine, served
 
-from ffd.api import submission
+from ffd.api import submission_compiler
 from ffd.api.limits import ApiLimits
 from ffd.api.listen import Tls
 from ffd.client import connection
@@ -126,13 +126,13 @@ async def test_one_connection_supports_over_100_streams(tmp_path: Path) -> None:
 
 async def test_repeated_workflow_file_is_compiled_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[int] = []
-    real = submission.compile_source
+    real = submission_compiler.compile_source
 
     def count(data: bytes, filename: str, format: str, **options: Any) -> object:
         compiled.append(len(data))
         return real(data, filename, format, **options)
 
-    monkeypatch.setattr(submission, "compile_source", count)
+    monkeypatch.setattr(submission_compiler, "compile_source", count)
     # The large and huge files are compiled in a thread.
     small, large, huge = (HELLO + b"#" * size for size in (0, 20_000, 90_000))
     limits = ApiLimits(compile_cache_bytes=50_000, compile_threads_count=1)
@@ -153,9 +153,9 @@ async def test_repeated_workflow_file_is_compiled_once(tmp_path: Path, monkeypat
 
 async def test_compile_cache_size_accounts_for_expanded_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[int] = []
-    real = submission.compile_source
+    real = submission_compiler.compile_source
     monkeypatch.setattr(
-        submission, "compile_source", lambda *args, **kwargs: compiled.append(1) or real(*args, **kwargs)
+        submission_compiler, "compile_source", lambda *args, **kwargs: compiled.append(1) or real(*args, **kwargs)
     )
     source = b"tasks: {a: {use: {tasks: {b: {run: echo}}}, foreach: 'range(%d)'}}"
     async with served(tmp_path, limits=ApiLimits(compile_cache_bytes=10_000)) as daemon, daemon.client() as client:

@@ -9,7 +9,7 @@ import anyio
 import anyio.to_thread
 import pytest
 
-from ffd.api import submission
+from ffd.api import submission_compiler
 from ffd.api.limits import ApiLimits
 from ffd.core.document.tasks import TaskReader
 from ffd.plugins.ports import Capabilities
@@ -20,12 +20,12 @@ SWEEP = Submission(source=b"tasks: {a: {foreach: range(50), use: {tasks: {b: {ru
 
 
 def compile_submission(request: Submission) -> Any:
-    return submission.Submitter(ApiLimits(), Capabilities())._compile(request, ())
+    return submission_compiler.SubmissionCompiler(ApiLimits(), Capabilities()).compile(request, "")
 
 
 def test_compiling_stops_when_the_request_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     started, cancelled, stopped = threading.Event(), threading.Event(), threading.Event()
-    read, compile_source, names = TaskReader.read, submission.compile_source, []
+    read, compile_source, names = TaskReader.read, submission_compiler.compile_source, []
 
     def read_after_cancellation(self: TaskReader, name: str, *args: Any) -> Any:
         names.append(name)
@@ -49,13 +49,13 @@ def test_compiling_stops_when_the_request_ends(monkeypatch: pytest.MonkeyPatch) 
         await anyio.to_thread.run_sync(stopped.wait, 60)
 
     monkeypatch.setattr(TaskReader, "read", read_after_cancellation)
-    monkeypatch.setattr(submission, "compile_source", compile_and_signal)
+    monkeypatch.setattr(submission_compiler, "compile_source", compile_and_signal)
     anyio.run(cancel_request)
     assert names[-1] == "b"
 
 
 def test_definition_too_large_for_the_store_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(submission, "STORED_BYTES", 1_000)
+    monkeypatch.setattr(submission_compiler, "STORED_BYTES", 1_000)
     with pytest.raises(DocumentRefusal) as caught:
         anyio.run(compile_submission, SWEEP)
     assert caught.value.faults[0].message.endswith("the maximum is 1000 (limit stored_bytes)")
