@@ -16,7 +16,7 @@ connection, and calls it from one task:
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -25,6 +25,8 @@ from ffd.errors import Unavailable
 from ffd.plugins.export_settings import SinkSettings
 
 __all__ = ["Message", "PublicEvent", "RetryLater", "Sink", "SinkContext", "SinkSettings", "SinkTraits", "SinkType"]
+
+Receipts = TypeVar("Receipts", bound=msgspec.Struct)
 
 
 class Message(msgspec.Struct, frozen=True, gc=False):
@@ -49,10 +51,22 @@ class SinkContext(NamedTuple):
         source: A random, permanent ID of this sink in this installation, in hexadecimal.
         history: Yields the stored events of a workflow, given by its ID, in batches. Each batch restarts the time limit
             of the current call.
+        stored: The storage behind `receipts`.
     """
 
     source: str
     history: Callable[[int], AsyncIterator[Sequence[PublicEvent]]]
+    stored: dict[str, Any] | None = None
+
+    def receipts(self, name: str, struct: type[Receipts]) -> Receipts:
+        """Return a small struct in which a sink can note what its server acknowledged, to detect a loss later.
+
+        Change it in place. The daemon saves it as JSON together with the cursor. It has its default values for a new
+        sink and after a replay. `name` is the kind of the sink.
+        """
+        stored = {} if self.stored is None else self.stored
+        receipts = stored[name] = msgspec.json.decode(msgspec.json.encode(stored.get(name, {})), type=struct)
+        return receipts
 
 
 class SinkTraits(NamedTuple):
@@ -89,8 +103,9 @@ class Sink(Protocol):
     async def last_key(self) -> str | None:
         """Return the key of the last message that the server holds, "" if it never had one, or None if unknown.
 
-        The daemon continues after that message, which repairs the loss of acknowledged messages. Messages that were
-        consumed or have expired are not lost, so they must not make the result go back.
+        The daemon continues after that message, which repairs the loss of acknowledged messages. If the server has lost
+        some from the middle, return a key from before the first of them. Messages that were consumed or have expired
+        are not lost, so they must not make the result go back.
         """
         ...
 

@@ -151,6 +151,24 @@ async def test_entries_that_an_idle_broker_loses_are_sent_again():
         assert broker.events() == await logged(daemon)
 
 
+class Receipts(msgspec.Struct):
+    count: int = 0
+
+
+@run
+async def test_receipts_survive_a_restart_but_not_a_replay():
+    world, broker = World(), Broker()
+    async with daemon_of(world, bus=broker) as daemon:
+        await finish(daemon)
+        await anyio.sleep(1)
+        broker.context.receipts("bus", Receipts).count = 3
+    async with daemon_of(world, bus=broker) as daemon:
+        await anyio.sleep(1)
+        assert (broker.connect_count, broker.context.receipts("bus", Receipts).count) == (2, 3)
+        await replay(daemon)
+        assert broker.context.receipts("bus", Receipts).count == 0
+
+
 @run
 async def test_a_restored_store_does_not_skip_events_whose_ids_the_broker_has_seen():
     world, broker = World(), Broker()

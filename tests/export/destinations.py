@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import shutil
 import ssl
 import uuid
 from contextlib import ExitStack, asynccontextmanager, contextmanager
@@ -14,7 +16,7 @@ from servers.lifecycle import free_ports
 
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.plugins.sinks.clickhouse import ClickHouseSink
-from ffd.plugins.sinks.kafka import KafkaSink
+from ffd.plugins.sinks.kafka import KafkaSink, _key_hash
 from ffd.plugins.sinks.nats import NatsSink
 from ffd.plugins.sinks.otlp import OtlpSink
 from ffd.plugins.sinks.redis import RedisSink
@@ -26,7 +28,8 @@ PASSWORD = "pa55/w@rd"
 class Backend:
     """A running server. With `is_secure`, it uses TLS and a password if it can.
 
-    `reset` creates an empty topic and the `settings` for it. `events` reads the topic.
+    `reset` creates an empty topic and the `settings` for it. `events` reads the topic. `losing` simulates
+    a crash that loses unsynced writes.
     """
 
     def __init__(self, stack, directory, is_secure):
@@ -65,6 +68,14 @@ class RedisBackend(Backend):
         tls = {"ssl": True, "ssl_ca_certs": pem, "ssl_certfile": pem} if pem else {}
         return Redis(host="127.0.0.1", port=self.port, password=self.password or None, **tls)
 
+    @asynccontextmanager
+    async def losing(self):
+        async with self.client() as client:
+            await client.save()
+        yield
+        self.server.kill()
+        self.server.start()
+
     async def events(self):
         async with self.client() as client:
             return [json.loads(fields[b"event"]) for _, fields in await client.xrange(self.topic)]
@@ -91,6 +102,16 @@ class NatsBackend(Backend):
         async with self.jetstream() as jetstream:
             subjects = [self.topic, f"{self.topic}.other"]
             await jetstream.add_stream(name=self.topic, subjects=subjects, max_msg_size=max_bytes)
+
+    @asynccontextmanager
+    async def losing(self):
+        (stream,) = self.server.directory.glob(f"**/streams/{self.topic}")
+        earlier = shutil.copytree(stream, self.server.directory / "earlier")
+        yield
+        self.server.kill()
+        shutil.rmtree(stream)
+        earlier.rename(stream)
+        self.server.start()
 
     async def events(self):
         async with self.jetstream() as jetstream:
@@ -125,6 +146,16 @@ class KafkaBackend(Backend):
         finally:
             await admin.close()
 
+    @asynccontextmanager
+    async def losing(self):
+        """Truncate the partition of workflow 1. The other partitions keep later events."""
+        (segment,) = self.server.directory.glob(f"data/{self.topic}-{_key_hash(1) % self.partition_count}/*.log")
+        size_bytes = segment.stat().st_size
+        yield
+        self.server.kill()
+        os.truncate(segment, size_bytes)
+        self.server.start()
+
     async def events(self):
         from aiokafka import AIOKafkaConsumer, TopicPartition
         from aiokafka.partitioner import DefaultPartitioner
@@ -153,6 +184,16 @@ class ClickHouseBackend(Backend):
         await sink.connect()
         await sink.close()
         self.server.query(f"SYSTEM STOP MERGES {self.topic}")  # keep repeats visible
+
+    @asynccontextmanager
+    async def losing(self):
+        """Drop the first new part, and keep the later ones."""
+        parts = f"SELECT name FROM system.parts WHERE table = '{self.topic}' AND active ORDER BY min_block_number"
+        count = len(self.server.query(parts).split())
+        yield
+        self.server.query(f"ALTER TABLE {self.topic} DROP PART '{self.server.query(parts).split()[count].decode()}'")
+        self.server.kill()
+        self.server.start()
 
     async def events(self):
         columns = "concat(toString(commit), '.', toString(`index`)) AS id, toUnixTimestamp64Milli(at) AS at_ms, *"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
 import subprocess
 from collections import defaultdict
@@ -41,6 +42,48 @@ def test_conformance(backends, kind, check):
             await check(backend)
 
     anyio.run(run, backends(kind))
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("kind", ["redis", "nats", "kafka", "clickhouse"])
+def test_lost_messages_are_detected(backends, kind):
+    if kind == "clickhouse" and os.environ.get("FFD_TEST_CLICKHOUSE_URL"):
+        pytest.skip("cannot restart a server that was given by URL")
+    test_conformance(backends, kind, suite.lost_messages_are_detected)
+
+
+@pytest.mark.server
+def test_kafka_tells_loss_from_expiry_and_ignores_the_records_of_other_writers(backends):
+    from aiokafka import TopicPartition
+    from aiokafka.admin import AIOKafkaAdminClient, RecordsToDelete
+
+    backend, stored = backends("kafka"), {}
+    own = suite.MESSAGES[::3]  # one workflow, and therefore one partition
+
+    async def last_key():
+        async with suite._connected(backend, stored=stored) as sink:
+            return await sink.last_key()
+
+    async def run():
+        await backend.reset()
+        await suite._send(backend, own[:4], stored=stored)
+        await backend.reset()  # a topic that has lost two records, whose offsets were then used again
+        await suite._send(backend, own[:2])
+        await suite._send(backend, [suite._message(0, suite.OTHER_SOURCE), own[4], own[5]])
+        assert await last_key() == own[1].key
+        await suite._send(backend, own[2:], stored=stored)
+        ((number, receipt),) = stored["kafka"].partitions.items()
+        admin = AIOKafkaAdminClient(**backend.client_options())
+        try:
+            await admin.start()
+            await admin.delete_records({TopicPartition(backend.topic, number): RecordsToDelete(receipt.offset + 1)})
+        finally:
+            await admin.close()
+        assert await last_key() == own[-1].key
+        await backend.reset()
+        assert await last_key() == ""
+
+    anyio.run(run)
 
 
 async def send(backend, messages, **changes):

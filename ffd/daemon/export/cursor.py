@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from typing import NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -11,21 +10,6 @@ from ffd.core.pages import PublicEvent
 from ffd.daemon.publisher import Position
 
 RECORD_PREFIX = "export/"  # followed by the sink's name
-_KEY = re.compile(r"([0-9a-f]+)-(\d{1,18})-(\d{1,18})-(\d{1,18})-(\d{1,18})")
-
-
-class Key(NamedTuple):
-    """A parsed deduplication key. The time tells events apart that reuse a position after a restore from a backup."""
-
-    source: str
-    generation: int
-    position: Position
-    at_ms: int
-
-
-def parse_key(text: str) -> Key | None:
-    match = _KEY.fullmatch(text)
-    return match and Key(match[1], int(match[2]), (int(match[3]), int(match[4])), int(match[5]))
 
 
 class Cursor(msgspec.Struct, kw_only=True):
@@ -43,6 +27,7 @@ class Cursor(msgspec.Struct, kw_only=True):
         gap_count: Workflows that retention deleted before the sink had all their events.
         last_gap: A description of the latest of these deletions.
         gaps_until_ms: The workflows that had expired at this time are included in `gap_count`.
+        receipts: The sink's own record of what its server acknowledged. See `SinkContext`.
     """
 
     source: str
@@ -56,10 +41,11 @@ class Cursor(msgspec.Struct, kw_only=True):
     gap_count: int = 0
     last_gap: str = ""
     gaps_until_ms: int = 0
+    receipts: dict[str, Any] = {}
 
     def key_of(self, event: PublicEvent) -> str:
         return f"{self.source}-{self.generation}-{event.id.replace('.', '-')}-{event.at_ms}"
 
     def replayed_after(self, position: Position) -> Cursor:
-        changes = {"origin": position, "position": position, "last_key": "", "gaps_until_ms": 0}
+        changes = {"origin": position, "position": position, "last_key": "", "gaps_until_ms": 0, "receipts": {}}
         return msgspec.structs.replace(self, generation=self.generation + 1, **changes)

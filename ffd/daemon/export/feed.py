@@ -19,11 +19,12 @@ from ffd.core.pages import PublicEvent
 from ffd.daemon.clock import Backoff
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.error_boundary import capture_error
-from ffd.daemon.export.cursor import Cursor, parse_key
+from ffd.daemon.export.cursor import Cursor
 from ffd.daemon.export.event_reader import ALL_EVENTS, EventFilter, EventReader
 from ffd.daemon.export.messages import MAX_EVENT_BYTES, batches, message_of, shortened
 from ffd.daemon.publisher import position_of
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.plugins.event_keys import parse_key
 from ffd.plugins.event_sink import Message, RetryLater, Sink, SinkContext, SinkSettings
 from ffd.plugins.server_url import without_secrets
 
@@ -106,7 +107,8 @@ class Feed:
         if not self._has_backlog:
             await self._deliver(None)  # find the lag before connecting, which may fail
         self.resolved = await self._resolve_url()
-        sink = self._deps.sink_types[self.settings.kind](self.resolved, SinkContext(self.cursor.source, self._history))
+        context = SinkContext(self.cursor.source, self._history, self.cursor.receipts)
+        sink = self._deps.sink_types[self.settings.kind](self.resolved, context)
         try:
             with self._time_limit():
                 await sink.connect()

@@ -1,13 +1,14 @@
 """The conformance suite for `event_sink.Sink`.
 
 Call each function in `CHECKS` with a `Destination` that holds no messages. All test events have the type
-`workflow.ended`, and each has its own time, which identifies it.
+`workflow.ended`, and each has its own time, which identifies it. If the sink detects lost messages, also call
+`lost_messages_are_detected`.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, Protocol
 
 import msgspec
@@ -15,7 +16,7 @@ import msgspec
 from ffd.errors import Refusal
 from ffd.plugins.event_sink import Message, PublicEvent, Sink, SinkContext, SinkSettings, SinkType
 
-__all__ = ["CHECKS", "Check", "Destination"]
+__all__ = ["CHECKS", "Check", "Destination", "LossyDestination", "lost_messages_are_detected"]
 
 AT_MS = 1_700_000_000_000
 WORKFLOWS_COUNT, EVENTS_COUNT = 3, 24
@@ -30,6 +31,14 @@ class Destination(Protocol):
 
     async def received(self) -> list[tuple[int, int]]:
         """Return the `workflow_id` and `at_ms` of each stored event, with repeats, in a consumer's order."""
+        ...
+
+
+class LossyDestination(Destination, Protocol):
+    """A destination whose server can be made to lose acknowledged messages."""
+
+    def losing(self) -> AbstractAsyncContextManager[None]:
+        """Return a context at whose end the server has lost some or all of the messages that were sent in it."""
         ...
 
 
@@ -59,8 +68,10 @@ async def _history(workflow: int) -> AsyncIterator[Sequence[PublicEvent]]:
 
 
 @asynccontextmanager
-async def _connected(destination: Destination, source: str = SOURCE) -> AsyncIterator[Sink]:
-    sink = destination.sink_type(destination.settings, SinkContext(source, _history))
+async def _connected(
+    destination: Destination, source: str = SOURCE, stored: dict[str, Any] | None = None
+) -> AsyncIterator[Sink]:
+    sink = destination.sink_type(destination.settings, SinkContext(source, _history, stored))
     try:
         await sink.connect()
         await sink.last_key()
@@ -69,9 +80,11 @@ async def _connected(destination: Destination, source: str = SOURCE) -> AsyncIte
         await sink.close()
 
 
-async def _send(destination: Destination, messages: Sequence[Message], source: str = SOURCE) -> None:
+async def _send(
+    destination: Destination, messages: Sequence[Message], source: str = SOURCE, stored: dict[str, Any] | None = None
+) -> None:
     count = destination.sink_type.traits(destination.settings).batch_count
-    async with _connected(destination, source) as sink:
+    async with _connected(destination, source, stored) as sink:
         for start in range(0, len(messages), count):
             await sink.send(messages[start : start + count])
 
@@ -108,12 +121,13 @@ async def another_installation_can_use_the_same_event_ids(destination: Destinati
 
 
 async def the_last_key_is_true_or_unknown(destination: Destination) -> None:
-    async with _connected(destination) as sink:
+    stored: dict[str, Any] = {}
+    async with _connected(destination, stored=stored) as sink:
         assert await sink.last_key() in (None, "")
         await sink.send(MESSAGES[:1])
         assert await sink.last_key() in (None, MESSAGES[0].key)
-    await _send(destination, MESSAGES[1:])
-    async with _connected(destination) as sink:
+    await _send(destination, MESSAGES[1:], stored=stored)
+    async with _connected(destination, stored=stored) as sink:
         assert await sink.last_key() in (None, MESSAGES[-1].key)
 
 
@@ -134,6 +148,29 @@ async def a_sink_that_never_connected_can_be_closed(destination: Destination) ->
     await destination.sink_type(destination.settings, SinkContext(SOURCE, _history)).close()
     await _send(destination, MESSAGES[:1])
     await _expect(destination, MESSAGES[:1])
+
+
+async def lost_messages_are_detected(destination: LossyDestination) -> None:
+    """Lose messages behind the back of a connected sink, and continue as a restarted daemon would."""
+    stored: dict[str, Any] = {}
+    keys = ["", *(message.key for message in MESSAGES)]
+    async with _connected(destination, stored=stored) as sink:
+        await sink.send(MESSAGES[:8])
+        async with destination.losing():
+            await sink.send(MESSAGES[8:12])
+            await sink.send(MESSAGES[12:16])
+        held = await destination.received()
+        assert 8 <= len(held) < 16
+        with suppress(Exception):
+            await sink.send(MESSAGES[16:20])
+        assert sorted(await destination.received()) == sorted(held), "messages were stored after a gap"
+    stored = msgspec.json.decode(msgspec.json.encode(stored))
+    async with _connected(destination, stored=stored) as sink:
+        last_key = await sink.last_key()
+        assert last_key is not None and last_key == await sink.last_key()
+        await sink.send(MESSAGES[keys.index(last_key) :])
+        assert await sink.last_key() == keys[-1]
+    await _expect(destination, MESSAGES)
 
 
 CHECKS: tuple[Check, ...] = (
