@@ -20,7 +20,7 @@ group:
 from __future__ import annotations
 
 import tomllib
-from typing import Annotated, Any, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -299,6 +299,9 @@ def _convert_value(name: str, hint: Any, value: Any) -> Any:
             value = duration_ms(value)
         elif name.endswith("_bytes"):
             value = size_bytes(value)
+    if get_origin(kind) is Literal and value not in get_args(kind):
+        choices = ", ".join(map(_format_value, get_args(kind)))
+        raise InvalidScalar(f"expected one of {choices}, got {_format_value(value)}")
     converted = msgspec.convert(value, hint)
     minimum = 0 if name in MAY_BE_ZERO or name.partition(".")[0] not in OWN_TABLES else 1
     if kind is int and converted < minimum:
