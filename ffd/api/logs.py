@@ -2,7 +2,8 @@
 
 Each stream has a follower, which watches the workflow's event log to learn when attempts start and end. The follower
 sends their existing output from the `LogStore` and then waits for more. Each replica's bytes arrive in order, and so do
-the attempts of each task instance (item). Different items are interleaved.
+the attempts of each task instance (item). Logs that are being followed are interleaved. The others are sent one after
+another, in the order in which their attempts started, and then by rank.
 
 A slow client applies backpressure to its follower, but never to the task that writes the log.
 """
@@ -106,7 +107,16 @@ async def read(engine: Engine, query: LogQuery, rank: int, limit_bytes: int, lim
     wanted = next((attempt for attempt in attempts if attempt.attempt == number), None)
     if wanted is not None:
         chunk = await engine.logs.read(wanted, rank, query.offset, limit_bytes or limits.log_read_bytes)
-        return LogChunk(number, rank, chunk.offset, chunk.data, chunk.next_offset, chunk.dropped_bytes, chunk.eof)
+        return LogChunk(
+            number,
+            rank,
+            chunk.offset,
+            chunk.data,
+            chunk.next_offset,
+            chunk.dropped_bytes,
+            chunk.eof,
+            chunk.dropped_reason,
+        )
     if number == 0:
         return LogChunk(0, rank, 0, b"", 0, eof=True)
     raise Refusal(f"{query.task}[{query.item}] has no attempt {number}", code="not_found", field="attempt")
@@ -215,6 +225,7 @@ class _Follower:
         self._latest: dict[tuple[str, int], _AttemptProgress] = {}
         self._backlog: deque[tuple[_AttemptProgress, int]] = deque()
         self._readers_count = 0
+        self._last_in_order: anyio.Event | None = None  # set when the latest log that is sent in order is complete
         self._attempt_ended = False  # only used if the query selects a single attempt
 
     async def run(self) -> None:
@@ -318,9 +329,17 @@ class _Follower:
     async def _reader(self) -> None:
         while self._backlog:
             reading, rank = self._backlog.popleft()
+            turn, sent = None, anyio.Event()
+            if reading.exited or not self._query.follow:
+                turn, self._last_in_order = self._last_in_order, sent
             if reading.previous is not None:
                 await reading.previous.delivered.wait()
-            await self._send_replica_log(reading, rank)
+            async with closing(self._read_replica_log(reading, rank)) as output:
+                async for lines in output:  # the first chunk is read ahead, which hides the latency of a cold store
+                    await _wait_for(turn)
+                    await self._send.send(lines)
+            await _wait_for(turn)
+            sent.set()
             reading.ranks_left -= 1
             if reading.ranks_left == 0:
                 if reading.exited:
@@ -334,8 +353,8 @@ class _Follower:
         reading.previous = None
         reading.delivered.set()
 
-    async def _send_replica_log(self, reading: _AttemptProgress, rank: int) -> None:
-        """Send one replica's log to the client until the attempt ends.
+    async def _read_replica_log(self, reading: _AttemptProgress, rank: int) -> AsyncIterator[LogLines]:
+        """Yield one replica's log until the attempt ends.
 
         Output is normally sent in complete lines. A partial line is sent only if it fills a whole chunk, the program
         stops writing for `limits.log_partial_ms`, or the attempt ends.
@@ -349,19 +368,22 @@ class _Follower:
         while True:
             ended = reading.ended  # check before reading, so that an empty read is known to be final
             chunk = await logs.read(attempt, rank, offset, chunk_bytes)
+            if chunk.dropped_reason and not chunk.data and not ended:  # a new leader may still collect these bytes
+                gap_start = chunk.offset - chunk.dropped_bytes
+                chunk = Chunk(gap_start, b"", gap_start, eof=True)
             if end is not None and (last := _up_to_line_end(chunk, end)) is not None:
                 if lines := _complete_lines(attempt, rank, last, include_partial=True):
-                    await self._send.send(lines)
+                    yield lines
                 return
             lines = _complete_lines(attempt, rank, chunk, include_partial=ended or paused)
             if lines is not None:
-                await self._send.send(lines)
+                yield lines
                 offset, paused = lines.next_offset, False
             elif not chunk.eof:
                 offset = chunk.next_offset
             elif ended:
                 if reading.has_run and offset <= 0 and (notice := await self._elsewhere_notice(attempt, rank)):
-                    await self._send.send(LogLines(attempt.task, attempt.item, attempt.attempt, rank, 0, notice, 0, 0))
+                    yield LogLines(attempt.task, attempt.item, attempt.attempt, rank, 0, notice, 0, 0)
                 return
             else:
                 offset = offset if chunk.data else chunk.next_offset
@@ -389,7 +411,7 @@ class _Follower:
         since = await logs.offset_at(attempt, rank, self._query.since_at_ms)
         start = max(0, since - back_bytes)
         chunk = await logs.read(attempt, rank, start, since + 1 - start)
-        if chunk.next_offset != since + 1:
+        if chunk.next_offset != since + 1 or not chunk.data:
             return since  # there is no newer output, or the preceding bytes were truncated
         line_start = chunk.data.rfind(b"\n", 0, -1) + 1
         return chunk.offset + line_start if line_start or not start else since
@@ -407,12 +429,19 @@ class _Follower:
         return grew
 
 
+async def _wait_for(turn: anyio.Event | None) -> None:
+    if turn is not None and not turn.is_set():
+        await turn.wait()
+
+
 def _up_to_line_end(chunk: Chunk, end: int) -> Chunk | None:
     """Cut a chunk after the line that holds the last byte before `end`. Return None if that line ends later."""
     size = 0 if chunk.offset >= end else chunk.data.find(b"\n", end - 1 - chunk.offset) + 1
     if not size and chunk.offset < end:
         return None
-    return Chunk(chunk.offset, chunk.data[:size], chunk.offset + size, chunk.dropped_bytes, eof=True)
+    if chunk.offset - chunk.dropped_bytes >= end:
+        return Chunk(chunk.offset, b"", chunk.offset, eof=True)
+    return Chunk(chunk.offset, chunk.data[:size], chunk.offset + size, chunk.dropped_bytes, True, chunk.dropped_reason)
 
 
 def _complete_lines(attempt: AttemptId, rank: int, chunk: Chunk, *, include_partial: bool) -> LogLines | None:
@@ -427,10 +456,18 @@ def _complete_lines(attempt: AttemptId, rank: int, chunk: Chunk, *, include_part
     whole_bytes = data.rfind(b"\n") + 1 or data.rfind(b"\r") + 1  # progress bars use \r until they finish
     if not (include_partial and chunk.eof) and (whole_bytes or chunk.eof):
         data, next_offset = data[:whole_bytes], chunk.offset + whole_bytes
-    if not data:
+    if not data and not chunk.dropped_reason:
         return None
     return LogLines(
-        attempt.task, attempt.item, attempt.attempt, rank, chunk.offset, data, chunk.dropped_bytes, next_offset
+        attempt.task,
+        attempt.item,
+        attempt.attempt,
+        rank,
+        chunk.offset,
+        data,
+        chunk.dropped_bytes,
+        next_offset,
+        chunk.dropped_reason,
     )
 
 

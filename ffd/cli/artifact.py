@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -11,18 +13,20 @@ import click
 from ffd.cli import output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
-from ffd.errors import Refusal
+from ffd.errors import FfdError, Refusal
 from ffd.sdk.artifact_download import Artifact, artifacts_among, download_artifact, find_artifact
+from ffd.sdk.blobs import in_parallel, parse_uri
 from ffd.view import terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
 
+STORED_TEXT = {False: "yes", True: "missing", None: "unknown"}  # by the value of `missing`
 COLUMNS = (
     Column("TASK", lambda row: row["task"] + ("" if row["item"] is None else f"[{row['item']}]")),
     Column("NAME", lambda row: row["name"]),
     Column("SIZE", lambda row: terminal.size(row["size"]) if type(row["size"]) is int else "", right=True),
-    Column("STORED", lambda row: "yes" if row["stored"] else "no"),
+    Column("STORED", lambda row: STORED_TEXT[row["missing"]] if row["stored"] else "no"),
     Column("URI", lambda row: row["uri"]),
     Column("SHA256", lambda row: str(row["sha256"] or ""), wide=True),
 )
@@ -40,7 +44,7 @@ def artifact() -> None:
 def list_artifacts(session: Session, target: refs.Target, form: str) -> None:
     """List the artifacts of a workflow, a task or one item of a fan-out."""
 
-    async def work(client: Client) -> list[dict[str, Any]]:
+    async def find(client: Client) -> list[dict[str, Any]]:
         selected = await refs.find_selected_item(client, target)
         if selected is not None:
             return _rows(selected.workflow, selected.task, selected.item, selected.outputs)
@@ -58,10 +62,27 @@ def list_artifacts(session: Session, target: refs.Target, form: str) -> None:
                     rows += _rows(task.workflow, task.name, page.item, page.outputs)
         return rows
 
+    async def work(client: Client) -> list[dict[str, Any]]:
+        rows = await find(client)
+        uris = list({row["uri"] for row in rows if row["stored"] and form != "name"})
+        answers = await asyncio.to_thread(list, in_parallel(partial(_is_missing, client), uris)) if uris else []
+        missing = dict(zip(uris, answers, strict=True))
+        return [{**row, "missing": missing.get(row["uri"])} for row in rows]
+
     def name(row: dict[str, Any]) -> str:
         return f"{row['workflow']}/{COLUMNS[0].text(row)} {row['name']}"
 
     output.emit_list(session.read(work), COLUMNS, form, name, "no artifacts")
+
+
+def _is_missing(client: Client, uri: str) -> bool | None:
+    """Return whether the blob store has lost any part of a stored artifact, or None if the daemon cannot say."""
+    from ffd.client.code_client import blob_client  # slow import
+
+    with suppress(FfdError):
+        project, digest = parse_uri(uri)
+        return not blob_client(client, project, patience_s=0).has_complete(digest)
+    return None
 
 
 def _rows(workflow: str, task: str, item: int | None, outputs: Mapping[str, Any]) -> list[dict[str, Any]]:

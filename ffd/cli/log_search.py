@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from ffd.cli.logs import Printer, Stream
-from ffd.errors import Refusal
+from ffd.errors import PluginError, Refusal
 from ffd.view import terminal
 
 if TYPE_CHECKING:
@@ -54,14 +54,23 @@ class MatchPrinter(Printer):
 
 
 async def run(client: Client, search: Search) -> None:
-    """Print the matching lines, newest workflow first. Raises Refusal (limit) if there are too many."""
-    remaining, searched = search.max_count, set()
+    """Print the matching lines, newest workflow first.
+
+    Raises Refusal if too many lines match (limit), or at the end if a workflow could not be read in full (conflict).
+    """
+    remaining, searched, incomplete = search.max_count, set(), set()
     async for page in _workflows(client, search):
         if page.id in searched:  # it was archived during the search
             continue
         searched.add(page.id)
+        ref = str(page.id)
+        label = page.handle if page.project == search.project else ref if search.project else page.ref or ref
+        printer = MatchPrinter({}, search.pattern, label, remaining)
         try:
-            remaining = await _search_workflow(client, page, search, remaining)
+            await _search_workflow(client, ref, search, printer)
+        except PluginError as error:
+            terminal.say(terminal.cell(f"-- cannot search {label}: {error.message} --"))
+            incomplete.add(page.id)
         except TooManyMatches:
             message = f"the search stopped at --max-count ({search.max_count:,}), and more lines match"
             raise Refusal(message, code="limit", hint="narrow the search, or raise --max-count") from None
@@ -69,21 +78,23 @@ async def run(client: Client, search: Search) -> None:
             if error.code != "not_found":
                 raise
             terminal.say(terminal.cell(f"-- {page.handle} was deleted during the search --"))
+        remaining = printer.remaining
+        if "missing" in printer.losses:
+            incomplete.add(page.id)
+    if incomplete:
+        message = f"{len(incomplete):,} of {len(searched):,} workflows could not be searched in full"
+        raise Refusal(message, code="conflict", hint="ask the operator to restore their files from a backup")
     if remaining == search.max_count:
         terminal.say(f"-- no matches in {len(searched):,} workflow{'' if len(searched) == 1 else 's'} --")
 
 
-async def _search_workflow(client: Client, page: WorkflowPage, search: Search, remaining: int) -> int:
-    """Print one workflow's matching lines, and return how many more lines may be printed."""
-    ref = str(page.id)
-    tasks = {task.name: task async for task in client.all_tasks(ref)}
-    label = page.handle if page.project == search.project else ref if search.project else page.ref or ref
-    printer = MatchPrinter(tasks, search.pattern, label, remaining)
+async def _search_workflow(client: Client, ref: str, search: Search, printer: MatchPrinter) -> None:
+    """Print one workflow's matching lines."""
+    printer.tasks = {task.name: task async for task in client.all_tasks(ref)}
     batches = client.follow_log(ref, since_at_ms=search.since_at_ms, until_at_ms=search.until_at_ms, follow=False)
     async for batch in batches:
         printer.take(batch.lines)
     printer.end()
-    return printer.remaining
 
 
 async def _workflows(client: Client, search: Search) -> AsyncIterator[WorkflowPage]:

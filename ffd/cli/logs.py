@@ -19,6 +19,7 @@ from ffd.cli import refs
 from ffd.cli.session import ClientCommand, DurationType, Session, pass_session
 from ffd.errors import Refusal
 from ffd.view import formatting, terminal
+from ffd.view.log_gaps import describe_loss
 
 if TYPE_CHECKING:
     from ffd.client.client import Client, LogBatch, LogLines
@@ -177,7 +178,10 @@ def logs(
             async for batch in query.batches(follow=follow, cursor=cursor):
                 printer.take(batch.lines)
         printer.end()
-        if not printer.seen and grep is None and tail != 0:
+        if "missing" in printer.losses:
+            hint = "ask the operator to restore the cold log store from a backup"
+            raise Refusal("the output is incomplete, because part of a log is missing", code="conflict", hint=hint)
+        if not printer.seen and not printer.losses and grep is None and tail != 0:
             origin = await _cache_origin(client, tasks, target)
             subworkflow_hint = formatting.subworkflow_hint(target.task, tasks)
             if subworkflow_hint:
@@ -265,12 +269,17 @@ async def _print_tail(query: Query, count: int, printer: Printer) -> str:
             cursor = batch.cursor
             for lines in batch.lines:
                 start = lines.offset - lines.dropped_bytes
-                tails.setdefault(stream_of(lines), Tail(start, count)).take(lines.data)
+                tail = tails.setdefault(stream_of(lines), Tail(start, count))
+                if lines.dropped_reason:
+                    tail.take_loss(lines)
+                tail.take(lines.data)
         if not back_bytes or all(tail.is_whole() for tail in tails.values()):
             break
         back_bytes *= LINE_GUESS_GROWTH
     for stream, tail in tails.items():
         printer.lines(stream, tail.kept())
+        for lines in tail.kept_losses():
+            printer.report_gap(lines)
     return cursor
 
 
@@ -284,8 +293,21 @@ class Tail:
         self.start = start
         self.count = count
         self.buffer = b""
+        self._lines_count = 0
+        self._losses: list[tuple[int, LogLines]] = []  # each with the number of lines before it
+
+    def take_loss(self, lines: LogLines) -> None:
+        """Note the bytes that were lost before `lines`, and end the line that they cut short."""
+        if self.buffer and not self.buffer.endswith(b"\n"):
+            self.take(b"\n")
+        self._losses.append((self._lines_count, lines))
+
+    def kept_losses(self) -> list[LogLines]:
+        """Return the losses that affect the last `count` lines."""
+        return [lines for before, lines in self._losses if self.count and self._lines_count - before <= self.count]
 
     def take(self, data: bytes) -> None:
+        self._lines_count += data.count(b"\n")
         lines = split(self.buffer + data)
         self.buffer = b"".join(lines[-self.count - 1 :])
 
@@ -337,6 +359,7 @@ class Printer:
         self.partial: dict[Stream, bytes] = {}
         self.drawn_at_s: dict[Stream, float] = {}  # when each stream's progress bar was last printed
         self.seen: dict[Stream, str] = {}  # the color of each stream that has printed output
+        self.losses: set[str] = set()  # the reasons for the reported gaps, other than truncation
 
     def take(self, batch: Iterable[LogLines]) -> None:
         """Print the complete lines in a batch of log data, and buffer any partial lines."""
@@ -344,8 +367,7 @@ class Printer:
             stream = stream_of(lines)
             if lines.dropped_bytes:
                 self.lines(stream, [self.partial.pop(stream, b"")])
-                sys.stdout.flush()
-                terminal.say(f"-- {lines.dropped_bytes} bytes dropped from the log of {self._name(stream)} --")
+                self.report_gap(lines)
             data = self.partial.pop(stream, b"") + lines.data
             complete_end = data.rfind(b"\n") + 1
             if self.is_raw and not self.has_prefixes and self.grep is None:
@@ -357,6 +379,16 @@ class Printer:
             elif rest:
                 self.partial[stream] = rest
         sys.stdout.flush()
+
+    def report_gap(self, lines: LogLines) -> None:
+        """Say on stderr which bytes were dropped before `lines`."""
+        sys.stdout.flush()
+        log = f"the log of {self._name(stream_of(lines))}"
+        if lines.dropped_reason:
+            self.losses.add(lines.dropped_reason)
+            terminal.say(describe_loss(lines.offset, lines.dropped_bytes, lines.dropped_reason, log))
+        else:
+            terminal.say(f"-- {lines.dropped_bytes} bytes dropped from {log} --")
 
     def _print_progress_bar(self, stream: Stream, line: bytes) -> bytes:
         """Print the latest state of a progress bar in a task's log, and return the bytes that must stay buffered.

@@ -56,8 +56,8 @@ async def attach_snapshot(
     return replace(submission, code=snapshot.digest, code_commit=snapshot.commit), snapshot
 
 
-def blob_client(client: Client, project: str) -> BlobClient:
+def blob_client(client: Client, project: str, patience_s: float = 30.0) -> BlobClient:
     """Create a blocking client for a project's blobs, with the address and token of `client`."""
     from ffd.sdk.blob_client import BlobClient
 
-    return BlobClient(*client._connection.credentials(), project)
+    return BlobClient(*client._connection.credentials(), project, patience_s)

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ffd.core.model import Listing
 from ffd.core.pages import WorkflowPage
 from ffd.daemon.leader_term import LeaderTerm
-from ffd.errors import Refusal
+from ffd.errors import PluginError, Refusal
 from ffd.plugins.ports import ListQuery, Store
 
 SCAN_COUNT = 2_000  # listings per read while a period is searched
@@ -32,8 +32,33 @@ async def list_pages(term: LeaderTerm, store: Store, query: ListQuery) -> list[W
         if len(listings) < count:
             break
         scan = replace(scan, before=listings[-1].workflow)
-    pages = await term.reads.pages(found[: query.limit])
-    return [replace(page, archived=True) for page in pages] if query.archived else pages
+    found = found[: query.limit]
+    if not query.archived:
+        return await term.reads.pages(found)
+    try:
+        pages = await term.reads.pages(found)
+    except PluginError:  # one damaged file must not hide the other workflows
+        pages = [page for listing in found for page in await _archived_pages(term, listing)]
+    return [replace(page, archived=True) for page in pages]
+
+
+async def _archived_pages(term: LeaderTerm, listing: Listing) -> list[WorkflowPage]:
+    """Return an archived workflow's status. If its file is unreadable, use the index, and describe the problem."""
+    try:
+        return await term.reads.pages([listing])
+    except PluginError as error:
+        page = WorkflowPage(
+            id=listing.workflow,
+            handle=f"{listing.name}.{listing.number}",
+            name=listing.name,
+            project=listing.project,
+            state=listing.state,
+            by=listing.by,
+            description=error.message,
+            accepted_at_ms=listing.accepted_at_ms,
+            ended_at_ms=listing.ended_at_ms,
+        )
+        return [page]
 
 
 def _ran_in_period(listing: Listing, query: ListQuery) -> bool:

@@ -9,6 +9,8 @@ Three kinds of records make the cleanup of cold logs survive crashes and outages
     logs/database          the random ID under which this database's logs are stored
     logs/workflow/ID       a workflow that may have cold logs, written before the first of them
     logs/deleted/ID        a deleted workflow whose cold logs are still to be deleted
+
+`log_sizes` adds a record for each finished log.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ import msgspec
 
 from ffd.core.events import AttemptEnded, AttemptLaunching
 from ffd.core.model import AttemptId, Listing
+from ffd.daemon import log_sizes
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.leader_term import LeaderTerm
@@ -70,6 +73,7 @@ class LogShipper:
         self._deps = parts
         self._engine = engine
         self._logs = logs
+        logs.sizes = log_sizes.RecordedSizes(parts.store, engine)
         self._settings: ColdLogSettings = parts.settings.plugins.get("cold_logs") or ColdLogSettings()
         self._scope = anyio.CancelScope()
         self._creating_id = asyncio.Lock()
@@ -233,7 +237,7 @@ class LogShipper:
     async def _remove_deleted(self, term: LeaderTerm) -> bool:
         """Delete the cold logs of a batch of deleted workflows, and return whether there may be more."""
         queued = await term.records.scan(DELETED, limit=BATCH_COUNT)
-        await self._remove(term, [int(key.removeprefix(DELETED)) for key, _ in queued])
+        await self._remove(term, [int(key.removeprefix(DELETED)) for key, _ in queued], are_kept=False)
         return len(queued) == BATCH_COUNT
 
     async def _remove_expired(self, term: LeaderTerm) -> bool:
@@ -248,25 +252,31 @@ class LogShipper:
         owners = {int(key.removeprefix(WORKFLOW)): msgspec.json.decode(value, type=Owner) for key, value in page}
         ttls_ms = {workflow: self._settings.ttl_of(owner.project) for workflow, owner in owners.items()}
         candidates = [each for each, ttl_ms in ttls_ms.items() if 0 < ttl_ms <= now_ms - owners[each].accepted_at_ms]
-        expired = []
+        expired, gone = [], []
         async with self._engine.sweeping if candidates else contextlib.nullcontext():  # a retry would add new logs
             for workflow in candidates:
                 listing = await _listing(term, workflow)
-                if listing is None or (not listing.live and listing.ended_at_ms + ttls_ms[workflow] <= now_ms):
+                if listing is None:
+                    gone.append(workflow)
+                elif not listing.live and listing.ended_at_ms + ttls_ms[workflow] <= now_ms:
                     expired.append(workflow)
             with anyio.fail_after(DELETE_TIMEOUT_S):
-                await self._remove(term, expired)
+                await self._remove(term, gone, are_kept=False)
+                await self._remove(term, expired, are_kept=True)
         is_last = len(page) < BATCH_COUNT or all(now_ms - each.accepted_at_ms < shortest_ms for each in owners.values())
         self._expiry_cursor = "" if is_last else page[-1][0]
         if is_last:
             self._expiry_due_ms = clock.monotonic_ms() + min(EXPIRY_INTERVAL_MS, shortest_ms / CHECKS_PER_TTL)
         return not is_last
 
-    async def _remove(self, term: LeaderTerm, workflows: Sequence[int]) -> None:
+    async def _remove(self, term: LeaderTerm, workflows: Sequence[int], *, are_kept: bool) -> None:
+        """Delete the cold logs of these workflows. If the workflows `are_kept`, their logs then read as expired."""
         if workflows:
+            await log_sizes.retire(term.records, workflows, are_kept=are_kept)
             await self._logs.remove_cold(workflows)
             self._registered.difference_update(workflows)
-            await term.records.write({_key(kind, each): None for each in workflows for kind in (WORKFLOW, DELETED)})
+            kinds = (WORKFLOW,) if are_kept else (WORKFLOW, DELETED)
+            await term.records.write({_key(kind, each): None for each in workflows for kind in kinds})
 
     async def queue_deletion(self, term: LeaderTerm, workflows: Sequence[int]) -> None:
         """Note that these workflows are gone for good, so that a later round deletes their cold logs."""

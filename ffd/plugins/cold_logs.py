@@ -50,6 +50,23 @@ class Content(NamedTuple):
     position: str = ""
 
 
+class FinalSize(NamedTuple):
+    """The size of a finished log, or 0 if it is unknown, and whether ffd has deleted the log after its TTL."""
+
+    size: int = 0
+    is_expired: bool = False
+
+
+class FinalSizes(Protocol):
+    """Durable storage for the sizes of finished logs, outside the cold store."""
+
+    async def get(self, attempt: AttemptId, rank: int) -> FinalSize: ...
+
+    async def extend(self, attempt: AttemptId, rank: int, size: int) -> None:
+        """Record durably that a log has at least `size` bytes."""
+        ...
+
+
 class ColdLogStore(Protocol):
     """Durable storage for log segments. Any method may raise `Unavailable` or another `FfdError`."""
 

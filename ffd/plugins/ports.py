@@ -620,8 +620,9 @@ class Chunk(msgspec.Struct, frozen=True):
         offset: The position of `data` in the log. It exceeds the requested offset if those bytes were dropped.
         data: The bytes that were read.
         next_offset: The offset to pass to the next read.
-        dropped_bytes: The number of bytes before `data` that were skipped because the log was truncated.
+        dropped_bytes: The number of bytes before `data` that were skipped because the log no longer has them.
         eof: True if no more data is available at the moment.
+        dropped_reason: "missing" if the skipped bytes were lost, "expired" after their TTL, or "" for truncation.
     """
 
     offset: int
@@ -629,6 +630,7 @@ class Chunk(msgspec.Struct, frozen=True):
     next_offset: int
     dropped_bytes: int = 0
     eof: bool = False
+    dropped_reason: str = ""
 
 
 class LogStore(Protocol):

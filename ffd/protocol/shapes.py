@@ -140,6 +140,7 @@ class LogChunk(msgspec.Struct, frozen=True):
         next_offset: The offset at which to continue reading.
         dropped_bytes: The number of bytes missing from the log just before `offset`.
         eof: Whether the chunk reaches the current end of the log. The log may still grow.
+        dropped_reason: "missing" if the dropped bytes were lost, "expired" after their TTL, or "" for truncation.
     """
 
     attempt: int
@@ -149,6 +150,7 @@ class LogChunk(msgspec.Struct, frozen=True):
     next_offset: int
     dropped_bytes: int = 0
     eof: bool = False
+    dropped_reason: str = ""
 
 
 class LogLines(msgspec.Struct, frozen=True):
@@ -156,9 +158,11 @@ class LogLines(msgspec.Struct, frozen=True):
 
     Attributes:
         offset: The byte offset at which `data` starts.
-        data: Complete lines, unless a line is very long or the program paused in the middle of it.
+        data: Complete lines, unless a line is very long or the program paused in the middle of it. It can be
+            empty if bytes were dropped.
         dropped_bytes: The number of bytes missing from the log just before `offset`.
         next_offset: The offset at which the following output starts.
+        dropped_reason: "missing" if the dropped bytes were lost, "expired" after their TTL, or "" for truncation.
     """
 
     task: str
@@ -169,6 +173,7 @@ class LogLines(msgspec.Struct, frozen=True):
     data: bytes
     dropped_bytes: int
     next_offset: int
+    dropped_reason: str = ""
 
 
 class LogBatch(msgspec.Struct, frozen=True):

@@ -82,6 +82,10 @@ class BlobClient:
         """Return whether the project has a blob. The daemon then keeps it for at least a day."""
         return self._request("HEAD", _route(digest), {}).status == 200
 
+    def has_complete(self, digest: str) -> bool:
+        """Return whether the project has a blob and, if that is a manifest, all of its chunks."""
+        return self._request("HEAD", _route(digest), {"complete": "true"}).status == 200
+
     def put(self, data: bytes, *, is_manifest: bool = False) -> str:
         """Upload a blob unless the project already has it, and return its digest."""
         if len(data) > MAX_BLOB_BYTES:

@@ -9,6 +9,7 @@ from contextlib import aclosing
 from pathlib import Path
 
 import anyio
+import anyio.lowlevel
 import msgspec
 import pytest
 from scripted import ScriptedEngine, served
@@ -117,6 +118,25 @@ async def test_query_filters_by_task_item_attempt_and_rank(
         run(engine, AttemptId(1, "b", item, attempt), b"b\n", ranks=2)
     reader = await Reader().read(engine, LogQuery(workflow=1, follow=False, **query))  # type: ignore[arg-type]
     assert set(reader.data) == expected
+
+
+@pytest.mark.parametrize("follow", [False, True])
+async def test_finished_logs_arrive_in_order(engine: ScriptedEngine, follow: bool, monkeypatch) -> None:
+    engine.add_task(1, "sweep", items=6, replicas=2)
+    for item in range(6):
+        run(engine, AttemptId(1, "sweep", item, 1), b"line\n" * 4, ranks=2)
+    read, rng = engine.logs.read, random.Random(1)
+
+    async def slow_read(*arguments):
+        for _ in range(rng.randrange(20)):
+            await anyio.lowlevel.checkpoint()
+        return await read(*arguments)
+
+    monkeypatch.setattr(engine.logs, "read", slow_read)
+    reader, limits = Reader(), msgspec.structs.replace(LIMITS, log_chunk_bytes=10)
+    async with logs.follow(engine, LogQuery(workflow=1, follow=follow), limits) as batches:
+        await reader.until(batches, lambda: len(reader.order) == 24)
+    assert reader.order == sorted(reader.order)
 
 
 async def test_invalid_query_is_rejected(engine: ScriptedEngine) -> None:

@@ -37,6 +37,20 @@ def test_artifacts_are_listed_and_downloaded_without_a_daemon(home):
     assert Path("model").read_text() == "b\n"
 
 
+def test_a_stored_artifact_that_lost_a_blob_is_listed_as_missing(home):
+    source = """
+name: kept
+tasks:
+  t:
+    run: mkdir "$FFD_ARTIFACT_d" && echo data > "$FFD_ARTIFACT_d/file" && echo safe > "$FFD_ARTIFACT_f"
+    artifacts: {d: {path: "$FFD_RUN_DIR/d", store: true}, f: {path: "$FFD_RUN_DIR/f", store: true}}
+"""
+    assert ffd("run", "-", input=source).returncode == 0
+    (chunk,) = [path for path in Path(home).rglob("_sha256/*") if path.read_bytes() == b"data\n"]
+    chunk.unlink()
+    assert [line.split()[3] for line in ffd("artifact", "ls", "kept").stdout.splitlines()[1:]] == ["missing", "yes"]
+
+
 def test_the_progress_bar_is_drawn_and_erased_on_a_terminal(monkeypatch):
     terminal = io.StringIO()
     terminal.isatty = lambda: True

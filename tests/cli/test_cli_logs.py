@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from cli_network import Ffd, Network, lines
+from msgspec.structs import replace
 
 from ffd.core.model import Cause
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
@@ -55,6 +56,17 @@ def test_dropped_bytes_are_reported(ffd: Ffd, network: Network) -> None:
     result = ffd("logs", "w.1")
     assert result.stdout == "one\ntwo\n"
     assert result.stderr == "-- 1000 bytes dropped from the log of hi#1 --\n"
+
+
+@pytest.mark.parametrize("options", [(), ("--tail", "5")])
+@pytest.mark.parametrize(("reason", "words", "code"), [("missing", "are missing", 7), ("expired", "have expired", 0)])
+def test_lost_bytes_are_reported(ffd: Ffd, network: Network, options, reason: str, words: str, code: int) -> None:
+    add_single_task_workflow(network)
+    gap = replace(lines("hi", b"", offset=100, dropped_bytes=96), dropped_reason=reason)
+    network.logs = [lines("hi", b"one\n"), gap]
+    result = ffd("logs", "w.1", *options)
+    assert (result.exit_code, result.stdout) == (code, "one\n")
+    assert result.stderr.startswith(f"-- bytes 4 to 100 of the log of hi#1 {words}")
 
 
 def test_empty_log_prints_a_notice(ffd: Ffd, network: Network) -> None:

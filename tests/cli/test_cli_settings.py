@@ -141,7 +141,7 @@ def test_third_party_plugin_settings_are_loaded_and_validated(third_party_plugin
     errors = caught.value.message.splitlines()
     assert errors[0] == "x.toml: far.timeout: unknown setting; did you mean timeout_ms?"
     assert "far.retries_count: Expected `int` <= 9" in errors[1]
-    assert "far.mode: Invalid enum value 'slow'" in errors[2]
+    assert "far.mode: expected one of " in errors[2] and '"fast"' in errors[2]
 
 
 def test_config_daemon_shows_every_setting_with_its_origin(third_party_plugin: None, tmp_path: Path) -> None:

@@ -15,6 +15,9 @@ import pytest
 from world import World, ended, failing, lasting, leader_term, run, submit, task
 
 from ffd import settings
+from ffd.api import logs as api_logs
+from ffd.api.limits import ApiLimits
+from ffd.api.logs import LogQuery
 from ffd.core.commands import Approve, Cancel, Retry, SetPriority, Suspend
 from ffd.core.model import AttemptId
 from ffd.daemon import archive_format
@@ -25,6 +28,7 @@ from ffd.daemon.long_term import open_logs
 from ffd.daemon.retention import Retention
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.logs import tiered
 from ffd.plugins.logs.cold_blobs import BlobColdLogs
 from ffd.plugins.logs.files import FileLogs
 from ffd.plugins.logs.tiered import TieredLogs
@@ -283,6 +287,37 @@ def test_cold_logs_expire_by_project(tmp_path):
             assert await kept_after(1) == ["lab/keep/y", "labs", "lab/running"]
             assert await kept_after(4) == ["lab/keep/y", "lab/running"]
             assert len(await site.blobs.keys("logs/")) == 2
+            gap = await site.last.logs.read(attempts["labs"], 0, 0, 9)
+            assert (gap.dropped_bytes, gap.dropped_reason) == (1, "expired")
+
+    scenario()
+
+
+@pytest.mark.parametrize("lost", range(8))
+def test_every_lost_byte_of_a_cold_log_is_reported(lost, tmp_path, monkeypatch):
+    """Delete each subset of a log's three segments."""
+    monkeypatch.setattr(tiered, "SEGMENT_BYTES", 10)
+    site, whole = Site({"cold_logs": {"store": "blobs"}}, tmp_path), b"one\ntwo\nthree\nfour\nfive\nsix\nend"
+
+    @run
+    async def scenario():
+        async with site.daemon() as daemon:
+            workflow = (await submit(daemon, lasting("a", "5s"))).workflow
+            await site.last.logs.write(AttemptId(workflow, "a", 0, 1), 0, whole[:30], site.clock.wall_ms())
+            await anyio.sleep(30)
+        expected = bytearray(whole[:30])
+        for index, key in enumerate(await site.blobs.keys("logs/")):
+            if lost >> index & 1:
+                await site.blobs.delete(key)
+                expected[10 * index : 10 * index + 10] = b"?" * 10
+        async with site.daemon(owner="two") as daemon:
+            for offset, follow in ((0, False), (0, True), (15, False), (-1, False), (-25, False)):
+                query, seen = LogQuery(workflow=workflow, offset=offset, follow=follow), b""
+                async with api_logs.follow(daemon.engine, query, ApiLimits()) as batches:
+                    for lines in [lines async for batch in batches for lines in batch.lines]:
+                        assert lines.dropped_reason == ("missing" if lines.dropped_bytes else "")
+                        seen += b"?" * lines.dropped_bytes + lines.data
+                assert seen == expected[offset:]
 
     scenario()
 
@@ -392,6 +427,7 @@ def test_unusable_combinations_are_refused_at_startup(tmp_path):
     ("tables", "message"),
     [
         ({"archive": {"ttl_ms": "1d"}}, "archive.ttl_ms: has no effect"),
+        ({"cold_logs": {"store": "s3"}}, 'cold_logs.store: expected one of "", "blobs", "clickhouse", got "s3"'),
         ({"cold_logs": {"ttl_ms": "1d"}}, "cold_logs.store: must be"),
         ({"cold_logs": {"store": "blobs", "url": "http://u:hunter2@h"}}, 'must be "clickhouse"'),
         ({"cold_logs": {"store": "clickhouse", "url": "ftp://u:hunter2@h"}}, "cold_logs.url"),

@@ -135,6 +135,32 @@ async def scenario(site: Site) -> None:
     assert (await site.ffd("ls", "--archived", "-A", "-o", "name", user="other")).stdout == ""
     for command in ("retry", "cancel", "suspend"):
         assert "talk.1 is archived" in (await site.ffd(command, "talk.1", code=7)).stderr
+    await check_losses(site)
+
+
+async def check_losses(site: Site) -> None:
+    """Delete the log of the archived `talk.1` and then damage its file, with a healthy workflow beside it."""
+    healthy = {"name": "other", "ttl": "1d", "tasks": {"t": {"run": "echo key other"}}}
+    (site.directory / "other.json").write_text(json.dumps(healthy))
+    await site.ffd("submit", str(site.directory / "other.json"))
+    await site.ffd("wait", "other.1")
+    for path in site.files("blobs/logs/*/1/**/*.gz"):
+        path.unlink()
+    site.daemon.kill()
+    await site.start("[archive]\nenabled = true\n")
+    notice = f"-- bytes 0 to {len(WHOLE)} of the log of t#1 are missing from the cold store --"
+    for options in ((), ("-f",), ("--tail", "2"), ("--since", "1h"), ("--grep", "x")):
+        assert notice in (await site.ffd("logs", "talk.1", *options, code=7)).stderr
+    ((_, (gap,)),) = await site.log_events()
+    assert (gap["dropped_bytes"], gap["dropped_reason"], gap["text"]) == (len(WHOLE), "missing", "")
+    assert "talk.1/t#1 are missing" in (await site.ffd("logs", "--grep", "key", code=7)).stderr
+    site.daemon.kill()
+    site.files("blobs/archive/**/*.gz")[0].write_bytes(b"damaged")
+    await site.start("[archive]\nenabled = true\n")
+    found = await site.ffd("logs", "--grep", "key", code=7)
+    assert found.stdout == "other.1/t#1 | key other\n"
+    assert "cannot search talk.1" in found.stderr and "1 of 2 workflows" in found.stderr
+    assert (await site.ffd("ls", "--archived", "-o", "name")).stdout == "talk.1\n"
 
 
 def test_logs_and_history_outlast_the_local_files() -> None:

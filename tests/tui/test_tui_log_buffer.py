@@ -5,6 +5,7 @@ import asyncio
 from rich.style import Style
 from textual.app import App
 
+from ffd.protocol.shapes import LogLines
 from ffd.tui.widgets import log
 
 
@@ -20,3 +21,10 @@ def test_lines_are_dropped_only_above_the_limit(monkeypatch):
                 assert [int(entry.text) for entry in view.entries] == list(range(number + 1))[-10:]
 
     asyncio.run(check())
+
+
+def test_a_lost_range_is_shown_after_the_line_that_it_cut() -> None:
+    assembler = log.LineAssembler()
+    assert assembler.take("t", LogLines("t", 0, 1, 0, 0, b"cut", 0, 3), False) == []
+    entries = assembler.take("t", LogLines("t", 0, 1, 0, 9, b"", 6, 9, "expired"), False)
+    assert [entry.text for entry in entries] == ["cut", "-- bytes 3 to 9 of this log have expired --"]

@@ -28,6 +28,7 @@ URL_LIFE_S = 300.0  # the client follows a redirect at once, and asks again for 
 class OfDownload(Query):
     project: str = ""
     redirect: bool = True  # whether a task may be redirected to the object store
+    complete: bool = False  # whether a manifest counts as missing if one of its chunks is
 
 
 class OfUpload(Query):
@@ -38,6 +39,8 @@ class OfUpload(Query):
 async def download(call: Call, request: web.Request, response: web.StreamResponse) -> None:
     project, digest, blobs = await _project(call), call.path["sha256"], call.access.engine.project_blobs()
     size = await blobs.require(project, digest)
+    if call.query.complete:
+        await blobs.require_content(project, digest)
     may_redirect = request.method == "GET" and call.access.principal.attempt is not None and call.query.redirect
     if may_redirect and (url := await blobs.presigned_url(project, digest, URL_LIFE_S)):
         response.set_status(307)

@@ -243,7 +243,14 @@ async def read_log(call: Call) -> shapes.LogPiece:
     )
     chunk = await logs.read(call.access.engine, log_query, query.rank or 0, query.limit_bytes, call.access.limits)
     return shapes.LogPiece(
-        chunk.attempt, chunk.rank, chunk.offset, chunk.next_offset, chunk.dropped_bytes, chunk.eof, _text(chunk.data)
+        chunk.attempt,
+        chunk.rank,
+        chunk.offset,
+        chunk.next_offset,
+        chunk.dropped_bytes,
+        chunk.eof,
+        _text(chunk.data),
+        chunk.dropped_reason,
     )
 
 
@@ -298,6 +305,7 @@ async def _stream_log(call: Call, sink: EventSink, ref: str, task: str, item: in
                         lines.next_offset,
                         lines.dropped_bytes,
                         _text(lines.data),
+                        lines.dropped_reason,
                     )
                     for lines in batch.lines
                 ]

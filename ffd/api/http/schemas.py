@@ -431,6 +431,7 @@ class LogPiece(msgspec.Struct):
     dropped_bytes: int
     eof: bool
     text: str
+    dropped_reason: str = ""  # "missing", "expired", or "" for truncation
 
 
 class LogText(msgspec.Struct):
@@ -444,6 +445,7 @@ class LogText(msgspec.Struct):
     next_offset: int
     dropped_bytes: int
     text: str
+    dropped_reason: str = ""  # "missing", "expired", or "" for truncation
 
 
 class LogEvent(msgspec.Struct):

@@ -8,7 +8,8 @@ Offsets are the same in both tiers. A log passes through these states, here with
     the attempt ends, and B ships and deletes                  cold: [0, 990)
 
 A read uses the local copy where it has the bytes, and the cold store otherwise. `daemon.log_shipper` decides when to
-ship and delete.
+ship and delete. A log's final size is recorded before its local copy is deleted, so a read can report every byte that
+the cold store lacks.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ import anyio
 
 from ffd.core.model import AttemptId
 from ffd.errors import FfdError, Unavailable
-from ffd.plugins.cold_logs import ColdLogStore, Content, LogKey, Segment
+from ffd.plugins.cold_logs import ColdLogStore, Content, FinalSize, FinalSizes, LogKey, Segment
 from ffd.plugins.logs import files, local_copy
 from ffd.plugins.logs.cold_reader import ColdReader, Layout, SegmentGone
 from ffd.plugins.logs.files import FileLogs
@@ -65,6 +66,7 @@ class TieredLogs:
         launched: The attempts that this daemon launched as the current leader, until their local copies are deleted.
             No other daemon has any part of their logs.
         is_failing: Whether shipping currently fails, so that `finish_collecting` must not wait for it.
+        sizes: Where final sizes are recorded. The shipper sets this.
     """
 
     def __init__(self, hot: FileLogs, cold: ColdLogStore, read_database_id: Callable[[], Awaitable[str]]) -> None:
@@ -72,6 +74,7 @@ class TieredLogs:
         self.cold = cold
         self.launched: set[AttemptId] = set()
         self.is_failing = False
+        self.sizes: FinalSizes | None = None
         self._read_database_id = read_database_id
         self._database_id = ""
         self._reader = ColdReader(cold)
@@ -96,10 +99,16 @@ class TieredLogs:
         return await _retried(lambda: self._read(attempt, rank, offset, limit_bytes))
 
     async def _read(self, attempt: AttemptId, rank: int, offset: int, limit_bytes: int) -> Chunk:
+        # Read the size before the layout, which would otherwise miss what is shipped in between.
+        is_collected_here = attempt in self.launched and await self._inspect(attempt, rank) is not None
+        final = await self.sizes.get(attempt, rank) if self.sizes and not is_collected_here else FinalSize()
         local, layout = await self._locate(attempt, rank, offset + limit_bytes if offset >= 0 else None)
         size, (dropped_start, dropped_end) = (local.size, local.dropped) if local else (layout.size, layout.dropped)
-        requested = offset if offset >= 0 else max(0, size + offset)
-        start = dropped_end if dropped_start <= requested < dropped_end else requested
+        requested = offset if offset >= 0 else max(0, max(size, final.size) + offset)
+        start = expected = dropped_end if dropped_start <= requested < dropped_end else requested
+        loss = "expired" if final.is_expired else "missing"
+        if size <= start < final.size:
+            return Chunk(final.size, b"", final.size, final.size - requested, eof=True, dropped_reason=loss)
         data, base = b"", local.base if local else size
         if start < base:
             log = await self._key(attempt, rank)
@@ -109,13 +118,15 @@ class TieredLogs:
             start = max(start, min(segment.start, base) if segment else base)  # skip what the cold store lacks
             end = min(start + limit_bytes, dropped_start) if start < dropped_start else start + limit_bytes
             data = await self._reader.read(log, layout, start, min(end, base))
+        reason = loss if start > expected and not dropped_start <= expected < start <= dropped_end else ""
         if local and base <= start + len(data) < size and len(data) < limit_bytes:
             rest = await self.hot.read(attempt, rank, start + len(data), limit_bytes - len(data))
             if not rest.data:
                 raise SegmentGone
             if not data or not rest.dropped_bytes:
                 start, data = rest.offset - len(data), data + rest.data
-        return Chunk(start, data, start + len(data), start - requested, eof=start + len(data) >= size)
+        end = start + len(data)
+        return Chunk(start, data, end, start - requested, eof=end >= max(size, final.size), dropped_reason=reason)
 
     async def _locate(self, attempt: AttemptId, rank: int, beyond: int | None) -> tuple[LocalCopy | None, Layout]:
         """Return the local copy if it holds the end of the log, and otherwise None and the cold copy's layout."""
@@ -222,9 +233,12 @@ class TieredLogs:
     async def finish_collecting(self, attempt: AttemptId, rank: int) -> None:
         """Ship the end of a log before its source is deleted, if a failover would otherwise put it out of reach."""
         try:
-            if self.hot.is_apart and not self.is_failing:
+            if self.hot.is_apart:
                 with contextlib.suppress(FfdError, OSError), anyio.move_on_after(HAND_OVER_S):  # the shipper will retry
-                    await self._ship_log(attempt, rank, delete=False)
+                    if self.sizes and (local := await self._inspect(attempt, rank)):
+                        await self.sizes.extend(attempt, rank, local.size)
+                    if not self.is_failing:
+                        await self._ship_log(attempt, rank, delete=False)
         finally:
             self._collecting.discard((attempt, rank))
 
@@ -275,7 +289,12 @@ class TieredLogs:
                 if not self._is_current(attempt, rank):
                     self._shipped.pop(replica, None)
                 return True
-            if was_collecting or replica in self._collecting or await self._inspect(attempt, rank) != local:
+            if was_collecting or replica in self._collecting:
+                return False
+            if self.sizes:
+                last = self._shipped.get(replica, Shipped()).last
+                await self.sizes.extend(attempt, rank, max(local.size, last.end if last else 0))
+            if await self._inspect(attempt, rank) != local or replica in self._collecting:
                 return False
             self._resumed.discard(replica)
             await self.hot.disk.run(local_copy.delete, self.hot.path(attempt, rank))

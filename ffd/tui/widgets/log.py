@@ -13,6 +13,7 @@ from ffd.protocol.shapes import LogLines
 from ffd.tui import state_styles
 from ffd.tui.widgets.lines import Lines
 from ffd.view import terminal
+from ffd.view.log_gaps import describe_loss
 
 MAX_LINES = 50_000
 LINE_CHARS = 10_000  # longer lines are truncated
@@ -43,6 +44,7 @@ class LineAssembler:
             is_end: Whether only the tail of the log is being read. The replica's first chunk may then start in the
                 middle of a line, so its first line is dropped unless it is at the very start of the log.
         """
+        cut_line = self._partial.pop(head, b"") if lines.dropped_reason else b""
         if head not in self._styles:
             self._styles[head] = PREFIX_STYLES[len(self._styles) % len(PREFIX_STYLES)]
             data = lines.data.partition(b"\n")[2] if is_end and lines.offset else lines.data
@@ -53,6 +55,9 @@ class LineAssembler:
             self._partial[head] = rest[-LINE_CHARS:]
         style = self._styles[head]
         gap_marker = [Entry(head, style, f"-- {lines.dropped_bytes} bytes dropped --")] if lines.dropped_bytes else []
+        if lines.dropped_reason:
+            notice = describe_loss(lines.offset, lines.dropped_bytes, lines.dropped_reason, "this log")
+            gap_marker = [Entry(head, style, text) for text in (as_text(cut_line), notice) if text]
         return gap_marker + [Entry(head, style, as_text(line)) for line in (complete.split(b"\n") if newline else ())]
 
     def end(self) -> list[Entry]:
