@@ -37,6 +37,7 @@ from ffd.core.spec import Spec
 from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.ports import ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
+from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.plugins.secret_keys import KeyFile
 from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
@@ -152,6 +153,18 @@ class Engine(Protocol):
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         """Return a warning for each secret (NAME/KEY) that the runtime finds to be missing or probably wrong."""
+        ...
+
+    def replica_nodes(self, attempt: AttemptId) -> tuple[str, ...]:
+        """Return the node of each rank of an attempt, or () if the attempt has ended."""
+        ...
+
+    def exec_runtime(self) -> SupportsExec:
+        """Return the runtime, to run a command in a replica. Raise `Refusal` (`unsupported`) if it cannot."""
+        ...
+
+    def port_forward_runtime(self) -> SupportsPortForward:
+        """Return the runtime, to connect to a replica's port. Raise `Refusal` (`unsupported`) if it cannot."""
         ...
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:

@@ -76,6 +76,7 @@ from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
 from ffd.plugins.records import Attachment, Records
+from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.protocol.address import default_state_dir
 from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.shapes import EventBatch, SnapshotHead, WatchPage
@@ -211,6 +212,17 @@ class DaemonEngine(TaskCalls):
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         return await self.require_leader().secret_warnings(names)
+
+    def replica_nodes(self, attempt: AttemptId) -> tuple[str, ...]:
+        current = self.require_leader().state.current(attempt)
+        live = current[2].live if current else None
+        return tuple(place.node for place in live.places) if live else ()
+
+    def exec_runtime(self) -> SupportsExec:
+        return self.require_leader().exec_runtime()
+
+    def port_forward_runtime(self) -> SupportsPortForward:
+        return self.require_leader().port_forward_runtime()
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         rows = [row for _, row in self.require_leader().state.result_cache]

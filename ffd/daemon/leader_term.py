@@ -48,6 +48,7 @@ from ffd.daemon.watcher import Watcher
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Batch, Runtime, TellDemand, WorkflowHistory
+from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 
 if TYPE_CHECKING:
     from ffd.daemon.export.relay import Relay
@@ -148,6 +149,12 @@ class LeaderTerm:
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         return await optional.secret_warnings(self._runtime, names)
+
+    def exec_runtime(self) -> SupportsExec:
+        return optional.require_exec(self._runtime)
+
+    def port_forward_runtime(self) -> SupportsPortForward:
+        return optional.require_port_forward(self._runtime)
 
     async def identify(self, token: str) -> AttemptId:
         """Return the attempt that a runtime-issued task token belongs to."""

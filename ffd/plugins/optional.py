@@ -16,7 +16,7 @@ import anyio.to_thread
 from ffd.core.effects import Artifact, Stop
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, WrongSettings
-from ffd.plugins import checksums, ports
+from ffd.plugins import checksums, ports, replica_access
 from ffd.plugins.ports import Capabilities, CopiedStore, Finding, LogStore, Runtime, Store, TellDemand
 
 Feature = TypeVar("Feature")
@@ -110,6 +110,20 @@ async def identify(runtime: Runtime | None, token: str) -> AttemptId:
     if not _supports(runtime, ports.SupportsIdentify):
         raise Refusal("this daemon's runtime does not issue task tokens", code="unauthenticated")
     return await runtime.identify(token)
+
+
+def require_exec(runtime: Runtime | None) -> replica_access.SupportsExec:
+    """Return `runtime` if it can run a command in a replica, and raise Refusal (unsupported) otherwise."""
+    if not _supports(runtime, replica_access.SupportsExec):
+        raise Refusal("this daemon's runtime cannot run a command in a task", code="unsupported")
+    return runtime
+
+
+def require_port_forward(runtime: Runtime | None) -> replica_access.SupportsPortForward:
+    """Return `runtime` if it can connect to a replica's port, and raise Refusal (unsupported) otherwise."""
+    if not _supports(runtime, replica_access.SupportsPortForward):
+        raise Refusal("this daemon's runtime cannot forward a port to a task", code="unsupported")
+    return runtime
 
 
 def outlives_store(runtime: Runtime) -> bool:

@@ -51,6 +51,11 @@ def signal_marked(marks: Set[str], number: int) -> set[str]:
     return _signal_via_proc(marks, number) if _IS_LINUX else _signal_via_ps(marks, number)
 
 
+def marked_pids(mark: str) -> list[int]:
+    """Return the processes of the replica with this marker. Requires /proc, and blocks like `signal_marked`."""
+    return [int(name) for name in os.listdir("/proc") if name.isdecimal() and _mark_of(int(name)) == mark]
+
+
 def _signal_via_proc(marks: Set[str], signum: int) -> set[str]:
     seen: set[str] = set()
     for name in os.listdir("/proc"):

@@ -27,6 +27,7 @@ class Replica(msgspec.Struct, eq=False):
         request: The encoded start request for the supervisor. It is cleared once the replica has started.
         is_over: Whether the main process has exited and the remaining processes are being killed.
         kill_at_s: The event loop time at which the grace period ends, or 0 if the replica is not being stopped.
+        has_run_commands: Whether `ffd exec` has started processes, which the supervisor does not know about.
     """
 
     key: Key
@@ -38,6 +39,7 @@ class Replica(msgspec.Struct, eq=False):
     kill_at_s: float = 0
     kill_timer: asyncio.TimerHandle | None = None
     retry_timer: asyncio.TimerHandle | None = None
+    has_run_commands: bool = False
 
     def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
         """Stop the replica by sending SIGTERM, followed by SIGKILL after the grace period.

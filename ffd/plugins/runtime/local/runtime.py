@@ -26,6 +26,7 @@ import signal
 import tempfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -42,13 +43,16 @@ from ffd.plugins import checksums, workflow_directories
 from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
 from ffd.plugins.pretend import parse_pretend
 from ffd.plugins.python_envs import ENVS_BYTES, PythonSettings
+from ffd.plugins.replica_access import Command, Connection, Process, not_running
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
+from ffd.plugins.runtime.local.exec_process import run_in_replica
 from ffd.plugins.runtime.local.inline_files import WRITTEN_DIR, FileInUse
 from ffd.plugins.runtime.local.machine import this_machine
 from ffd.plugins.runtime.local.orphan_killer import OrphanKiller
+from ffd.plugins.runtime.local.port_forward import connect_to_replica
 from ffd.plugins.runtime.local.prepare import (
     CHECKSUMS_DIR,
     STOP,
@@ -376,7 +380,7 @@ class LocalRuntime:
 
     def _on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
         """Handle the supervisor's message that a replica has exited: kill leftover processes and report the exit."""
-        if replica.kill_at_s:
+        if replica.kill_at_s or replica.has_run_commands:
             self._kill_orphans(replica)
         elif message.is_free:
             self._finalize(replica, RecordContents(exit_code=message.exit, signal=message.signal))
@@ -466,6 +470,22 @@ class LocalRuntime:
     def _prevent_start(self, key: Key) -> None:
         with contextlib.suppress(OSError):  # If the disk is full, the replica cannot start either.
             self._records.bar(key)
+
+    # ---------------------------------------------------------------------------------------- exec and port forwarding
+
+    def exec(self, attempt: AttemptId, rank: int, command: Command) -> AbstractAsyncContextManager[Process]:
+        replica = self._running_replica((attempt, rank))
+        replica.has_run_commands = True
+        return run_in_replica(replica.pid, f"{replica.own}{STOP}", command)
+
+    def connect(self, attempt: AttemptId, rank: int, port: int) -> AbstractAsyncContextManager[Connection]:
+        return connect_to_replica(f"{self._running_replica((attempt, rank)).own}{STOP}", port)
+
+    def _running_replica(self, key: Key) -> Replica:
+        replica = self._replicas.get(name_of(key))
+        if replica is None or replica.is_over or not replica.pid:
+            raise not_running(key[1])
+        return replica
 
     # ------------------------------------------------------------------------------------------------ runtime interface
 
@@ -578,10 +598,12 @@ def _now_ms() -> int:
 
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
-    from ffd.plugins import ports
+    from ffd.plugins import ports, replica_access
 
     _runtime: type[ports.Runtime] = LocalRuntime
     _supports_artifact_checks: type[ports.SupportsArtifactChecks] = LocalRuntime
     _supports_obstacles: type[ports.SupportsObstacles] = LocalRuntime
     _supports_secret_warnings: type[ports.SupportsSecretWarnings] = LocalRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = LocalRuntime
+    _supports_exec: type[replica_access.SupportsExec] = LocalRuntime
+    _supports_port_forward: type[replica_access.SupportsPortForward] = LocalRuntime

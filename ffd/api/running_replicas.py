@@ -1,0 +1,105 @@
+"""Find the running attempt that a reference such as `train.3/eval[2]` names, for `exec`, `stack` and `port-forward`."""
+
+from __future__ import annotations
+
+import shlex
+
+import msgspec
+
+from ffd.api.access import Access
+from ffd.api.limits import check_name
+from ffd.core.model import AttemptId
+from ffd.core.pages import TaskPage
+from ffd.core.views.workflows import no_task
+from ffd.errors import Refusal
+
+RUNNING = ("running", "stopping")  # the states of an item whose program has started and may not have exited
+LISTED_COUNT = 5  # the number of choices that an error lists
+
+
+class RunningAttempt(msgspec.Struct, frozen=True):
+    """An attempt whose replicas are running.
+
+    Attributes:
+        handle: The workflow's handle, such as `train.3`.
+        ref: The reference of the task or item, such as `train.3/eval[2]`.
+        nodes: The node of each rank.
+    """
+
+    attempt: AttemptId
+    project: str
+    handle: str
+    ref: str
+    nodes: tuple[str, ...]
+
+    def check_rank(self, rank: int) -> None:
+        if not 0 <= rank < len(self.nodes):
+            hint = f"its ranks are 0 to {len(self.nodes) - 1}" if len(self.nodes) > 1 else "it has only rank 0"
+            raise Refusal(f"{self.ref} has no rank {rank}", code="not_found", field="rank", hint=hint)
+
+
+async def find_running(
+    access: Access, ref: str, project: str = "", task: str = "", item: int = -1, attempt: int = 0
+) -> RunningAttempt:
+    """Return the running attempt of a task, after checking that the caller may perform its operation on the workflow.
+
+    `task` ("") and `item` (-1) can be omitted if only one is running. `attempt` must be 0 or the current one.
+
+    Raises `Refusal` with the code `not_found` for something that does not exist, `conflict` for something that is not
+    running, and `invalid` for an ambiguous reference.
+    """
+    check_name(task, "task", access.limits)
+    workflow = await access.locate(ref, project, to_change=True)
+    page = await access.engine.workflow(workflow)
+    tasks: list[TaskPage] = []
+    while more := await access.engine.tasks(workflow, tasks[-1].name if tasks else "", access.limits.page_count):
+        tasks += more
+    if not task:
+        task = _only([each.name for each in tasks if _has_running_items(each)], page.handle, "task", "{}/{}")
+    task_page = next((each for each in tasks if each.name == task), None)
+    if task_page is None:
+        raise no_task(page.handle, task, [each.name for each in tasks])
+    name = f"{page.handle}/{task}"
+    if item < 0:
+        item = await _only_running_item(access, workflow, task_page, name) if task_page.fanout else 0
+    items = await access.engine.items(workflow, task, item - 1, 1)
+    if not items:
+        raise Refusal(f"{name} has no item {item}", code="not_found", field="item")
+    name += f"[{item}]" if task_page.fanout else ""
+    current = AttemptId(workflow, task, item, items[0].attempt)
+    nodes = access.engine.replica_nodes(current)
+    if items[0].state not in RUNNING or not nodes:
+        state = "ended" if items[0].state in RUNNING else items[0].state
+        hint = f"run `ffd why {shlex.quote(name)}`"
+        raise Refusal(f"{name} is not running (its state is {state})", code="conflict", hint=hint)
+    if attempt not in (0, current.attempt):
+        hint = f"the current attempt is {current.attempt}"
+        raise Refusal(f"attempt {attempt} of {name} is not running", code="conflict", field="attempt", hint=hint)
+    return RunningAttempt(current, page.project, page.handle, name, nodes)
+
+
+def _has_running_items(task: TaskPage) -> bool:
+    return task.state in RUNNING or any(task.counts.get(state) for state in RUNNING)
+
+
+async def _only_running_item(access: Access, workflow: int, task: TaskPage, name: str) -> int:
+    running: list[int] = []
+    after = -1
+    while _has_running_items(task) and len(running) <= LISTED_COUNT:
+        items = await access.engine.items(workflow, task.name, after, access.limits.page_count)
+        if not items:
+            break
+        running += [each.item for each in items if each.state in RUNNING]
+        after = items[-1].item
+    return int(_only(list(map(str, running)), name, "item", "'{}[{}]'"))
+
+
+def _only(running: list[str], parent: str, noun: str, ref_format: str) -> str:
+    """Return the only running task or item of `parent`, or raise an error that lists the choices."""
+    if not running:
+        raise Refusal(f"{parent} has no running {noun}", code="conflict", hint=f"run `ffd why {parent}`")
+    if len(running) > 1:
+        choices = ", ".join(ref_format.format(parent, each) for each in running[:LISTED_COUNT])
+        hint = f"choose one: {choices}{', ...' if len(running) > LISTED_COUNT else ''}"
+        raise Refusal(f"{parent} has several running {noun}s", field=noun, hint=hint)
+    return running[0]
