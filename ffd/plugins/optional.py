@@ -187,6 +187,15 @@ def require_archivable(store: Store, name: str) -> ports.SupportsArchiving:
     return store
 
 
+def bulk_reads_of(store: Store) -> ports.SupportsBulkReads | None:
+    return store if _supports(store, ports.SupportsBulkReads) else None
+
+
+def bulk_removal_of(logs: LogStore) -> ports.SupportsBulkRemoval | None:
+    """Return the log store if its own class has this feature. A subclass or wrapper may have changed `remove`."""
+    return cast(ports.SupportsBulkRemoval, logs) if "remove_many" in vars(type(logs)) else None
+
+
 def hand_over_of(logs: LogStore) -> ports.SupportsHandOver | None:
     """Return the log store if it must be notified when the collection of a log starts and ends, and otherwise None."""
     return logs if _supports(logs, ports.SupportsHandOver) else None
