@@ -1,9 +1,13 @@
 """The archive: finished workflows that retention has moved from the store to the blob store.
 
-Each workflow is one object (see `archive_format`). Four records index it, all with the same value, so that every kind
-of lookup is a short range scan:
+Each workflow is one gzip file (see `archive_format`). It is an object of its own, or a byte range of a pack: an
+object that holds many small workflows. Four records index it, all with the same value, so that every kind of lookup is
+a short range scan:
 
     archive/id/ID    archive/handle/NAME:NUMBER:ID    archive/name/PROJECT:NAME:ID    archive/project/PROJECT:ID
+
+A pack is deleted once all its workflows have expired. Its record `archive/pack/LAST_ENDED_AT_MS:KEY` is written
+before the upload, so this also deletes a pack that a crash left out of the index.
 
 `History` joins the store and the archive for readers. If a crash leaves a workflow in both, the store's copy counts.
 """
@@ -12,7 +16,9 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate, pairwise
 
+import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 
@@ -22,11 +28,12 @@ from ffd.daemon.archive_format import ArchivedWorkflow, Entry
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.blob_store import BlobStore
 from ffd.plugins.concurrency import for_each
-from ffd.plugins.ports import ListQuery, Store, StoryEntry, is_within
+from ffd.plugins.ports import ListQuery, SmallWorkflows, Store, StoryEntry, is_within
 from ffd.plugins.records import Records
 
-BY_ID = "archive/id/"
+BY_ID, PACKS = "archive/id/", "archive/pack/"
 CACHED_BYTES = 32 << 20  # recently read workflows; the latest one is kept even if it is larger
+SLICE_BYTES = 128 << 10  # the compressed bytes of a pack that are produced before other work gets a turn
 REQUESTS_COUNT = 16  # concurrent requests to the blob store
 FILTER_PAGE_COUNT = 1_000  # records per read while a filter rejects some of them
 
@@ -42,11 +49,13 @@ class ArchiveSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             raise ValueError("ttl_ms: has no effect unless archive.enabled is true")
 
 
-class Indexed(msgspec.Struct, frozen=True):
-    """The value of the index records: a workflow's searchable fields and the key of its object."""
+class Indexed(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The value of the index records: a workflow's searchable fields, its object, and its range if that is a pack."""
 
     listing: Listing
     key: str
+    start: int = 0
+    end: int | None = None
 
     def record_keys(self) -> list[str]:
         listing, number = self.listing, _padded(self.listing.workflow)
@@ -71,7 +80,7 @@ class Archive:
         self._records = records
         self._blobs = blobs
         self._projects_of = projects_of
-        self._cache: OrderedDict[str, tuple[ArchivedWorkflow, int]] = OrderedDict()
+        self._cache: OrderedDict[tuple[str, int], tuple[ArchivedWorkflow, int]] = OrderedDict()
         self._cached_bytes = 0
 
     async def find(self, workflow: int) -> Indexed | None:
@@ -137,8 +146,8 @@ class Archive:
         indexed = await self.find(workflow)
         if indexed is None:
             return None
-        key = indexed.key
-        loaded = self._cache.get(key) or await self._load(key)
+        key = indexed.key, indexed.start
+        loaded = self._cache.get(key) or await self._load(indexed)
         self._cached_bytes += 0 if key in self._cache else loaded[1]
         self._cache[key] = loaded
         self._cache.move_to_end(key)
@@ -146,9 +155,10 @@ class Archive:
             self._cached_bytes -= self._cache.popitem(last=False)[1][1]
         return loaded[0]
 
-    async def _load(self, key: str) -> tuple[ArchivedWorkflow, int]:
+    async def _load(self, indexed: Indexed) -> tuple[ArchivedWorkflow, int]:
+        key = indexed.key
         try:
-            stored = await self._blobs.get(key)
+            stored = await self._blobs.get(key, indexed.start, indexed.end)
         except Refusal as error:
             if error.code != "not_found":
                 raise
@@ -166,6 +176,33 @@ class Archive:
         await self._blobs.put(key, stored)
         return Indexed(listing, key)
 
+    async def upload_pack(self, listings: Sequence[Listing], contents: SmallWorkflows, unique: str) -> list[Indexed]:
+        """Store several workflows durably as one object. `unique` is random, so that no pack overwrites another."""
+
+        def encode(listing: Listing) -> bytes:
+            rows, entries = contents[listing.workflow]
+            return archive_format.encode(listing, rows, [Entry(*entry) for entry in entries])
+
+        # A thread would wait for the GIL after each file, and so fall behind a busy event loop.
+        files, slice_bytes = [], 0
+        for listing in listings:
+            files.append(encode(listing))
+            slice_bytes += len(files[-1])
+            if slice_bytes > SLICE_BYTES:
+                slice_bytes = 0
+                await anyio.lowlevel.checkpoint()
+        key = f"archive/{listings[0].workflow // 1000}/pack-{listings[0].workflow}-{unique}.gz"
+        await self._records.write({f"{PACKS}{_padded(max(each.ended_at_ms for each in listings))}:{key}": b"1"})
+        await self._blobs.put(key, b"".join(files))
+        ranges = pairwise(accumulate(map(len, files), initial=0))
+        return [Indexed(listing, key, *own) for listing, own in zip(listings, ranges, strict=True)]
+
+    async def delete_packs(self, ended_by_ms: int) -> None:
+        """Delete the packs whose workflows all ended by this time. Call `delete` on those workflows first."""
+        while page := await self._records.scan(PACKS, before=PACKS + _padded(max(0, ended_by_ms + 1))):
+            await for_each(self._blobs.delete, [name.partition(":")[2] for name, _ in page], REQUESTS_COUNT)
+            await self._records.write({name: None for name, _ in page})
+
     async def delete_earlier_rounds(self, listing: Listing, row: bytes) -> None:
         """Delete the objects that were uploaded before a retry kept the workflow in the store."""
         for earlier in range(1, _round_of(row)):
@@ -173,13 +210,14 @@ class Archive:
 
     async def index(self, uploaded: Sequence[Indexed]) -> None:
         """Make uploaded workflows visible, in one commit."""
-        await self._records.write(
-            {key: msgspec.msgpack.encode(each) for each in uploaded for key in each.record_keys()}
-        )
+        changes: dict[str, bytes] = {}
+        for each in uploaded:
+            changes |= dict.fromkeys(each.record_keys(), msgspec.msgpack.encode(each))
+        await self._records.write(changes)
 
     async def delete(self, entries: Sequence[Indexed]) -> None:
         """Delete archived workflows. The records go last, so that the next sweep finishes an interrupted deletion."""
-        await for_each(self._blobs.delete, [each.key for each in entries], REQUESTS_COUNT)
+        await for_each(self._blobs.delete, [each.key for each in entries if each.end is None], REQUESTS_COUNT)
         await self._records.write({key: None for each in entries for key in each.record_keys()})
 
 

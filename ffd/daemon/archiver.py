@@ -6,6 +6,9 @@ A batch is moved in this order, so that a crash at any point loses nothing:
 2. Take the lock that retries also take, and leave out the workflows that were retried in the meantime.
 3. Write the index records.
 4. Delete the workflows from the store.
+
+Requests to the store and the blob store cost more than running a small workflow does. When there is a backlog, small
+workflows therefore share these requests: they are read in bulk and uploaded in packs.
 """
 
 from __future__ import annotations
@@ -27,6 +30,11 @@ if TYPE_CHECKING:
     from ffd.daemon.log_shipper import LogShipper
 
 EXPIRY_BATCH_COUNT = 500
+BACKLOG_COUNT = 50  # a batch with at least this many workflows is packed
+PACK_COUNT = 200  # the most workflows in a pack
+PACKERS_COUNT = 8  # packs that are read and uploaded concurrently
+SMALL_COUNT = 100  # the most tasks, items or event log entries of a packed workflow
+PACK_PERIOD_MS = 3_600_000  # a pack's workflows ended within this period, so none outlasts its TTL by more
 
 
 class Archiver:
@@ -55,7 +63,9 @@ class Archiver:
                 uploads[workflow] = indexed, rows.workflows[workflow]
                 await self._archive.delete_earlier_rounds(listing, rows.workflows[workflow])
 
-        await for_each(upload, listings, REQUESTS_COUNT)
+        if len(listings) >= BACKLOG_COUNT:
+            uploads |= await self._upload_packs(listings)
+        await for_each(upload, [listing for listing in listings if listing.workflow not in uploads], REQUESTS_COUNT)
         await self._deps.failpoints.reach("archive.uploaded")
         async with self._engine.sweeping:
             if not await term.commits.wait_durable():
@@ -68,6 +78,29 @@ class Archiver:
                 await self._archive.index(list(unchanged.values()))
             await self._deps.failpoints.reach("archive.indexed")
             return await self._store.remove([indexed.listing for indexed in unchanged.values()])
+
+    async def _upload_packs(self, listings: Sequence[Listing]) -> dict[int, tuple[Indexed, bytes]]:
+        """Upload those of the workflows that are small, and return the index entry and the row of each."""
+        uploads: dict[int, tuple[Indexed, bytes]] = {}
+        if (bulk := optional.bulk_reads_of(self._deps.store)) is None:
+            return uploads
+
+        async def upload(group: Sequence[Listing]) -> None:
+            contents = await bulk.read_small([listing.workflow for listing in group], SMALL_COUNT)
+            if small := [listing for listing in group if listing.workflow in contents]:
+                unique = self._deps.entropy.random_bytes(12).hex()
+                for indexed in await self._archive.upload_pack(small, contents, unique):
+                    workflow = indexed.listing.workflow
+                    row = contents[workflow][0].workflows[workflow]
+                    uploads[workflow] = indexed, row
+                    await self._archive.delete_earlier_rounds(indexed.listing, row)
+
+        periods: dict[int, list[Listing]] = {}
+        for listing in listings:
+            periods.setdefault(listing.ended_at_ms // PACK_PERIOD_MS, []).append(listing)
+        groups = [each[at : at + PACK_COUNT] for each in periods.values() for at in range(0, len(each), PACK_COUNT)]
+        await for_each(upload, [group for group in groups if len(group) > 1], PACKERS_COUNT)
+        return uploads
 
     async def _read_events(self, workflow: int) -> list[Entry]:
         entries: list[Entry] = []

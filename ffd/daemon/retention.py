@@ -26,8 +26,8 @@ ARCHIVE_ENABLED = "archive/enabled"  # the key of a record
 FIRST_MS = 10_000  # sweep early, so that a short-lived daemon embedded in `ffd run` also cleans up
 EVERY_MS = 3_600_000
 SWEEPS_PER_PERIOD = 10  # sweeps per retention period, so that data is kept at most 10% too long
-SWEEP_BATCH_SIZE = 50  # workflows in the first batch of a sweep; each further batch is twice as large
-MAX_BATCH_SIZE = 1_600
+SWEEP_BATCH_SIZE = 50  # the smallest first batch of a sweep; each further batch is twice as large
+MAX_BATCH_SIZE = 6_400
 MAX_SWEEP_BATCHES = 200  # a long sweep logs its progress after this many batches
 PAUSE_MS = 1  # between batches, so that a store that never suspends its caller cannot block the event loop
 LOG_REMOVERS_COUNT = 16  # workflows whose files are deleted concurrently
@@ -40,6 +40,7 @@ class Retention:
         self._shipper = shipper
         self._deps = parts
         self._engine = engine
+        self._last_removed = 0  # under a steady load, the next sweep has as much to do
         archive = parts.settings.plugins.get("archive")
         self._archive_ttl_ms: int = archive.ttl_ms if archive else 0
 
@@ -64,7 +65,7 @@ class Retention:
 
         A crash during a sweep can leave orphaned logs, which use disk space but are never shown.
         """
-        removed, batches, limit = 0, 0, SWEEP_BATCH_SIZE
+        removed, batches, limit = 0, 0, min(max(SWEEP_BATCH_SIZE, self._last_removed), MAX_BATCH_SIZE)
         if self._engine.term is not None:
             await self._check_archive_setting(self._engine.term)
         while (term := self._engine.term) is not None:
@@ -78,6 +79,7 @@ class Retention:
                 self._deps.log.info("still sweeping", workflows=removed)
             limit = min(2 * limit, MAX_BATCH_SIZE)
             await self._deps.clock.sleep_ms(PAUSE_MS)
+        self._last_removed = removed
         return removed
 
     async def _check_archive_setting(self, term: LeaderTerm) -> None:
@@ -107,24 +109,35 @@ class Retention:
         archiver = Archiver(self._deps, self._engine, term, term.archive)
         moved_ids = await archiver.move_batch(cutoff_ms, limit, self._shipper)
         if self._shipper is not None:  # otherwise the log store has the only copy, until the archive's TTL passes
-            await for_each(self._deps.logs.remove, moved_ids, LOG_REMOVERS_COUNT)
+            await self._remove_logs(moved_ids)
         return moved_ids
 
     async def _expire_archive(self, term: LeaderTerm) -> None:
         if term.archive is not None:
             archiver = Archiver(self._deps, self._engine, term, term.archive)
-            async for expired in archiver.expired_batches(self._deps.clock.wall_ms(), self._archive_ttl_ms):
+            now_ms = self._deps.clock.wall_ms()
+            async for expired in archiver.expired_batches(now_ms, self._archive_ttl_ms):
                 workflows = [each.listing.workflow for each in expired]
                 await self._forget(term, workflows)
                 await term.archive.delete(expired)
                 _drop_cached(term, workflows)  # they may have been read again in the meantime
+            if self._archive_ttl_ms:
+                await term.archive.delete_packs(now_ms - self._archive_ttl_ms)
 
     async def _forget(self, term: LeaderTerm, workflows: Sequence[int]) -> None:
         """Delete the logs and cached data of workflows that are gone for good."""
         _drop_cached(term, workflows)
         if self._shipper is not None:
             await self._shipper.queue_deletion(term, workflows)
-        await for_each(self._deps.logs.remove, workflows, LOG_REMOVERS_COUNT)
+        await self._remove_logs(workflows)
+
+    async def _remove_logs(self, workflows: Sequence[int]) -> None:
+        """Delete the local logs, many per call, because each call has to wait for the event loop."""
+        if (bulk := optional.bulk_removal_of(self._deps.logs)) is None:
+            await for_each(self._deps.logs.remove, workflows, LOG_REMOVERS_COUNT)
+            return
+        shares = [workflows[first::LOG_REMOVERS_COUNT] for first in range(min(LOG_REMOVERS_COUNT, len(workflows)))]
+        await for_each(bulk.remove_many, shares, LOG_REMOVERS_COUNT)
 
 
 def _drop_cached(term: LeaderTerm, workflows: Sequence[int]) -> None:

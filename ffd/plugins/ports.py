@@ -265,7 +265,7 @@ class Store(Protocol):
     `WrongSettings` with the code `newer_format` and a hint for the operator.
 
     Optional features: `CopiedStore`, `DeclaresDurability`, `DeclaresSharing`, `SupportsArchiving`,
-    `SupportsChecks`, `SupportsFastTakeover`, `SupportsProjectChecks` and `SupportsRanges`.
+    `SupportsBulkReads`, `SupportsChecks`, `SupportsFastTakeover`, `SupportsProjectChecks` and `SupportsRanges`.
 
     Any method may raise `Unavailable` for a temporary failure that the caller should retry, or `PluginError` for a
     problem that the operator must fix.
@@ -992,6 +992,30 @@ class SupportsArchiving(Protocol):
 
         Atomically skip each workflow that is live or has another `ended_at_ms` by now, because it was retried.
         """
+        ...
+
+
+EncodedEntry = tuple[int, int, int, int, bytes]  # a `StoryEntry`: number, index, at_ms, event count, MessagePack events
+SmallWorkflows = dict[int, tuple[Rows, list[EncodedEntry]]]
+
+
+class SupportsBulkReads(Protocol):
+    """A store that can read many small workflows at once, which makes archiving them several times faster."""
+
+    async def read_small(self, workflows: Sequence[int], max_count: int, /) -> SmallWorkflows:
+        """Return the rows and the event log of each workflow, reading the rows first.
+
+        Omit the workflows that do not exist, and those with more than `max_count` tasks, items or event log entries.
+        The store may also omit a workflow that is large in bytes.
+        """
+        ...
+
+
+class SupportsBulkRemoval(Protocol):
+    """A log store that can delete the logs of many workflows faster than one at a time."""
+
+    async def remove_many(self, workflows: Sequence[int], /) -> None:
+        """Do what `remove` does for each of the workflows."""
         ...
 
 

@@ -39,6 +39,8 @@ def add_reference(root: str, user: int, path: str) -> None:
 
 def remove(root: str, workflow: int) -> None:
     """Delete the files of an expired workflow, and of expired workflows that only this one still used."""
+    if not os.path.lexists(f"{root}/{workflow}"):
+        return
     directory = Path(root, str(workflow))
     for owner in _names(directory / USES):
         with contextlib.suppress(OSError):

@@ -20,7 +20,7 @@ from ffd.api.limits import ApiLimits
 from ffd.api.logs import LogQuery
 from ffd.core.commands import Approve, Cancel, Retry, SetPriority, Suspend
 from ffd.core.model import AttemptId
-from ffd.daemon import archive_format
+from ffd.daemon import archive_format, archiver
 from ffd.daemon.archive import Indexed
 from ffd.daemon.fsck import check
 from ffd.daemon.log_shipper import read_database_id
@@ -135,6 +135,42 @@ async def test_an_archived_workflow_answers_as_before_and_refuses_changes():
         for call in (*map(engine.ask, commands), engine.preview_retry(failed, None, {})):
             assert (await refusal(call)).message == "wf.1 is archived and cannot be changed or retried"
     assert await check(MemoryStore(site.database)) == []
+
+
+def test_a_backlog_is_packed_and_packs_expire(monkeypatch):
+    monkeypatch.setattr(archiver, "BACKLOG_COUNT", 2)
+    monkeypatch.setattr(archiver, "SMALL_COUNT", 12)
+    pack_and_expire()
+
+
+@run
+async def pack_and_expire():
+    site = Site({**ARCHIVE, "archive": {"enabled": True, "ttl_ms": "10h"}})
+
+    async def interrupt():
+        site.last.failpoints.disarm("archive.uploaded")
+        raise Unavailable("interrupted")
+
+    async with site.daemon() as daemon:
+        early = [await finished(daemon, failing("a")), await finished(daemon, task("b"), task("c"))]
+        early.append(await finished(daemon, *(task(f"large{n}") for n in range(13))))
+        site.clock.wall_shift_ms += 4 * HOUR_MS
+        late = [await finished(daemon), await finished(daemon, failing("d"))]
+        before = [await answers(daemon.engine, workflow) for workflow in early + late]
+        site.last.failpoints.arm("archive.uploaded", interrupt)
+        with pytest.raises(Unavailable):
+            await site.sweep(daemon)
+        assert await site.sweep(daemon, hours=0) == 5
+        assert sorted("pack" in key for key in await site.blobs.keys("archive/")) == [False, True, True]
+    async with site.daemon() as daemon:
+        assert [await answers(daemon.engine, workflow) for workflow in early + late] == before
+        await site.sweep(daemon, hours=5)
+    async with site.daemon() as daemon:
+        assert [await answers(daemon.engine, workflow) for workflow in late] == before[3:]
+        assert len(await site.blobs.keys("archive/")) == 1
+        await site.sweep(daemon, hours=4)
+        assert await site.blobs.keys("archive/") == []
+        assert [name for name in site.database.meta if name.startswith("~archive")] == ["~archive/enabled"]
 
 
 @run

@@ -18,6 +18,7 @@ import asyncio
 import os
 import re
 import stat
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -126,6 +127,13 @@ class FileLogs:
 
     async def remove(self, workflow: int) -> None:
         await anyio.to_thread.run_sync(workflow_directories.remove, self.root, workflow)
+
+    async def remove_many(self, workflows: Sequence[int]) -> None:
+        def remove() -> None:
+            for workflow in workflows:
+                workflow_directories.remove(self.root, workflow)
+
+        await anyio.to_thread.run_sync(remove)
 
     async def close(self) -> None:
         if self._watcher is not None:

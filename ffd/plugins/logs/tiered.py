@@ -185,6 +185,9 @@ class TieredLogs:
         """Delete a workflow's local files. `remove_cold` deletes its cold logs."""
         await self.hot.remove(workflow)
 
+    async def remove_many(self, workflows: Sequence[int]) -> None:
+        await self.hot.remove_many(workflows)
+
     async def remove_cold(self, workflows: Sequence[int]) -> None:
         await self.cold.remove(await self.database_id(), workflows)
         self._reader.clear()

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from itertools import chain
 from typing import Any
 
 from ffd.core.model import Listing, Rows
-from ffd.plugins.ports import ListQuery
+from ffd.plugins.ports import EncodedEntry, ListQuery, SmallWorkflows
 
 
 def listing_sql(listing: str, query: ListQuery) -> tuple[str, list[Any]]:
@@ -63,6 +63,34 @@ def workflow_rows(workflow: int, rows: list[Any]) -> Rows:
         else:
             grouped.items[workflow, name, item] = row
     return grouped
+
+
+async def read_in_bulk(read: Callable[[str], Awaitable[list[Any]]], small: str, prefix: str = "") -> SmallWorkflows:
+    """Implement `ports.SupportsBulkReads` with two queries, which `read` runs with the parameters of `small`.
+
+    `small` selects the `id`, `spec` and `row` of the small workflows. `prefix` is the schema of the tables.
+    """
+    rows_sql = f"""WITH w AS MATERIALIZED ({small})
+        SELECT id, 'workflow', spec, 0, row FROM w
+        UNION ALL SELECT 0, 'spec', digest, 0, row FROM {prefix}specs WHERE digest IN (SELECT spec FROM w)
+        UNION ALL SELECT w.id, 'task', t.task, 0, t.row FROM w CROSS JOIN {prefix}tasks t WHERE t.workflow = w.id
+        UNION ALL SELECT w.id, 'item', i.task, i.item, i.row
+            FROM w CROSS JOIN {prefix}items i WHERE i.workflow = w.id"""
+    entries_sql = f"""SELECT workflow, number, idx, at_ms, count, events FROM {prefix}story
+        WHERE workflow IN (SELECT id FROM ({small}) w)"""
+    grouped: dict[int, list[Any]] = {}
+    for workflow, *row in sorted(map(tuple, await read(rows_sql))):
+        grouped.setdefault(workflow, []).append(row)
+    specs = {row[1]: row for row in grouped.pop(0, ())}
+    entries: dict[int, list[EncodedEntry]] = {}
+    for entry in sorted(map(tuple, await read(entries_sql))):
+        entries.setdefault(entry[0], []).append(entry[1:])
+    found = {}
+    for workflow, rows in grouped.items():
+        spec = specs.get(rows[-1][1])  # the workflow's own row sorts last
+        if spec is not None and workflow in entries:
+            found[workflow] = workflow_rows(workflow, [*rows, spec]), entries[workflow]
+    return found
 
 
 def by_expiry(listings: Iterable[Listing], now_ms: int, success_ms: int, failure_ms: int) -> list[Listing]:

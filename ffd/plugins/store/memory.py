@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from ffd.core.model import REMOVED, Listing, Rows
 from ffd.core.storage_format import FORMAT
 from ffd.errors import Unavailable
+from ffd.plugins import ports
 from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, StoryEntry, Verdict, is_within
 from ffd.plugins.records import ROW_PREFIX
 from ffd.plugins.store import event_log
@@ -250,6 +251,17 @@ class MemoryStore:
 
     async def read_workflow(self, workflow: int) -> Rows:
         return self._require_open().rows_of(workflow)
+
+    async def read_small(self, workflows: Sequence[int], max_count: int) -> ports.SmallWorkflows:
+        db, found = self._require_open(), {}
+        for workflow in workflows:
+            rows, entries = db.rows_of(workflow), db.by_workflow.get(workflow, [])
+            if rows.workflows and max(len(rows.tasks), len(rows.items), len(entries)) <= max_count:
+                found[workflow] = (
+                    rows,
+                    [(each.number, each.index, each.at_ms, each.count, each.events) for each in entries],
+                )
+        return found
 
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
         rows = self._require_open().workflows

@@ -395,6 +395,25 @@ async def archiving_removes_only_unchanged_workflows(opener: Opener) -> None:
         assert (await store.verify()).faults == ()
 
 
+async def bulk_reads_equal_single_reads(opener: Opener) -> None:
+    """Check `ports.SupportsBulkReads`, if the store has that feature."""
+    async with leading(opener) as (store, lease):
+        if (bulk := optional.bulk_reads_of(store)) is None:
+            return
+        await commit(store, lease, added("a"), accepted(1), accepted(2), added("b"), accepted(3, "b"), accepted(4))
+        await commit(store, lease, progress(1, "t", range(6)), progress(2, "t", range(5)), progress(3, "u", (0,)))
+        for _ in range(5):
+            await commit(store, lease, progress(4, "t", (0,)))
+        found = await bulk.read_small([1, 2, 3, 4, 9], 5)
+        assert sorted(found) == [2, 3]
+        for workflow, (rows, entries) in found.items():
+            assert rows == await store.read_workflow(workflow)
+            assert entries == [
+                (each.number, each.index, each.at_ms, len(each.events), msgspec.msgpack.encode(each.events))
+                for each in await store.read_story((0, 0), workflow)
+            ]
+
+
 async def retention_removes_all_of_a_workflow_and_nothing_else(opener: Opener) -> None:
     async with leading(opener) as (store, lease):
         await commit(store, lease, added("a"), accepted(1), accepted(2), added("b"), accepted(3, "b"))
@@ -508,6 +527,7 @@ CHECKS: tuple[Check, ...] = (
     listings_are_paged_newest_first,
     retention_follows_the_policy,
     archiving_removes_only_unchanged_workflows,
+    bulk_reads_equal_single_reads,
     retention_removes_all_of_a_workflow_and_nothing_else,
     retention_trims_the_oldest_events,
     a_full_inventory_lets_retention_trim_node_updates,

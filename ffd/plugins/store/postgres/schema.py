@@ -229,6 +229,13 @@ EXPIRED_BY_POLICY = """SELECT ended_at_ms + $1::bigint, id FROM ffd.workflows
 EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM ffd.workflows WHERE NOT live AND keep_ms > 0
     AND ended_at_ms + keep_ms <= $1 ORDER BY ended_at_ms + keep_ms, id LIMIT $2"""
 LISTINGS = f"{LISTING} WHERE id = ANY($1::bigint[])"
+# The limit of 256 KiB for the definition and the events, which include all outputs, bounds the memory of a bulk read.
+SMALL_WORKFLOWS = """SELECT id, spec, row FROM ffd.workflows x WHERE id = ANY($1::bigint[])
+    AND NOT EXISTS (SELECT 1 FROM ffd.tasks WHERE workflow = x.id LIMIT 1 OFFSET $2)
+    AND NOT EXISTS (SELECT 1 FROM ffd.items WHERE workflow = x.id LIMIT 1 OFFSET $2)
+    AND NOT EXISTS (SELECT 1 FROM ffd.story WHERE workflow = x.id LIMIT 1 OFFSET $2)
+    AND (SELECT length(row) FROM ffd.specs WHERE digest = x.spec) + (SELECT sum(size) FROM (
+        SELECT length(events) AS size FROM ffd.story WHERE workflow = x.id LIMIT $2) e) <= 262144"""
 UNCHANGED = """SELECT id FROM unnest($1::bigint[], $2::bigint[]) WITH ORDINALITY AS asked(id, ended_at_ms, place)
     JOIN ffd.workflows USING (id, ended_at_ms) WHERE NOT live ORDER BY place"""
 UNLIST = """WITH gone AS (DELETE FROM ffd.workflows WHERE id = ANY($1::bigint[]) RETURNING id, spec)

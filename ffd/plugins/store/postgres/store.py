@@ -31,11 +31,12 @@ from typing import TYPE_CHECKING
 from ffd.core.model import REMOVED, Listing, Rows
 from ffd.core.storage_format import FORMAT
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable, WrongSettings
+from ffd.plugins import ports
 from ffd.plugins.ports import Batch, Finding, Head, Lease, LeaseInfo, ListQuery, Loaded, Page, StoryEntry, Verdict
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Candidate, Claim, LeaseRow, decode_holder, encode_holder
-from ffd.plugins.store.listings import by_expiry, listing_sql, workflow_rows
+from ffd.plugins.store.listings import by_expiry, listing_sql, read_in_bulk, workflow_rows
 from ffd.plugins.store.postgres import copy, retention, schema, tables
 from ffd.plugins.store.postgres.connections import Connection, ConnectionPool, ManagedConnection, Server, transaction
 from ffd.plugins.store.postgres.doctor import check_database
@@ -424,6 +425,9 @@ class PostgresStore:
 
     async def read_workflow(self, workflow: int) -> Rows:
         return await asyncio.to_thread(workflow_rows, workflow, await self._read(schema.WORKFLOW, workflow))
+
+    async def read_small(self, workflows: Sequence[int], max_count: int) -> ports.SmallWorkflows:
+        return await read_in_bulk(lambda sql: self._read(sql, workflows, max_count), schema.SMALL_WORKFLOWS, "ffd.")
 
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
         return _mapping(await self._read(schema.HEADS, list(workflows)))

@@ -122,6 +122,13 @@ EXPIRED_BY_POLICY = """SELECT ended_at_ms + ?1, id FROM workflows WHERE live = 0
 EXPIRED_BY_TTL = """SELECT ended_at_ms + keep_ms, id FROM workflows WHERE live = 0 AND keep_ms > 0
     AND ended_at_ms + keep_ms <= ?1 ORDER BY ended_at_ms + keep_ms, id LIMIT ?2"""
 LISTINGS = f"{LISTING} WHERE id IN (SELECT value FROM json_each(?1))"
+# The limit of 256 KiB for the definition and the events, which include all outputs, bounds the memory of a bulk read.
+SMALL_WORKFLOWS = """SELECT id, spec, row FROM workflows x WHERE id IN (SELECT value FROM json_each(?1))
+    AND NOT EXISTS (SELECT 1 FROM tasks WHERE workflow = x.id LIMIT 1 OFFSET ?2)
+    AND NOT EXISTS (SELECT 1 FROM items WHERE workflow = x.id LIMIT 1 OFFSET ?2)
+    AND NOT EXISTS (SELECT 1 FROM story WHERE workflow = x.id LIMIT 1 OFFSET ?2)
+    AND (SELECT length(row) FROM specs WHERE digest = x.spec) + (SELECT sum(size) FROM (
+        SELECT length(events) AS size FROM story WHERE workflow = x.id LIMIT ?2) e) <= 262144"""
 IS_UNCHANGED = "SELECT 1 FROM workflows WHERE id = ?1 AND live = 0 AND ended_at_ms = ?2"
 UNLIST = (
     "INSERT OR IGNORE INTO leaving SELECT id, spec FROM workflows WHERE id IN (SELECT value FROM json_each(?1))",

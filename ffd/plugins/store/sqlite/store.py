@@ -28,12 +28,13 @@ import msgspec
 
 from ffd.core.model import Listing, Rows
 from ffd.errors import PluginError, Unavailable
+from ffd.plugins import ports
 from ffd.plugins.file_io import LatencyTracker
 from ffd.plugins.ports import Batch, Head, Lease, LeaseInfo, ListQuery, Loaded, Page, StoryEntry, Verdict
 from ffd.plugins.store import event_log
 from ffd.plugins.store.event_log import Audit, Commit, Entry
 from ffd.plugins.store.lease import Claim
-from ffd.plugins.store.listings import by_expiry, listing_sql, workflow_rows
+from ffd.plugins.store.listings import by_expiry, listing_sql, read_in_bulk, workflow_rows
 from ffd.plugins.store.sqlite import copy, errors, retention, schema
 from ffd.plugins.store.sqlite.writer import Probe, Writer, load_live_state, lost_commits
 from ffd.plugins.store.statedir import HighWater
@@ -248,6 +249,15 @@ class SqliteStore:
         if len(rows) <= LOOP_ROWS_COUNT:
             return workflow_rows(workflow, rows)
         return await asyncio.to_thread(workflow_rows, workflow, rows)
+
+    async def read_small(self, workflows: Sequence[int], max_count: int) -> ports.SmallWorkflows:
+        """Read in the writer thread, ahead of further commits: a busy event loop starves the reader thread."""
+
+        def read(sql: str) -> list[Any]:
+            with self._writer.transaction() as db:
+                return db.execute(sql, (json.dumps(list(workflows)), max_count)).fetchall()
+
+        return await read_in_bulk(lambda sql: self._write(read, sql), schema.SMALL_WORKFLOWS)
 
     async def read_heads(self, workflows: Sequence[int]) -> dict[int, bytes]:
         return dict(await self._read(schema.HEADS, (json.dumps(list(workflows)),)))
