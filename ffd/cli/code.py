@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -131,14 +134,34 @@ def get(session: Session, target: refs.Target, directory: str) -> None:
         return page.handle, data, await _lock_files(client, blobs, str(page.id))
 
     handle, data, locks = session.read(work)
-    with Archive(data) as archive:
-        paths = archive.extract(directory)
-        documents = [_write_new(directory, name, content) for name, content in archive.documents().items()]
+    with _filling(directory) as partial, Archive(data) as archive:
+        paths = archive.extract(partial)
+        documents = [_write_new(partial, name, content) for name, content in archive.documents().items()]
+        lock_paths = {task: _write_new(partial, f"{LOCKS}/{task}.txt", content) for task, content in locks.items()}
     terminal.say(f"restored {counted(len(paths), 'file')} of {handle} to {directory}")
     for path in documents:
-        terminal.say(f"the workflow file is {path}")
-    for task, content in locks.items():
-        terminal.say(f"the lock file of {task} is {_write_new(directory, f'{LOCKS}/{task}.txt', content)}")
+        terminal.say(f"the workflow file is {os.path.join(directory, os.path.relpath(path, partial))}")
+    for task, path in lock_paths.items():
+        terminal.say(f"the lock file of {task} is {os.path.join(directory, os.path.relpath(path, partial))}")
+
+
+@contextmanager
+def _filling(directory: str) -> Iterator[str]:
+    """Yield a temporary directory, and move its contents to `directory` if the block succeeds.
+
+    A failure therefore leaves no truncated file, and the command can be repeated.
+    """
+    try:
+        os.makedirs(directory, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".partial-", dir=directory) as partial:
+            yield partial
+            for name in os.listdir(partial):
+                os.rename(os.path.join(partial, name), os.path.join(directory, name))
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        hint = "free some space and try again"
+        raise Refusal(f"cannot write {directory}: the disk is full", code="storage_full", hint=hint) from None
 
 
 async def _lock_files(client: Client, blobs: BlobClient, ref: str) -> dict[str, bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -10,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import anyio
 import pytest
@@ -117,7 +119,9 @@ def test_queued_tasks_and_code_get_do_not_need_the_project(project: Path, tmp_pa
     shutil.rmtree(project)
     cli("approve", f"{handle}/t")
     assert ffd.run(handle).wait(check=True)["t"].outputs == {"n": [2, 2]}
-    cli("code", "get", handle, "restored")
+    with mock.patch("ffd.cli.code._write_new", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+        assert "cannot write restored: the disk is full" in cli("code", "get", handle, "restored", code=7).stderr
+    assert "the workflow file is restored/w.yaml" in cli("code", "get", handle, "restored").stderr
     assert {path.name: path.read_bytes() for path in (tmp_path / "restored").iterdir()} == original
     assert "already uploaded" in cli("submit", "restored/w.yaml").stderr
     assert "is not empty" in cli("code", "get", handle, "restored", code=7).stderr
