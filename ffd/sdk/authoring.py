@@ -28,6 +28,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ffd.sdk.local_rank import is_first_process
 from ffd.sdk.placeholders import (
     KINDS,
     AuthoringError,
@@ -207,7 +208,7 @@ class TaskFunction:
         outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
         for name, kind in _results_of(self._function, hints).items():
             path = outputs.pop(name, None) if kind is File else None
-            if path is not None and os.environ.get("FFD_RANK", "0") == os.environ.get("LOCAL_RANK", "0") == "0":
+            if path is not None and os.environ.get("FFD_RANK", "0") == "0" and is_first_process():
                 _copy(os.fspath(path), places[f"FFD_ARTIFACT_{name}"])
         return outputs
 

@@ -26,6 +26,7 @@ from ffd.sdk import set_output
 from ffd.sdk.context import read_env
 from ffd.sdk.files import MAX_OUTPUT_FILE_BYTES, OutputFile
 from ffd.sdk.lines import notice
+from ffd.sdk.local_rank import is_first_process
 from ffd.sdk.values import check_name, encode_output
 
 MAX_ARGUMENTS_BYTES = 4 << 20
@@ -130,9 +131,9 @@ def publish(result: Any, target: str) -> None:
     The outputs are normally written to the file `$FFD_OUTPUT` as one JSON object. If that file already has content or
     cannot hold them, each output is passed to `set_output` instead.
 
-    Under torchrun, several processes share the file, so only the process with local rank 0 stores outputs.
+    Under a launcher, several processes share the file, so only the process with local rank 0 stores outputs.
     """
-    if result is None or os.environ.get("LOCAL_RANK", "0") != "0":
+    if result is None or not is_first_process():
         return
     outputs = _filter_declared(result if isinstance(result, dict) else {"result": result}, target)
     encoded = _encode_outputs(outputs, target)

@@ -9,7 +9,7 @@ from typing import Any
 
 import anyio
 import pytest
-from tiny_wheels import publish
+from tiny_wheels import publish, wheel
 
 from ffd.client.client import Client, Submission, with_snapshot
 from ffd.daemon.bootstrap import running
@@ -23,6 +23,21 @@ def report():
     return {"seen": [low.VERSION, sys.prefix, ffd.current().task]}
 """
 REPORT = {"call": "steps:report", "outputs": {"seen": "json"}}
+# Stand-ins for the launchers, which start two processes in a replica.
+LAUNCHER = (
+    "import os, subprocess; return max(subprocess.call({command}, env=os.environ | {{{variable!r}: n}}) for n in '10')"
+)
+LAUNCHERS = {
+    "torchrun": LAUNCHER.format(command="[sys.executable, *sys.argv[1:]]", variable="LOCAL_RANK"),
+    "mpirun": LAUNCHER.format(command="sys.argv[5:]", variable="OMPI_COMM_WORLD_LOCAL_RANK"),
+}
+RANKS = """
+import os, low
+def main():
+    assert open("data").read() == low.VERSION
+    rank = os.environ.get("LOCAL_RANK") or os.environ["OMPI_COMM_WORLD_LOCAL_RANK"]
+    return {"seen": [rank, os.environ.get("PRTE_MCA_hwloc_default_binding_policy", "")]}
+"""
 
 
 class Project:
@@ -64,6 +79,7 @@ async def scenario(home: Path) -> None:
         project = Project(client, home)
         await check_reuse(project, home)
         await check_mistakes(project)
+        await check_launchers(project)
 
 
 async def check_reuse(project: Project, home: Path) -> None:
@@ -101,6 +117,19 @@ async def check_mistakes(project: Project) -> None:
         await project.client.submit(b"tasks: {a: {run: a, python: {requirements: a.txt}}}")
     listed = b"name: w\ntasks: {a: {run: python -c 'import ffd; import low', python: {requirements: [low<2]}}}"
     assert (await project.run(Submission(source=listed)))["a"].state == "succeeded"
+
+
+async def check_launchers(project: Project) -> None:
+    """Take each launcher from the task's environment, and give every process the code, the packages and the input."""
+    wheels = [f"./{wheel(project.root, name, '1.0', main=main).name}" for name, main in LAUNCHERS.items()]
+    project.write({"base.txt": "\n".join(["low<2", *wheels]), "ranks.py": RANKS})
+    gang = {**REPORT, "call": "ranks:main", "inputs": {"data": "${{ tasks.data.artifacts.out.uri }}"}}
+    tasks = {
+        "data": {"run": "printf 1.0 >out", "artifacts": {"out": {"path": "out", "store": True}}},
+        **{name: {**gang, "gang": {"replicas": 2, "launcher": name}} for name in ("torchrun", "mpi")},
+    }
+    done = await project.run(await project.submission(tasks=tasks))
+    assert [done[name].outputs for name in ("torchrun", "mpi")] == [{"seen": ["0", ""]}, {"seen": ["0", "none"]}]
 
 
 def test_environments_are_resolved_once_reused_and_refreshed(

@@ -7,13 +7,13 @@ import zipfile
 from pathlib import Path
 
 
-def wheel(directory: Path, name: str, version: str, *requires: str) -> Path:
-    """Write a wheel with the module `name`, which has `VERSION`, and a command `name` that prints its interpreter."""
+def wheel(directory: Path, name: str, version: str, *requires: str, main: str = "print(sys.prefix)") -> Path:
+    """Write a wheel with the module `name`, which has `VERSION`, and a command `name` that runs the line `main`."""
     directory.mkdir(parents=True, exist_ok=True)
     path, info = directory / f"{name}-{version}-py3-none-any.whl", f"{name}-{version}.dist-info"
     metadata = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}", "Provides-Extra: more"]
     files = {
-        f"{name}.py": f"import sys\nVERSION = {version!r}\ndef main(): print(sys.prefix)\n",
+        f"{name}.py": f"import sys\nVERSION = {version!r}\ndef main(): {main}\n",
         f"{info}/METADATA": "\n".join([*metadata, *(f"Requires-Dist: {line}" for line in requires), ""]),
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/entry_points.txt": f"[console_scripts]\n{name} = {name}:main\n",

@@ -125,9 +125,10 @@ def test_working_directory_is_added_to_sys_path(workdir: Workdir) -> None:
     assert workdir.call("steps:later", arguments={"n": 1}, PYTHONSAFEPATH="1").returncode == 0
 
 
-def test_only_local_rank_zero_writes_outputs(workdir: Workdir) -> None:
-    for local_rank in ("1", "0", "2"):
-        assert workdir.call("steps:later", arguments={"n": int(local_rank)}, LOCAL_RANK=local_rank).returncode == 0
+@pytest.mark.parametrize("variable", ["LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID"])
+def test_only_local_rank_zero_writes_outputs(workdir: Workdir, variable: str) -> None:
+    for rank in ("1", "0", "2"):
+        assert workdir.call("steps:later", arguments={"n": int(rank)}, **{variable: rank}).returncode == 0
     assert workdir.outputs() == {"result": 1}
 
 

@@ -14,6 +14,9 @@ from pathlib import Path
 from ffd.core.effects import Launch
 
 HOST = "127.0.0.1"
+# By default, Open MPI pins its processes to the first cores of the machine, so concurrent gangs would share those, and
+# it refuses to start more processes than there are cores. The first variable is for version 4, the second for 5.
+MPI_DEFAULTS = {"OMPI_MCA_hwloc_base_binding_policy": "none", "PRTE_MCA_hwloc_default_binding_policy": "none"}
 _WAIT_SCRIPT = str(Path(__file__).with_name("wait_for_rank0.py"))
 
 
@@ -39,6 +42,8 @@ def variables(order: Launch, rank: int, folder: str) -> dict[str, str]:
     _read_or_create(env["FFD_HOSTFILE"], lambda: f"{HOST} slots={nodes * per_node}\n")
     if order.launcher == "none" and per_node == 1:
         env.update(RANK=str(rank), LOCAL_RANK="0", LOCAL_WORLD_SIZE="1")
+    if order.launcher == "mpi" and MPI_DEFAULTS.keys().isdisjoint(order.env):
+        env.update(MPI_DEFAULTS)
     return env
 
 
