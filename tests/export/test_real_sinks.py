@@ -100,10 +100,18 @@ async def send(backend, messages, **changes):
 def test_an_unknown_certificate_is_rejected(backends, kind):
     backend = backends(kind)
     anyio.run(backend.reset)
-    with pytest.raises(Exception, match=r"CERTIFICATE_VERIFY_FAILED|Unable to bootstrap") as raised:
+    with pytest.raises(Exception, match="CERTIFICATE_VERIFY_FAILED") as raised:
         anyio.run(lambda: send(backend, suite.MESSAGES[:1], tls_ca=""))
     assert not isinstance(raised.value, Refusal)
     assert anyio.run(backend.events) == []
+
+
+@pytest.mark.server
+def test_kafka_reports_a_wrong_password(backends):
+    backend = backends("kafka")
+    anyio.run(backend.reset)
+    with pytest.raises(Exception, match="Invalid username or password"):
+        anyio.run(lambda: send(backend, suite.MESSAGES, url=backend.settings.url.replace("pa55", "wrong")))
 
 
 @pytest.mark.server

@@ -14,7 +14,9 @@ from functools import lru_cache
 from typing import Any
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
+from aiokafka.conn import create_conn
 from aiokafka.errors import (
+    KafkaConnectionError,
     MessageSizeTooLargeError,
     ProducerClosed,
     RecordListTooLargeError,
@@ -56,8 +58,7 @@ class KafkaSink:
 
     async def connect(self) -> None:
         server, tls = self._settings.server, await tls_context(self._settings)
-        options = {
-            "bootstrap_servers": [f"{host}:{port or 9092}" for host, port in server.hosts],
+        login = {
             "client_id": "ffd",
             "request_timeout_ms": REQUEST_TIMEOUT_MS,
             "security_protocol": ("SASL_" if server.user else "") + ("SSL" if tls else "PLAINTEXT"),
@@ -66,8 +67,14 @@ class KafkaSink:
             "sasl_plain_username": server.user or None,
             "sasl_plain_password": server.password if server.user else None,
         }
+        options = {"bootstrap_servers": [f"{host}:{port or 9092}" for host, port in server.hosts], **login}
         self._producer = AIOKafkaProducer(**options, enable_idempotence=True, max_batch_size=self._batch_bytes)
-        await self._producer.start()
+        try:
+            await self._producer.start()
+        except KafkaConnectionError:  # this error omits the cause, which a direct connection raises
+            host, port = server.hosts[0]
+            (await create_conn(host.strip("[]"), port or 9092, **login)).close()
+            raise
         try:
             self._partition_count = len(await self._producer.partitions_for(self._topic))
         except UnknownTopicOrPartitionError:
