@@ -6,8 +6,8 @@ import importlib
 import sys
 
 BENCHES = (
-    "chain",  # Throughput and start latency for 200 /bin/true tasks in sequence.
-    "fanout",  # 1 -> 1000 -> 1 real processes, 4 at a time.
+    "chain",  # Throughput and start latency for 200 /bin/true tasks in sequence. `chain 3` repeats 3 times.
+    "fanout",  # 1 -> 1000 -> 1 real processes, 4 at a time. Like `chain`, it includes Ray and HyperQueue.
     "noop",  # 1 -> 5000 -> 1 no-op tasks on the virtual runtime.
     "diamonds",  # 300 workflows of 4 no-op tasks, submitted concurrently over gRPC.
     "wfinstances",  # 87 real workflow graphs at once, with every dependency verified.

@@ -1,4 +1,4 @@
-"""Measure throughput and task start latency for a chain of 200 /bin/true tasks.
+"""Measure throughput, CPU time and task start latency for a chain of 200 /bin/true tasks.
 
 The daemon first runs a warm-up chain and then idles briefly, which lets it preallocate the files for the measured run.
 """
@@ -6,16 +6,16 @@ The daemon first runs a warm-up chain and then idles briefly, which lets it prea
 from __future__ import annotations
 
 import statistics
-import time
 from pathlib import Path
 from tempfile import mkdtemp
 
 import anyio
 
+from bench import peers
 from bench.baseline import chain_per_s
-from bench.comparison import compare
 from bench.daemon import WARMUP_PAUSE_S, daemon, document, follow, scratch
 from bench.table import show, verdict
+from bench.task_cost import BASELINE, FFD, REPETITIONS, Cost, Stopwatch, alternate, summary, time_baseline
 from ffd.client.client import Client
 from ffd.core.pages import EventPage
 
@@ -29,14 +29,14 @@ def source(name: str, count: int) -> bytes:
     return document(name, tasks)
 
 
-async def measure(directory: str) -> tuple[float, list[EventPage]]:
-    """Run the chain on a warmed-up daemon and return (tasks per second, workflow events)."""
+async def measure(directory: str) -> tuple[Cost, list[EventPage]]:
+    """Run the chain on a warmed-up daemon and return its cost and the workflow's events."""
     async with daemon("--runtime", "local", inside=directory) as server, server.client() as client:
         await _run(client, "warm")
         await anyio.sleep(WARMUP_PAUSE_S)
-        start = time.perf_counter()
+        stopwatch = Stopwatch(server.supervisor_pid())
         events = await _run(client, "chain")
-        return COUNT / (time.perf_counter() - start), events
+        return stopwatch.stop(COUNT), events
 
 
 async def _run(client: Client, name: str) -> list[EventPage]:
@@ -53,22 +53,25 @@ def start_latencies_ms(events: list[EventPage]) -> list[float]:
     return [running[f"t{k}"] - ended[f"t{k - 1}"] for k in range(1, COUNT)]
 
 
-def main() -> None:
+def main(repetitions: str = str(REPETITIONS)) -> None:
     latencies_ms: list[float] = []
 
-    def chain(directory: str) -> float:
-        rate, events = anyio.run(measure, directory)
+    def chain(directory: str) -> Cost:
+        cost, events = anyio.run(measure, directory)
         latencies_ms.extend(start_latencies_ms(events))
-        return rate
+        return cost
 
     with scratch() as directory:
-        comparison = compare(lambda: chain_per_s(Path(mkdtemp(dir=directory)), COUNT), lambda: chain(directory))
+        engines = {
+            BASELINE: lambda: time_baseline(lambda: chain_per_s(Path(mkdtemp(dir=directory)), COUNT), COUNT),
+            FFD: lambda: chain(directory),
+            **peers.installed("chain", COUNT, directory),
+        }
+        results = alternate(engines, int(repetitions))
     p50, p99 = statistics.median(latencies_ms), sorted(latencies_ms)[int(len(latencies_ms) * 0.99)]
     show(
         [
-            ("baseline: minimal loop, each transition committed", f"{comparison.baseline:,.0f} tasks/s", ""),
-            ("chain of 200 /bin/true", f"{comparison.measured:,.0f} tasks/s", ""),
-            ("ratio", f"{comparison.ratio:.2f}", f"{verdict(comparison.ratio, 0.7, 0.95)}; {comparison.spread}"),
+            *summary(results, {}),
             ("dependency met -> process started, p50", f"{p50:.1f} ms", verdict(p50, 5, 2, less=True)),
             ("dependency met -> process started, p99", f"{p99:.1f} ms", verdict(p99, 25, 10, less=True)),
         ]

@@ -18,6 +18,7 @@ import anyio
 from ffd.client.client import Client
 from ffd.core.pages import EventPage
 from ffd.errors import FfdError
+from ffd.plugins.runtime.local.supervisor import LOCK
 
 WARMUP_PAUSE_S = 1.0  # Idle time after a warm-up run, during which the daemon preallocates files.
 
@@ -73,6 +74,10 @@ class Daemon:
         assert self.process is not None
         pages = int(Path(f"/proc/{self.process.pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
+
+    def supervisor_pid(self) -> int:
+        """Return the PID of the local runtime's process supervisor, which is not a child of the daemon."""
+        return int((self.state / "runs" / LOCK).read_text())
 
     def cpu_s(self) -> float:
         assert self.process is not None

@@ -28,11 +28,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from bench.data import WFINSTANCES
 from bench.scheduling.dag import executions
 from bench.scheduling.philly import GPUS, MS, jobs, reference
 from bench.scheduling.reference import Job
 from bench.scheduling.rows import Row, at_most, expect_zero, info_row, show
-from bench.wfinstances import FILE
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota, SetTenant, Submit
@@ -295,8 +295,8 @@ def rows(name: str, policy: Policy, day: list[Submission], nodes_count: int, hea
 
 
 def main(*args: str) -> None:
-    if not FILE.exists():
-        print(f"skipped: {FILE} does not exist (set FFD_BENCH_DATA to the trace directory)")
+    if message := WFINSTANCES.explain_missing():
+        print(message)
         return
     divisor = int(args[0]) if args else 1
     day = generate_day(WORKFLOWS_COUNT // divisor)

@@ -1,13 +1,12 @@
 """Run 87 real workflow graphs (WfInstances, 29,438 tasks) concurrently as no-op tasks and verify every dependency.
 
-The benchmark is skipped if the data is missing. Set FFD_BENCH_DATA to the directory that contains the traces.
+The benchmark is skipped if the data is missing (see `bench.data`).
 """
 
 from __future__ import annotations
 
 import gzip
 import json
-import os
 import tempfile
 import time
 from pathlib import Path
@@ -17,10 +16,10 @@ import anyio
 
 from bench.baseline import transitions_per_s
 from bench.daemon import daemon, document, follow
+from bench.data import DATA, WFINSTANCES
 from bench.table import show, verdict
 from ffd.core.pages import EventPage
 
-DATA = Path(os.environ.get("FFD_BENCH_DATA", Path(__file__).resolve().parents[2] / "shared" / "data"))
 FILE = DATA / "dag" / "wfinstances.jsonl.gz"
 
 Graph = dict[str, list[str]]  # task -> parents
@@ -86,8 +85,8 @@ def check_dependencies(dags: list[Graph], events: list[EventPage], graph_indexes
 
 
 def main() -> None:
-    if not FILE.exists():
-        print(f"skipped: {FILE} does not exist (set FFD_BENCH_DATA to the trace directory)")
+    if message := WFINSTANCES.explain_missing():
+        print(message)
         return
     dags = graphs()
     count = sum(map(len, dags))

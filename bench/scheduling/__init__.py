@@ -12,8 +12,8 @@ from __future__ import annotations
 import importlib
 import sys
 
+from bench import data
 from bench.scheduling.rows import show
-from bench.wfinstances import DATA
 
 BENCHMARKS = {
     "1": "openb",
@@ -25,6 +25,14 @@ BENCHMARKS = {
     "7": "kueue",
     "8": "scale",
 }
+DATASETS = {
+    "openb": data.OPENB,
+    "gangs": data.PHILLY,
+    "backfill": data.PHILLY,
+    "sharing": data.PHILLY,
+    "dag": data.WFINSTANCES_WITH_BOUNDS,
+    "kueue": data.KUEUE,
+}
 
 
 def main(*selected: str) -> None:
@@ -34,10 +42,10 @@ def main(*selected: str) -> None:
     unknown = [number for number in selected if number not in BENCHMARKS]
     if unknown:
         print(f"unknown benchmark {', '.join(unknown)}; choose from: {', '.join(BENCHMARKS)}", file=sys.stderr)
-    if not DATA.exists():
-        print(f"skipped: {DATA} does not exist (set FFD_BENCH_DATA to the trace directory)")
-        return
     show([("benchmark", "target", "measured", "result")])
     for name in dict.fromkeys(BENCHMARKS[number] for number in selected or BENCHMARKS if number in BENCHMARKS):
+        if name in DATASETS and (message := DATASETS[name].explain_missing()):
+            print(f"{name} {message}")
+            continue
         module = importlib.import_module(f"bench.scheduling.{name}")
         show(module.run(*cases) if name == "backfill" else module.run())

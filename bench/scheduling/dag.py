@@ -12,8 +12,9 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
+from bench.data import DATA
 from bench.scheduling.rows import Row, at_most, expect_zero, info_row
-from bench.wfinstances import DATA, FILE
+from bench.wfinstances import FILE
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core.commands import Submit

@@ -14,8 +14,8 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
+from bench.data import DATA
 from bench.scheduling.rows import Row, expect_zero, info_row
-from bench.wfinstances import DATA
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota, Submit

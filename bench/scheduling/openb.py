@@ -18,9 +18,9 @@ import statistics
 import time
 from collections import Counter
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
+from bench.data import DATA, OPENB, OPENB_TRACES
 from bench.table import show
 from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.request_mix import Shape
@@ -31,8 +31,6 @@ from ffd.core.scheduler.placement import find_places
 from ffd.core.scheduler.scoring import Gradient
 from ffd.core.spec import Gang, Resources
 
-DATA = Path(os.environ.get("FFD_BENCH_DATA", Path(__file__).resolve().parents[3] / "shared" / "data")) / "gpu"
-TRACES = ("default", "cpu100", "gpushare60", "gpuspec20", "multigpu30")
 SEEDS = range(42, 52)
 LOAD = 1.3  # Total GPU demand, relative to the cluster's capacity.
 GANG = Gang()
@@ -62,7 +60,7 @@ class PackingResult(NamedTuple):
 
 
 def read_csv(name: str) -> Iterator[dict[str, str]]:
-    with gzip.open(DATA / f"openb_{name}.csv.gz", "rt") as lines:
+    with gzip.open(DATA / "gpu" / f"openb_{name}.csv.gz", "rt") as lines:
         yield from csv.DictReader(lines)
 
 
@@ -178,10 +176,8 @@ def published() -> dict[tuple[str, str], float]:
 
 def run() -> list[Row]:
     """Run both benchmarks and return (label, target, measured value, result) rows."""
-    if not DATA.exists():
-        return [("openb", "", "skipped", f"{DATA} does not exist (set FFD_BENCH_DATA to the trace directory)")]
     machines, reference, rows = nodes(), published(), list[Row]()
-    pods_by_trace = {trace: pods(trace) for trace in TRACES}
+    pods_by_trace = {trace: pods(trace) for trace in OPENB_TRACES}
     for placement, name, tolerance in (("bestfit", "BestFit", 0.4), ("fgd", "FGD", 0.3)):
         measured = mean_130([simulate(machines, pods_by_trace["default"], placement, seed) for seed in SEEDS])
         expected = reference["default", name]
@@ -203,7 +199,7 @@ def run() -> list[Row]:
     rows.append(
         ("1 fragmented idle capacity at 90 % load", "<= 52 %", f"{share:.2f}", f"{outcome} (published FGD 49.97)")
     )
-    for trace in TRACES[1:]:
+    for trace in OPENB_TRACES[1:]:
         seeds = SEEDS if os.environ.get("FFD_BENCH_ALL") else SEEDS[:3]
         measured = mean_130(
             [simulate(machines, pods_by_trace[trace], "default", seed, is_sampled=False) for seed in seeds]
@@ -234,4 +230,7 @@ def _at_least(label: str, measured: float, target: float, stretch: float) -> Row
 
 
 def main() -> None:
+    if message := OPENB.explain_missing():
+        print(message)
+        return
     show([(f"{label}  [{target}]", measured, outcome) for label, target, measured, outcome in run()])

@@ -20,8 +20,8 @@ from typing import Any
 
 import msgspec
 
+from bench.data import DATA
 from bench.scheduling.reference import GPUS, Job
-from bench.wfinstances import DATA
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota, SetTenant, Submit
