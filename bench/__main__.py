@@ -21,6 +21,7 @@ BENCHES = (
     "oidc",  # Cost of a call with a single sign-on token, relative to a static token.
     "flood",  # API latency while a task logs 200 MB/s.
     "teams",  # One team's submit latency while another team floods the daemon. `teams 5` measures for 5 s each.
+    "series",  # The cost of `ffd.progress`, and of reading a curve of 1,000,000 points.
     "audit",  # The cost of auditing a submission, and searches in an audit log of 1,000,000 entries.
     "export",  # Event export against bare clients, and its cost in task throughput. `export 10` runs a tenth.
     "blobs",  # Daemon memory and latency during 2 GiB transfers, and collection with 100,000 workflows.

@@ -25,6 +25,7 @@ class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     barriers_count: int = 1_000  # barriers kept per attempt; completed barriers are evicted when needed
     watch_backlog_count: int = 10_000  # events buffered per subscriber; falling ten times as far behind causes a gap
     log_bytes: int = 64 << 20  # log size per replica; the middle of a longer log is replaced with a marker
+    series_bytes: int = 64 << 20  # stored metric points per attempt; beyond this, they are downsampled
     # API limits
     message_bytes: int = 4 << 20  # size of a gRPC message, or of an HTTP body other than a workflow file
     document_bytes: int = 16 << 20  # size of a submitted workflow file
@@ -55,4 +56,5 @@ class Limits(CoreLimits, frozen=True, kw_only=True, forbid_unknown_fields=True):
     log_backlog_count: int = 200_000  # replicas queued because log_streams_count was reached
     log_partial_ms: int = 1_000  # how long to wait for the rest of an incomplete log line
     log_event_id_chars: int = 6_000  # length of an HTTP log stream's resume position, which must fit in a header
-    metrics_count: int = 256  # metrics per progress report from a task
+    metrics_count: int = 256  # metrics per progress report, and metric series per attempt
+    series_points: int = 10_000  # points per metric series in a response, unless the client pages through all points

@@ -48,6 +48,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "story": "read",
     "read_log": "read",
     "follow_log": "read",
+    "series": "read",
     "cancel": "write",
     "suspend": "write",
     "resume": "write",

@@ -40,6 +40,7 @@ from ffd.plugins.records import Attachment, Records
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.plugins.secret_keys import KeyFile
 from ffd.protocol.export_shapes import ExportControl
+from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 
@@ -257,6 +258,10 @@ class Engine(Protocol):
         """Return the IDs of all attempts to run one task instance (item), oldest first."""
         ...
 
+    async def series(self, workflow: int, query: SeriesQuery, may_use: Callable[[str], bool]) -> SeriesPage:
+        """Return one page of metric series. A cache hit has those of its origin, if `may_use` accepts that project."""
+        ...
+
     async def nodes(self, after: str = "", limit: int = 1000) -> list[NodePage]:
         """List nodes in name order, starting after the node named `after`."""
         ...
@@ -383,6 +388,10 @@ class Engine(Protocol):
 
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         """Record a replica's progress and metrics, keeping only the latest values. This also counts as a heartbeat."""
+        ...
+
+    async def record_points(self, attempt: AttemptId, rank: int, batch: PointBatch) -> None:
+        """Add points to the metric series of an attempt that `progress` has accepted. An `at_ms` of 0 means now."""
         ...
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:

@@ -70,6 +70,7 @@ from ffd.daemon.listing import list_pages
 from ffd.daemon.project_blobs import StoredProjectBlobs
 from ffd.daemon.publisher import Changes, P, Position, Scope, position_of
 from ffd.daemon.reused_keys import DELETED_WARNING, conflict_error
+from ffd.daemon.series.reader import SeriesReader
 from ffd.daemon.stale_artifacts import lost_artifacts
 from ffd.daemon.task_calls import TaskCalls
 from ffd.daemon.telemetry import Metrics
@@ -79,6 +80,7 @@ from ffd.plugins.records import Attachment, Records
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.protocol.address import default_state_dir
 from ffd.protocol.export_shapes import ExportControl
+from ffd.protocol.series_shapes import SeriesPage, SeriesQuery
 from ffd.protocol.shapes import EventBatch, SnapshotHead, WatchPage
 
 T = TypeVar("T")
@@ -106,6 +108,7 @@ class DaemonEngine(TaskCalls):
         self.address = ""  # the address advertised to clients
         self._deps = parts
         self._metrics = metrics
+        self._series = SeriesReader(parts.series, parts.settings.limits) if parts.series else None
         self._started_at_ms = parts.clock.wall_ms()
         register_gauges(metrics, lambda: self.term, lambda: self.obstacle)
 
@@ -350,6 +353,11 @@ class DaemonEngine(TaskCalls):
 
     async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
         return await self._read_task(workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item))
+
+    async def series(self, workflow: int, query: SeriesQuery, may_use: Callable[[str], bool]) -> SeriesPage:
+        if self._series is None:
+            return SeriesPage(warnings=("this daemon's runtime does not keep logs in files, so it stores no points",))
+        return await self._series.page(self.require_leader().reads, workflow, query, may_use)
 
     async def spec(self, workflow: int) -> dict[str, Any]:
         spec = await self.require_leader().reads.read(workflow, lambda state: state.workflows[workflow].dag.spec)

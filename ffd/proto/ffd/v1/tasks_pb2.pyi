@@ -42,16 +42,18 @@ class Checkpoint(_message.Message):
     def __init__(self, value_json: _Optional[bytes] = ...) -> None: ...
 
 class ReportProgressRequest(_message.Message):
-    __slots__ = ("rank", "step", "total", "metrics_json")
+    __slots__ = ("rank", "step", "total", "metrics_json", "points_json")
     RANK_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     TOTAL_FIELD_NUMBER: _ClassVar[int]
     METRICS_JSON_FIELD_NUMBER: _ClassVar[int]
+    POINTS_JSON_FIELD_NUMBER: _ClassVar[int]
     rank: int
     step: int
     total: int
     metrics_json: bytes
-    def __init__(self, rank: _Optional[int] = ..., step: _Optional[int] = ..., total: _Optional[int] = ..., metrics_json: _Optional[bytes] = ...) -> None: ...
+    points_json: bytes
+    def __init__(self, rank: _Optional[int] = ..., step: _Optional[int] = ..., total: _Optional[int] = ..., metrics_json: _Optional[bytes] = ..., points_json: _Optional[bytes] = ...) -> None: ...
 
 class ReportProgressReply(_message.Message):
     __slots__ = ()
