@@ -134,6 +134,7 @@ def grpc() -> str:
         "workflows",
         "tasks",
         "logs",
+        "series",
         "cluster",
         "roles",
         "schedules",

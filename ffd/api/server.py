@@ -19,6 +19,7 @@ from ffd.api.grpc.login import Login
 from ffd.api.grpc.project_secrets import Secrets
 from ffd.api.grpc.roles import Roles
 from ffd.api.grpc.schedules import Schedules
+from ffd.api.grpc.series import Metrics
 from ffd.api.grpc.server import GrpcServer
 from ffd.api.grpc.tasks import Tasks
 from ffd.api.grpc.workflows import Workflows
@@ -35,7 +36,19 @@ if TYPE_CHECKING:
 DEFAULT_CAPABILITIES = Capabilities(runs_images=True, stages_tasks=True, delivers_secrets=True)
 SERVICES = tuple(
     f"ffd.v1.{name}"
-    for name in ("Workflows", "Tasks", "Logs", "Cluster", "Live", "Roles", "Schedules", "Login", "Export", "Secrets")
+    for name in (
+        "Workflows",
+        "Tasks",
+        "Logs",
+        "Cluster",
+        "Live",
+        "Roles",
+        "Schedules",
+        "Login",
+        "Export",
+        "Metrics",
+        "Secrets",
+    )
 )
 
 
@@ -117,6 +130,7 @@ class ApiServer:
             Live(serving, self._live),
             Login(serving, self._issuers),
             Export(serving),
+            Metrics(serving),
             Secrets(serving),
             Health(serving, SERVICES),
         )

@@ -42,6 +42,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "items": CommandEntry(DAILY, "items:items", "List a task's instances (items) and their outputs."),
     "why": CommandEntry(DAILY, "why:why", "Explain why a workflow or task is waiting or has failed."),
     "logs": CommandEntry(DAILY, "logs:logs", "Print or follow task logs."),
+    "metrics": CommandEntry(DAILY, "metrics:metrics", "Plot or export loss curves and other task metrics."),
     "artifact": CommandEntry(DAILY, "artifact:artifact", "List and download the files that tasks produced."),
     "watch": CommandEntry(DAILY, "events:watch", "Print events as they happen."),
     "events": CommandEntry(DAILY, "events:events", "Print or export past events."),

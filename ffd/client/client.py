@@ -19,6 +19,7 @@ from ffd.client.live_client import LiveCalls, LivePage
 from ffd.client.role_client import RoleCalls
 from ffd.client.schedule_client import ScheduleCalls
 from ffd.client.secret_client import SecretCalls
+from ffd.client.series_client import SeriesCalls
 from ffd.client.tenant_client import TenantCalls
 from ffd.core.commands import Done
 from ffd.core.model import AttemptId
@@ -65,7 +66,7 @@ TIMEOUT_MS = 30_000
 P = TypeVar("P", WatchPage, EventBatch)
 
 
-class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, SecretCalls, LiveCalls):
+class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, SecretCalls, SeriesCalls, LiveCalls):
     """An asynchronous client for the daemon's gRPC API.
 
     Create a client with `connect`, and close it with `async with` or `aclose`:

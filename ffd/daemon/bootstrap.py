@@ -38,6 +38,7 @@ from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.failpoints import Failpoints
 from ffd.daemon.offline_lease import OfflineLease, hold_offline_lease
 from ffd.daemon.schedule_runner import ScheduleRunner
+from ffd.daemon.series.files import open_series_files
 from ffd.daemon.telemetry import LibraryLogHandler, make_log, watch_loop
 from ffd.daemon.tls_ca import CaBundle
 from ffd.daemon.token_keys import token_keys
@@ -277,10 +278,12 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
     }
     logs = await _enter_plugin(stack, registry.make("logs", capabilities.logs, logs_args))
     blobs = open_blob_store(settings.of_plugin("blobs"), plugin_args["state_dir"])
+    series = open_series_files(logs, settings.limits, log)
     if "cold_logs" in settings.plugins or "archive" in settings.plugins:
-        from ffd.daemon.long_term import open_logs
+        from ffd.daemon.long_term import open_logs, open_series
 
         logs = open_logs(settings, store, blobs, logs, stack, log)
+        series = open_series(settings, logs, log) or series
     runtime_args = {**_plugin_args(settings, runtime_name), "logs": logs, "python": settings.of_plugin("python")}
     key, *older_keys = token_keys(plugin_args["state_dir"], settings.daemon.token_keys_file, entropy)
     tokens = TokenMinter(key, lambda: clock.wall_ms() / 1000, older_keys)
@@ -303,6 +306,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         accepted_loss=_loss_marker(plugin_args["state_dir"], settings.daemon.accept_loss),
         blobs=blobs,
         secret_keys=_secret_keys(settings, store, capabilities),
+        series=series,
     )
     return deps, tokens
 

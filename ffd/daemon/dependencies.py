@@ -22,6 +22,7 @@ from ffd.plugins.secret_keys import KeyFile
 from ffd.settings import Settings
 
 if TYPE_CHECKING:
+    from ffd.daemon.series.files import SeriesStore
     from ffd.plugins.event_sink import SinkType
 
 
@@ -39,6 +40,7 @@ class Dependencies(msgspec.Struct, frozen=True):
             has lost commits. It is deleted once a leader has skipped the IDs of the lost workflows.
         sink_types: The class of each kind of event sink that is configured.
         secret_keys: The keys that encrypt stored secrets.
+        series: Where the points of `ffd.progress` are stored, or None if they are not.
     """
 
     settings: Settings
@@ -56,3 +58,4 @@ class Dependencies(msgspec.Struct, frozen=True):
     blobs: BlobStore = msgspec.field(default_factory=MemoryBlobStore)
     sink_types: Mapping[str, SinkType] = {}
     secret_keys: KeyFile = KeyFile()
+    series: SeriesStore | None = None

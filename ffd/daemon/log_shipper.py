@@ -10,7 +10,7 @@ Three kinds of records make the cleanup of cold logs survive crashes and outages
     logs/workflow/ID       a workflow that may have cold logs, written before the first of them
     logs/deleted/ID        a deleted workflow whose cold logs are still to be deleted
 
-`log_sizes` adds a record for each finished log.
+`log_sizes` adds a record for each finished log. Metric series are shipped and deleted with the logs (`series.cold`).
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from ffd.daemon import log_sizes
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.series.cold import ShippedSeries
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins import optional
@@ -73,6 +74,7 @@ class LogShipper:
         self._deps = parts
         self._engine = engine
         self._logs = logs
+        self._series = parts.series if isinstance(parts.series, ShippedSeries) else None
         logs.sizes = log_sizes.RecordedSizes(parts.store, engine)
         self._settings: ColdLogSettings = parts.settings.plugins.get("cold_logs") or ColdLogSettings()
         self._scope = anyio.CancelScope()
@@ -157,7 +159,7 @@ class LogShipper:
             for workflow in {attempt.workflow for attempt in attempts}
             if await _read_record(store, _key(WORKFLOW, workflow)) or await store.read_heads([workflow])
         }
-        await for_each(self._logs.ship, [attempt for attempt in attempts if attempt.workflow in kept], SHIPPERS_COUNT)
+        await for_each(self._ship_files, [attempt for attempt in attempts if attempt.workflow in kept], SHIPPERS_COUNT)
         self._mark_scanned(scanned)
         return bool(self._unscanned)
 
@@ -189,7 +191,7 @@ class LogShipper:
             is_done = True
             try:
                 if attempt.workflow in known:
-                    is_done = await self._logs.ship(attempt, delete=attempt in ended)
+                    is_done = await self._ship_files(attempt, delete=attempt in ended)
                 else:
                     self._logs.forget_attempt(attempt)
             except (OSError, ValueError, PluginError) as error:
@@ -200,6 +202,11 @@ class LogShipper:
 
         await for_each(ship, attempts, SHIPPERS_COUNT)
         return problems
+
+    async def _ship_files(self, attempt: AttemptId, *, delete: bool = False) -> bool:
+        """Ship an attempt's logs and metric series. With `delete`, return whether no local copy is left."""
+        is_done = await self._logs.ship(attempt, delete=delete)
+        return (self._series is None or await self._series.ship(attempt, delete=delete)) and is_done
 
     async def _register(self, term: LeaderTerm, workflows: set[int]) -> set[int]:
         """Record that these workflows have cold logs. Return those of them that are stored or archived."""
@@ -228,7 +235,10 @@ class LogShipper:
 
     async def _local_attempts(self, workflows: Collection[int]) -> list[AttemptId]:
         def find() -> list[AttemptId]:
-            return [each for workflow in workflows for each in local_copy.attempts(self._logs.hot.root, workflow)]
+            found = [each for workflow in workflows for each in local_copy.attempts(self._logs.hot.root, workflow)]
+            if self._series is not None:
+                found += [each for workflow in workflows for each in self._series.local_attempts(workflow)]
+            return list(dict.fromkeys(found))
 
         return await anyio.to_thread.run_sync(find, abandon_on_cancel=True) if workflows else []
 

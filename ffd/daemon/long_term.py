@@ -10,6 +10,7 @@ from ffd.daemon.archive import ArchiveSettings
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.log_shipper import LogShipper, read_database_id
+from ffd.daemon.series.cold import ShippedSeries
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import WrongSettings
 from ffd.plugins import optional
@@ -51,6 +52,11 @@ def open_logs(
     cold: ColdLogStore = ClickHouseColdLogs(cold_logs) if cold_logs.store == "clickhouse" else BlobColdLogs(blobs)
     stack.push_async_callback(cold.close)
     return TieredLogs(logs, cold, partial(read_database_id, store))
+
+
+def open_series(settings: Settings, logs: LogStore, log: Any) -> ShippedSeries | None:
+    """Return the store of metric series that uses the cold store of `logs`, or None if there is no cold store."""
+    return ShippedSeries(logs, settings.limits, log) if isinstance(logs, TieredLogs) else None
 
 
 def make_shipper(parts: Dependencies, engine: DaemonEngine, metrics: Metrics) -> LogShipper | None:

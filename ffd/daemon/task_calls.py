@@ -5,13 +5,17 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import Any
 
+from msgspec.structs import asdict
+
 from ffd.core.model import AttemptId
 from ffd.core.reports import InputsRead
 from ffd.core.views import workflows
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.series.curves import StoredBatch
 from ffd.daemon.staging import report_phase
 from ffd.errors import Refusal
+from ffd.protocol.series_shapes import PointBatch
 from ffd.protocol.shapes import BarrierState, StagingState, TaskInputs
 
 
@@ -58,6 +62,12 @@ class TaskCalls(ABC):
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         await self.check(attempt)
         self.require_leader().ephemeral.progressed(attempt, rank, values, self._deps.clock.wall_ms())
+
+    async def record_points(self, attempt: AttemptId, rank: int, batch: PointBatch) -> None:
+        if self._deps.series is not None:
+            stored = StoredBatch(rank=rank, **asdict(batch))
+            stored.at_ms = batch.at_ms or self._deps.clock.wall_ms()
+            await self._deps.series.append(attempt, stored)
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         await self.check(attempt)

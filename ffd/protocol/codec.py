@@ -23,8 +23,17 @@ from ffd.core import pages
 from ffd.core.commands import Accepted, Done, NodesMarked, TenantSet
 from ffd.core.model import AttemptId, Cause
 from ffd.errors import Refusal
-from ffd.proto.ffd.v1 import cluster_pb2, logs_pb2, pages_pb2, roles_pb2, schedules_pb2, secrets_pb2, workflows_pb2
-from ffd.protocol import role_shapes, schedule_shapes, secret_shapes
+from ffd.proto.ffd.v1 import (
+    cluster_pb2,
+    logs_pb2,
+    pages_pb2,
+    roles_pb2,
+    schedules_pb2,
+    secrets_pb2,
+    series_pb2,
+    workflows_pb2,
+)
+from ffd.protocol import role_shapes, schedule_shapes, secret_shapes, series_shapes
 from ffd.protocol.shapes import (
     BarrierState,
     Caller,
@@ -94,6 +103,8 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     secret_shapes.SecretPage: secrets_pb2.SecretPage,
     secret_shapes.SecretList: secrets_pb2.SecretList,
     secret_shapes.KeyRotation: secrets_pb2.KeyRotation,
+    series_shapes.Series: series_pb2.Series,
+    series_shapes.SeriesPage: series_pb2.SeriesPage,
     LogChunk: logs_pb2.LogChunk,
     LogLines: logs_pb2.LogLines,
     LogBatch: logs_pb2.LogBatch,

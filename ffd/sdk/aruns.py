@@ -178,6 +178,10 @@ class Task:
         """
         return await join(self._calls.progress(self.name, self.item))
 
+    async def metrics(self, name: str = "", *, attempt: int = 0, points: int = 0) -> Table:
+        """Return the points that the task reported with `ffd.progress`. See `ffd.Task.metrics` for the arguments."""
+        return await join(self._calls.metrics(self.name, self.item, name, attempt, points))
+
     def __getitem__(self, item: int) -> Task:
         return Task(self._calls, self.name, item)
 

@@ -10,7 +10,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from ffd.errors import FfdError, Unavailable
+from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.sdk.errors import NotYet
 from ffd.sdk.http1 import Answer, BadAnswer, Http
 from ffd.sdk.retry import within
@@ -60,9 +60,17 @@ class JsonTransport:
             (await self._request("GET", f"{TASK}/checkpoint?restart={restart}", None, timeout_s))["value"]
         )
 
-    async def progress(self, report: Progress, timeout_s: float) -> None:
+    async def progress(self, report: Progress, timeout_s: float, points: str = "") -> None:
         body = {"rank": self._rank, "step": report.step, "total": report.total, "metrics": report.metrics}
-        await self._request("POST", "/v1/metrics", json.dumps(body, allow_nan=False), timeout_s)
+        text = json.dumps(body, allow_nan=False)
+        if points:
+            try:
+                await self._request("POST", "/v1/metrics", f'{text[:-1]},"points":{points}}}', timeout_s)
+                return
+            except Refusal as error:
+                if "unknown" not in error.message or "points" not in error.message:  # as an older daemon answers
+                    raise
+        await self._request("POST", "/v1/metrics", text, timeout_s)
 
     async def heartbeat(self, timeout_s: float) -> str:
         response = await self._request("POST", f"{TASK}/heartbeat", json.dumps({"rank": self._rank}), timeout_s)

@@ -59,7 +59,9 @@ class Wire(Protocol):
         """
         ...
 
-    async def progress(self, report: Progress, timeout_s: float) -> None: ...
+    async def progress(self, report: Progress, timeout_s: float, points: str = "") -> None:
+        """Send the latest report and a JSON-encoded batch of points. An older daemon takes only the report."""
+        ...
 
     async def heartbeat(self, timeout_s: float) -> str:
         """Send a heartbeat. Return the reason why the attempt must stop, or "" if it can continue."""

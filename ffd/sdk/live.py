@@ -17,7 +17,9 @@ In distributed training, all processes load the checkpoint that existed when the
 restarted them. Otherwise a fast process could save a new checkpoint before a slow process loads one, and the two would
 resume from different steps and deadlock.
 
-Progress reports never block. The background thread sends only the latest report.
+Progress reports never block. Once a second, the background thread sends the latest report together with a batch of the
+points since the previous one (see `ffd.sdk.points`). Points are also sent with each checkpoint, so that the curve of a
+resumed attempt has no hole even if this process is killed.
 
 A heartbeat is sent only if user code has called the SDK since the previous heartbeat. Unconditional heartbeats would
 prevent the idle timeout from detecting a hung program.
@@ -47,7 +49,8 @@ from ffd.sdk.errors import NotYet, Superseded
 from ffd.sdk.files import OutputFile, PendingCheckpoint
 from ffd.sdk.lines import notice
 from ffd.sdk.link import TRY_TIMEOUT_S, Link, Wire
-from ffd.sdk.retry import Clock, SystemClock
+from ffd.sdk.points import PointBuffer
+from ffd.sdk.retry import Clock, SystemClock, within
 from ffd.sdk.session import Inputs
 from ffd.sdk.stop import StopNotice
 from ffd.sdk.thread import LoopThread
@@ -57,6 +60,7 @@ T = TypeVar("T")
 
 HEARTBEAT_S = 10.0
 PROGRESS_INTERVAL_S = 1.0
+POINTS_WAIT_S = 3.0  # how long a checkpoint or the exit waits for the daemon to accept the buffered points
 BARRIER_AGAIN_S = 30.0  # interval for telling the daemon again that this replica reached its last barrier
 MAX_BARRIERS_COUNT = 10_000  # maximum number of distinct barrier names per process
 
@@ -73,8 +77,9 @@ class Live:
         self._pending = PendingCheckpoint(env.spool_dir, env.rank)
         self._thread = LoopThread("ffd-sdk")
         self._was_active = False  # whether user code has called the SDK since the last heartbeat
-        self._progress_lock = threading.Lock()  # guards _progress
-        self._progress: Progress | None = None
+        self._progress_lock = threading.Lock()  # guards _progress and _points
+        self._progress: Progress | None = None  # None once the daemon has the latest report and all points
+        self._points = PointBuffer(env.restart)
         # ------------------------------------------------ Only the background thread accesses the following attributes.
         self._inputs: Inputs | None = None
         self._barrier_uses: dict[str, int] = {}
@@ -105,6 +110,7 @@ class Live:
         self._was_active = True
         with self._progress_lock:
             previous, self._progress = self._progress, report
+            self._points.add(report.step, report.metrics)
         if previous is None:
             self._thread.post(lambda: self._progressed.set())
 
@@ -154,6 +160,9 @@ class Live:
                 if not was_unavailable:
                     notice("the daemon is unavailable; the checkpoint is stored locally and will be sent on reconnect")
                 return False
+        if not self._points.is_empty:
+            with contextlib.suppress(asyncio.TimeoutError, Superseded):
+                await within(POINTS_WAIT_S, self._send_all_progress(self._deadline_in(0.0)))
         return True
 
     async def load_checkpoint(self) -> dict[str, Any] | None:
@@ -189,6 +198,7 @@ class Live:
         of the thread that creates them.
         """
         self._write_lock = asyncio.Lock()
+        self._report_lock = asyncio.Lock()
         self._progressed = asyncio.Event()
 
     def _deadline_in(self, seconds: float) -> float:
@@ -259,8 +269,9 @@ class Live:
             await self._progressed.wait()
             self._progressed.clear()
             while self._progress is not None and not self._link.superseded:
-                await self._best_effort(self._link.call(self._send_progress, math.inf))
-                await self._clock.sleep(PROGRESS_INTERVAL_S)
+                is_sent = await self._best_effort(self._link.call(self._send_progress, math.inf))
+                if not (is_sent and self._points.has_backlog):
+                    await self._clock.sleep(PROGRESS_INTERVAL_S)
 
     async def _heartbeat_loop(self) -> None:
         while not self._link.superseded:
@@ -281,18 +292,34 @@ class Live:
     async def _arrive_again(self, wire: Wire, try_s: float) -> None:
         await wire.barrier(self._passed_barrier, try_s)
 
-    async def _send_progress(self, wire: Wire, try_s: float) -> None:
-        """Send the latest progress report over the connection `wire`, with a timeout of `try_s` seconds.
+    async def _send_progress(self, wire: Wire, try_s: float) -> bool:
+        """Send the latest progress report and the oldest batch of points, and return True.
 
-        The report is read on every call, so a retry sends the newest report instead of a stale one.
+        `wire` is the connection, and `try_s` is the timeout in seconds. The report is read on every call, so a retry
+        sends the newest report instead of a stale one.
         """
-        report = self._progress
-        if report is None:
-            return
-        await wire.progress(report, try_s)
-        with self._progress_lock:
-            if self._progress is report:
-                self._progress = None
+        async with self._report_lock:
+            with self._progress_lock:
+                report, batch = self._progress, self._points.oldest()
+            if report is None:
+                return True
+            try:
+                await wire.progress(report, try_s, batch)
+            except Refusal as error:
+                if error.code in ("invalid", "limit"):  # the batch would otherwise block all later ones
+                    with self._progress_lock:
+                        self._points.remove(batch)
+                raise
+            with self._progress_lock:
+                self._points.remove(batch)
+                if self._progress is report and self._points.is_empty:
+                    self._progress = None
+        return True
+
+    async def _send_all_progress(self, deadline_s: float) -> None:
+        """Send progress until none is pending or a call fails."""
+        while self._progress is not None and await self._best_effort(self._link.call(self._send_progress, deadline_s)):
+            pass
 
     async def _deliver_checkpoint(self) -> None:
         """Try once to send a locally stored checkpoint that has not reached the daemon yet.
@@ -322,15 +349,16 @@ class Live:
             return None
 
     async def _flush(self) -> None:
-        """Try once to send any pending progress report and checkpoint."""
+        """Send any pending checkpoint and progress. Only points are worth retrying for, e.g. during a restart."""
         try:
-            if self._progress is not None:
-                await self._best_effort(self._link.call(self._send_progress, self._deadline_in(0.0)))
             await self._deliver_checkpoint()
+            await self._send_all_progress(self._deadline_in(0.0 if self._points.is_empty else POINTS_WAIT_S))
         except RuntimeError as error:  # Python cannot start a thread for DNS lookups during interpreter shutdown
             notice(f"cannot reach the daemon while the process is exiting: {error}")
         if self._pending.get() is not None:
             notice("the last checkpoint did not reach the daemon")
+        if not self._points.is_empty and not self._link.superseded:
+            notice("the last points of ffd.progress did not reach the daemon")
 
 
 def _report_background_error(loops: Future[None]) -> None:

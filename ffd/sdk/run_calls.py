@@ -17,7 +17,9 @@ from ffd.errors import FfdError, Refusal
 from ffd.sdk.artifact_download import Artifact, download_artifact, find_artifact
 from ffd.sdk.calls import Calls
 from ffd.sdk.lines import clean
+from ffd.sdk.metric_rows import metric_rows
 from ffd.sdk.retry import within
+from ffd.sdk.table import Table
 from ffd.sdk.values import to_json
 from ffd.subworkflow_files import decode_text, used_files
 
@@ -257,6 +259,9 @@ class RunCalls:
                 f"{self.handle}/{task} has several items; select one item to read its progress", hint=hint, field="item"
             )
         return dict((await self.task(task, item or 0, history=True)).get("progress", {}))
+
+    async def metrics(self, task: str, item: int | None, name: str, attempt: int, points: int) -> Table:
+        return await metric_rows(self._calls, self._path, task, item, name, attempt, points)
 
     async def download(
         self, task: str, item: int | None, name: str, destination: str | os.PathLike[str], overwrite: bool

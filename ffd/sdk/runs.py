@@ -270,6 +270,18 @@ class Task:
         """
         return wait(self._calls.progress(self.name, self.item))
 
+    def metrics(self, name: str = "", *, attempt: int = 0, points: int = 0) -> Table:
+        """Return the points that the task reported with `ffd.progress`, one per row.
+
+        The columns are `name`, `step`, `value` and `at_ms`. A fan-out adds `index` and the item's variables.
+
+        Args:
+            name: The metric, e.g. `loss`. The default is all metrics.
+            attempt: Return only this attempt. By default, each replaces the earlier ones from its first step on.
+            points: Downsample each curve to at most this many points. The default is every point.
+        """
+        return wait(self._calls.metrics(self.name, self.item, name, attempt, points))
+
     def __getitem__(self, item: int) -> Task:
         return Task(self._calls, self.name, item)
 

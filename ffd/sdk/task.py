@@ -139,9 +139,8 @@ def params() -> dict[str, Any]:
 def progress(step: int, total: int | None = None, **metrics: float) -> None:
     """Report the task's progress without blocking.
 
-    This function is cheap enough to call on every step. A background thread sends the latest report at most once per
-    second and drops the reports in between. If a replica has several processes, as under torchrun, report from only one
-    of them.
+    This function is cheap enough to call on every step. A background thread sends the reports once per second, and the
+    daemon keeps every point for `ffd metrics`. If several replicas or processes report, only the lowest rank is kept.
 
     Args:
         step: The number of completed steps.

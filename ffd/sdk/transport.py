@@ -144,12 +144,13 @@ class Transport:
         )
         return str(response.value_json, "utf-8")
 
-    async def progress(self, report: Progress, timeout_s: float) -> None:
+    async def progress(self, report: Progress, timeout_s: float, points: str = "") -> None:
         request = tasks_pb2.ReportProgressRequest(
             rank=self._rank,
             step=report.step,
             total=report.total,
             metrics_json=json.dumps(report.metrics, allow_nan=False).encode(),
+            points_json=points.encode(),
         )
         await self._call_once(lambda stub: stub.ReportProgress(request, timeout=timeout_s, metadata=self._metadata))
 

@@ -69,6 +69,7 @@ CASES = {
     "story": Case(WORKFLOW),
     "read_log": Case(WORKFLOW),
     "follow_log": Case(WORKFLOW),
+    "series": Case(WORKFLOW),
     "cancel": Case(WORKFLOW),
     "suspend": Case(WORKFLOW),
     "resume": Case(WORKFLOW),

@@ -69,6 +69,7 @@ from ffd.plugins.secret_keys import KeyFile
 from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import DetailsCodec
+from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
 
 KEY = bytes(range(32))
@@ -516,6 +517,12 @@ class ScriptedEngine:
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         await self.check(attempt)
         self.reports.append((attempt, rank, values))
+
+    async def record_points(self, attempt: AttemptId, rank: int, batch: PointBatch) -> None:
+        await self.check(attempt)
+
+    async def series(self, workflow: int, query: SeriesQuery, may_use: object) -> SeriesPage:
+        return SeriesPage()
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         await self.check(attempt)

@@ -30,6 +30,7 @@ from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.auth.local import LocalAuth
+from ffd.protocol.series_shapes import PointBatch
 from ffd.protocol.shapes import BarrierState, TaskInputs
 from ffd.sdk.context import read_env
 from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
@@ -219,6 +220,9 @@ class Daemon:
     async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
         report = (values.pop("step"), values.pop("total", None), values)
         await self._answer("ReportProgress", attempt, report, lambda: self.reports.append(report))
+
+    async def record_points(self, attempt: AttemptId, rank: int, batch: PointBatch) -> None:
+        await self._answer("RecordPoints", attempt, batch, lambda: None)
 
     async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
         return await self._answer("Heartbeat", attempt, rank, lambda: self.stop_reason)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from ffd.api import series
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.limits import check_metrics, check_name, check_non_negative
@@ -44,11 +45,12 @@ class Tasks(tasks_grpc.TasksBase):
 
     @unary("progress")
     async def ReportProgress(self, access: Access, request: pb.ReportProgressRequest) -> pb.ReportProgressReply:
-        values = check_metrics(decode_object(request.metrics_json, "metrics"), access.limits)
-        values["step"] = request.step
+        metrics = check_metrics(decode_object(request.metrics_json, "metrics"), access.limits)
+        values = {**metrics, "step": request.step}
         if request.HasField("total"):
             values["total"] = request.total
         await access.engine.progress(access.attempt, check_non_negative(request.rank, "rank"), values)
+        await series.record(access, request.rank, series.decode_batch(request.points_json), request.step, metrics)
         return pb.ReportProgressReply()
 
     @unary("progress")

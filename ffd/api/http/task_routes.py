@@ -5,14 +5,22 @@ The task token identifies the calling attempt. All calls are safe to retry.
 
 from __future__ import annotations
 
+from ffd.api import series
 from ffd.api.http import schemas as shapes
 from ffd.api.http.route import PREFIX, Call, Reply, Route
 from ffd.api.limits import check_metrics, check_name, check_non_negative
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.errors import Refusal
+from ffd.protocol.series_shapes import PointBatch
 from ffd.protocol.shapes import BarrierState, StagingState, TaskInputs
 
 MAX_PARTS = 1_000  # more than a task can have artifacts
+
+
+class ProgressBody(shapes.MetricsBody):
+    """Progress and metrics of a task. Without a batch of `points`, the step and the metrics are stored as one point."""
+
+    points: PointBatch | None = None
 
 
 async def inputs(call: Call) -> TaskInputs:
@@ -43,6 +51,7 @@ async def report_metrics(call: Call) -> Reply:
         values["status"] = check_name(body.status, "status", call.access.limits)
     values.update({name: value for name, value in (("step", body.step), ("total", body.total)) if value is not None})
     await call.access.engine.progress(call.access.attempt, check_non_negative(body.rank, "rank"), values)
+    await series.record(call.access, body.rank, body.points, body.step, body.metrics)
     return Reply(204)
 
 
@@ -94,6 +103,6 @@ TASK_ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST", "/v1/metrics", "progress", "Report progress and metrics of a task", report_metrics, None,
-        body=shapes.MetricsBody, status=204,
+        body=ProgressBody, status=204,
     ),
 )  # fmt: skip

@@ -1,0 +1,56 @@
+"""Validate the requests that store and read metric series, for both gRPC and HTTP."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from ffd.api.access import Access
+from ffd.api.limits import check_metrics, check_name, check_non_negative, limit_exceeded, value_too_large
+from ffd.errors import Refusal
+from ffd.protocol.series_shapes import MIN_POINTS_COUNT, PointBatch, SeriesPage, SeriesQuery
+
+DEFAULT_POINTS_COUNT = 10_000  # a request for this many is valid even if the operator has lowered the limit
+
+
+def decode_batch(data: bytes) -> PointBatch | None:
+    """Decode the `points_json` field of a progress report, which may be empty."""
+    try:
+        return msgspec.json.decode(data, type=PointBatch) if data else None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise Refusal(f"points is not a valid batch: {error}", field="points") from None
+
+
+async def record(
+    access: Access, rank: int, batch: PointBatch | None, step: int | None, metrics: dict[str, Any]
+) -> None:
+    """Store the points of a progress report.
+
+    A report without a batch, as from an older SDK or from curl, is itself one point if it has a step and metrics.
+    """
+    if batch is not None:
+        check_metrics(dict.fromkeys(batch.values, 0), access.limits)
+    elif metrics and step is not None and step >= 0:
+        values = {name: [int(value) if isinstance(value, bool) else value] for name, value in metrics.items()}
+        batch = PointBatch(at_ms=0, steps=[step], offsets_ms=[0], values=values)
+    if batch is not None:
+        await access.engine.record_points(access.attempt, rank, batch)
+
+
+async def read(access: Access, ref: str, project: str, query: SeriesQuery) -> SeriesPage:
+    """Return one page of a workflow's metric series."""
+    limits = access.limits
+    for field, text in (("task", query.task), ("after", query.after), *(("name", name) for name in query.names)):
+        check_name(text, field, limits)
+    if len(query.names) > limits.metrics_count:
+        raise limit_exceeded("metrics_count", "the number of metric names exceeds", limits.metrics_count)
+    check_non_negative(query.attempt, "attempt")
+    if query.item < -1 or (query.item >= 0 and not query.task):
+        raise Refusal("item must not be negative, and requires a task", field="item")
+    if query.points and (query.raw or query.points < MIN_POINTS_COUNT):
+        raise Refusal(f"points must be at least {MIN_POINTS_COUNT}, and cannot be combined with raw", field="points")
+    if query.points > max(limits.series_points, DEFAULT_POINTS_COUNT):
+        raise value_too_large("points", "series_points", limits.series_points, "request fewer points, or all of them")
+    query = msgspec.structs.replace(query, points=min(query.points, limits.series_points))
+    return await access.engine.series(await access.locate(ref, project), query, access.may_use)

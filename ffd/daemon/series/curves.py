@@ -1,0 +1,212 @@
+"""Assemble batches of points into one curve per metric, and downsample curves. This module does no I/O.
+
+A later attempt, or a restart of the workers within one, replaces the earlier points from its first step on:
+
+    attempt 1    steps 1 2 3 4 5       preempted; its last checkpoint was at step 3
+    attempt 2    steps       4 5 6 7
+    the curve    steps 1 2 3 4 5 6 7   1 to 3 from the first attempt
+"""
+
+from __future__ import annotations
+
+import math
+from array import array
+from bisect import bisect_left
+from collections.abc import Iterable, Sequence
+from itertools import accumulate, compress, count, pairwise, repeat
+from operator import sub
+
+from ffd.protocol.series_shapes import PointBatch
+
+MAX_WRITERS_COUNT = 1_000  # writers whose batch numbers survive a compaction
+
+
+class StoredBatch(PointBatch, kw_only=True, omit_defaults=True):
+    """A batch as it is stored.
+
+    Only compaction sets the last three fields. It writes one batch per metric.
+
+    Attributes:
+        numbers: The last number of each writer whose batches were compacted.
+        gaps: As in `Curve`.
+        skipped_count: As in `Curve`.
+    """
+
+    rank: int = 0
+    numbers: dict[str, int] = {}
+    gaps: tuple[int, ...] = ()
+    skipped_count: int = 0
+
+
+class Curve:
+    """The points of one metric, in the order in which they were reported.
+
+    Attributes:
+        gaps: The indexes of the points before which some points were lost, in ascending order.
+        skipped_count: The number of points that downsampling has removed.
+    """
+
+    def __init__(self) -> None:
+        self.steps = array("q")
+        self.times_ms = array("q")
+        self.values = array("d")
+        self.gaps: list[int] = []
+        self.skipped_count = 0
+
+    def __len__(self) -> int:
+        return len(self.steps)
+
+    def extend(self, other: Curve) -> None:
+        self.gaps += [len(self) + index for index in other.gaps]
+        self.steps += other.steps
+        self.times_ms += other.times_ms
+        self.values += other.values
+        self.skipped_count += other.skipped_count
+
+    def cut_at(self, step: int) -> None:
+        """Remove the first point that has reached `step`, and all later points."""
+        end = next(compress(count(), map(step.__le__, self.steps)), len(self))
+        self.skipped_count = self.skipped_count * end // max(1, len(self))  # an estimate
+        del self.steps[end:], self.times_ms[end:], self.values[end:]
+        self.gaps = [index for index in self.gaps if index < end]
+
+    def select(self, indexes: Sequence[int]) -> Curve:
+        """Return the points at `indexes`, which ascend. A gap moves to the next point that is kept."""
+        kept = Curve()
+        kept.steps.extend(map(self.steps.__getitem__, indexes))
+        kept.times_ms.extend(map(self.times_ms.__getitem__, indexes))
+        kept.values.extend(map(self.values.__getitem__, indexes))
+        kept.gaps = sorted({bisect_left(indexes, index) for index in self.gaps})
+        kept.skipped_count = self.skipped_count + len(self) - len(kept)
+        return kept
+
+
+def downsample(curve: Curve, limit: int) -> Curve:
+    """Reduce a curve to at most `limit` points without hiding a spike or a NaN.
+
+    The steps are divided into buckets of equal width, so the steps need not be evenly spaced. Where the step does not
+    advance, a point counts as one step. Each bucket keeps its first, last, lowest and highest point, and one point for
+    each kind of non-finite value.
+    """
+    if len(curve) <= limit:
+        return curve
+    steps, values = curve.steps, curve.values
+    positions = array("d", accumulate(map(max, map(sub, steps[1:], steps), repeat(1)), initial=0))
+    buckets_count = max(1, limit // (4 if math.isfinite(sum(values)) else 7))
+    starts = {bisect_left(positions, positions[-1] * bucket / buckets_count) for bucket in range(buckets_count)}
+    bounds = [*sorted(starts), len(curve)]
+    kept: set[int] = set()
+    for start, end in pairwise(bounds):
+        bucket = finite = values[start:end]
+        if not math.isfinite(sum(bucket)):
+            finite = array("d", filter(math.isfinite, bucket))
+            for is_kind in (math.isnan, math.inf.__eq__, (-math.inf).__eq__):
+                kept.add(next(compress(count(start), map(is_kind, bucket)), start))
+        kept.update((start, end - 1))
+        if finite:
+            kept.update((start + bucket.index(min(finite)), start + bucket.index(max(finite))))
+    return curve.select(sorted(kept))
+
+
+class AttemptCurves:
+    """The curves of one attempt, from the process with the lowest rank that reported any.
+
+    Attributes:
+        by_name: The curve of each of the first `names_count` metrics.
+        has_more_names: Whether the attempt reported further metrics.
+    """
+
+    def __init__(self, batches: Iterable[StoredBatch], names_count: int) -> None:
+        self._names_count = names_count
+        self._reset(None)
+        for batch in batches:
+            self._add(batch)
+
+    def _reset(self, source: tuple[int, int] | None) -> None:
+        self.by_name: dict[str, Curve] = {}
+        self.has_more_names = False
+        self._source = source
+        self._restart = 0
+        self._numbers: dict[str, int] = {}
+        self._unnumbered: object = None  # the contents of the previous batch, if it had no number
+        self._has_lost_start = False
+        self._before_gap: set[str] = set()  # the metrics whose next point follows a gap
+
+    def _add(self, batch: StoredBatch) -> None:
+        source = (batch.rank, batch.process)
+        if self._source is None or source < self._source:
+            self._reset(source)
+        if source != self._source or self._is_repeat(batch):
+            return
+        if batch.restart > self._restart:
+            self._restart = batch.restart
+            for earlier in self.by_name.values():
+                earlier.cut_at(batch.steps[0])
+        for name, column in batch.values.items():
+            curve = self.by_name.get(name)
+            if curve is None:
+                if len(self.by_name) >= self._names_count:
+                    self.has_more_names = True
+                    continue
+                curve = self.by_name[name] = Curve()
+                if self._has_lost_start:
+                    self._before_gap.add(name)
+            rows = [row for row, value in enumerate(column) if value is not None]
+            if rows and name in self._before_gap:
+                self._before_gap.discard(name)
+                curve.gaps.append(len(curve))
+            curve.gaps += [len(curve) + index for index in batch.gaps]
+            curve.skipped_count += batch.skipped_count
+            curve.steps.extend([batch.steps[row] for row in rows])
+            curve.times_ms.extend([batch.at_ms + batch.offsets_ms[row] for row in rows])
+            curve.values.extend([float(value) for value in column if value is not None])
+
+    def _is_repeat(self, batch: StoredBatch) -> bool:
+        """Return whether the batch has been added before. Otherwise, note any batches that are missing before it."""
+        if not batch.writer:
+            self._numbers |= batch.numbers
+            previous, self._unnumbered = self._unnumbered, (batch.steps, batch.values)
+            return previous == self._unnumbered
+        expected = self._numbers.get(batch.writer, -1) + 1
+        if batch.number < expected:
+            return True
+        if batch.number > expected:
+            self._has_lost_start = self._has_lost_start or not self.by_name
+            self._before_gap.update(self.by_name)
+        self._numbers[batch.writer] = batch.number
+        return False
+
+    def compacted(self, points_count: int) -> list[StoredBatch]:
+        """Return batches that reproduce these curves, downsampled to about `points_count` points in total."""
+        rank, process = self._source or (0, 0)
+        numbers = dict(list(self._numbers.items())[-MAX_WRITERS_COUNT:])
+        curves = sorted((len(curve), name) for name, curve in self.by_name.items() if curve)
+        batches = {}
+        for done, (_, name) in enumerate(curves):  # what a short curve does not need goes to the longer ones
+            curve = downsample(self.by_name[name], max(7, points_count // (len(curves) - done)))
+            points_count -= len(curve)
+            batches[name] = StoredBatch(
+                rank=rank,
+                process=process,
+                restart=self._restart,
+                at_ms=curve.times_ms[0],
+                steps=curve.steps.tolist(),
+                offsets_ms=[at_ms - curve.times_ms[0] for at_ms in curve.times_ms],
+                values={name: [value if math.isfinite(value) else str(value) for value in curve.values]},  # type: ignore[misc]
+                numbers={} if done else numbers,
+                gaps=tuple(curve.gaps),
+                skipped_count=curve.skipped_count,
+            )
+        return [batches[name] for name in self.by_name if name in batches]
+
+
+def join(attempts: Sequence[dict[str, Curve]]) -> dict[str, Curve]:
+    """Join the curves of consecutive attempts, without modifying them."""
+    joined: dict[str, Curve] = {}
+    for curves in attempts:
+        first_steps = [curve.steps[0] for curve in curves.values() if curve]
+        for earlier in joined.values() if first_steps else ():
+            earlier.cut_at(min(first_steps))
+        for name, curve in curves.items():
+            joined.setdefault(name, Curve()).extend(curve)
+    return {name: curve for name, curve in joined.items() if curve}

@@ -1,0 +1,197 @@
+"""Tests for buffering, storing, joining, downsampling and shipping metric series."""
+
+from __future__ import annotations
+
+import math
+import random
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import structlog
+
+from ffd.core.model import AttemptId
+from ffd.daemon.series import cold
+from ffd.daemon.series.curves import AttemptCurves, Curve, StoredBatch, downsample, join
+from ffd.daemon.series.files import SeriesFiles
+from ffd.errors import PluginError
+from ffd.limits import Limits
+from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.logs.cold_blobs import BlobColdLogs
+from ffd.plugins.logs.files import FileLogs
+from ffd.plugins.logs.tiered import TieredLogs
+from ffd.sdk.points import PointBuffer
+
+pytestmark = pytest.mark.anyio
+ATTEMPT = AttemptId(7, "train", 0, 1)
+
+
+def batch(number: int, steps: Any, value: Any = None, writer: str = "w", **fields: Any) -> StoredBatch:
+    """Build a batch whose loss is `value`, or else equal to the step."""
+    steps = list(steps)
+    values = {"loss": [step if value is None else value for step in steps]}
+    at_ms = 1_000 + number
+    return StoredBatch(
+        writer=writer, number=number, at_ms=at_ms, steps=steps, offsets_ms=[0] * len(steps), values=values, **fields
+    )
+
+
+def curves(*batches: StoredBatch) -> dict[str, Curve]:
+    return AttemptCurves(batches, 256).by_name
+
+
+def drain(buffer: PointBuffer) -> list[StoredBatch]:
+    batches = []
+    while text := buffer.oldest():
+        assert len(text) < 500_000
+        batches.append(msgspec.json.decode(text, type=StoredBatch))
+        buffer.remove(text)
+    return batches
+
+
+def files(directory: Path, **limits: int) -> SeriesFiles:
+    return SeriesFiles(FileLogs(directory), Limits(**limits), structlog.testing.CapturingLogger())
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_every_point_arrives_once_although_batches_are_repeated(seed: int) -> None:
+    rng, buffer, sent = random.Random(seed), PointBuffer(), []
+    expected: dict[str, list[tuple[int, str]]] = {}
+    for _ in range(400):
+        step, names = rng.randrange(50), rng.sample([f"m{index}" for index in range(90)], rng.randrange(4))
+        metrics: Any = {name: rng.choice([rng.random(), "nan", "inf", "-inf"]) for name in names}
+        buffer.add(step, metrics)
+        for name, value in metrics.items():
+            expected.setdefault(name, []).append((step, str(value)))
+        if rng.random() < 0.01:
+            sent += [each for each in drain(buffer) for _ in range(rng.randint(1, 3))] + sent[-2:]
+    found = curves(*sent, *drain(buffer))
+    assert {name: list(zip(each.steps, map(str, each.values), strict=True)) for name, each in found.items()} == expected
+    assert not any(each.gaps for each in found.values())
+
+
+def test_a_full_buffer_drops_its_oldest_batches_and_leaves_a_gap() -> None:
+    buffer = PointBuffer(limit_bytes=100_000)
+    buffer.add(0, {"loss": 0.5})
+    first = drain(buffer)
+    for step in range(1, 20_000):
+        buffer.add(step, {"loss": 0.5})
+    loss = curves(*first, *drain(buffer))["loss"]
+    assert loss.gaps == [1] and loss.steps[1] > 5_000 and loss.steps[-1] == 19_999
+
+
+def test_only_the_lowest_rank_and_process_count() -> None:
+    others = [batch(0, [1], 3.0, "a", rank=3), batch(0, [1], 2.0, "b", rank=1, process=1)]
+    assert list(curves(*others, batch(0, [1], 1.0, "c", rank=1), *others)["loss"].values) == [1.0]
+
+
+def test_a_resumed_attempt_or_a_restart_replaces_the_points_from_its_first_step_on() -> None:
+    first, second = curves(batch(0, range(1, 6), 1.0)), curves(batch(0, range(4, 7), 2.0))
+    restarted = curves(batch(0, range(1, 6), 1.0), batch(0, range(4, 7), 2.0, "new", restart=1))
+    for loss in (join([first, {}, second])["loss"], restarted["loss"]):
+        assert (list(loss.steps), list(loss.values)) == ([1, 2, 3, 4, 5, 6], [1, 1, 1, 2, 2, 2])
+    assert len(first["loss"]) == 5
+
+
+def test_steps_that_go_back_within_an_attempt_are_all_kept() -> None:
+    loss = curves(batch(0, [1, 2, 1, 2, 2]), batch(0, [1], writer="next program"))["loss"]
+    assert list(loss.steps) == [1, 2, 1, 2, 2, 1]
+
+
+def test_one_spike_and_one_nan_among_a_million_points_stay_visible() -> None:
+    curve = Curve()
+    curve.steps.extend(range(1_000_000))
+    curve.times_ms = curve.steps
+    curve.values.append(1.0)
+    curve.values *= 1_000_000
+    curve.values[123_456], curve.values[123_457] = 50.0, math.nan
+    kept = downsample(curve, 500)
+    points = dict(zip(kept.steps, kept.values, strict=True))
+    assert len(kept) <= 500 and len(kept) + kept.skipped_count == 1_000_000
+    assert points[123_456] == 50.0 and math.isnan(points[123_457]) and {0, 999_999} <= points.keys()
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_downsampling_keeps_the_ends_the_extremes_and_each_kind_of_non_finite_value(seed: int) -> None:
+    rng, limit = random.Random(seed), 8 + 3 * seed
+    steps = [rng.choice([index, index, index**3, 5, (1 << 63) - 1][: 1 + seed % 5]) for index in range(300)]
+    values = [rng.choice([rng.uniform(-1, 1) * 1e308] * 20 + ["nan", "inf", "-inf"][: seed % 4]) for _ in steps]
+    curve = curves(StoredBatch(at_ms=0, steps=steps, offsets_ms=list(range(300)), values={"m": values}))["m"]
+    kept, finite = downsample(curve, limit), [value for value in values if not isinstance(value, str)]
+    assert len(kept) <= limit and (kept.times_ms[0], kept.times_ms[-1]) == (0, 299)
+    special = {value for value in values if isinstance(value, str)}
+    assert {str(min(finite)), str(max(finite)), *special} <= set(map(str, kept.values))
+
+
+async def test_a_torn_write_loses_only_its_own_batch(tmp_path: Path) -> None:
+    store = files(tmp_path)
+    for number in range(2):
+        await store.append(ATTEMPT, batch(number, [number]))
+    path = tmp_path / "runs/7/train.0.1.metrics"
+    path.write_bytes(path.read_bytes()[:-9] + b"\xff")
+    await files(tmp_path).append(ATTEMPT, batch(2, [2]))
+    loss = (await store.read(ATTEMPT)).by_name["loss"]
+    assert (list(loss.steps), loss.gaps) == ([0, 2], [1])
+    path.write_bytes(b'{"format":2}')
+    with pytest.raises(PluginError, match="newer ffd"):
+        await store.read(ATTEMPT)
+
+
+async def test_a_failing_disk_does_not_fail_the_report_and_is_logged_once(tmp_path: Path) -> None:
+    (tmp_path / "runs").write_text("not a directory")
+    log = structlog.testing.CapturingLogger()
+    store = SeriesFiles(FileLogs(tmp_path), Limits(), log)
+    for number in range(3):
+        await store.append(ATTEMPT, batch(number, [number]))
+    assert [call.args[0] for call in log.calls] == ["cannot store metric points"]
+
+
+async def test_a_file_stays_within_its_limit_and_keeps_the_whole_curve(tmp_path: Path) -> None:
+    store = files(tmp_path, series_bytes=20_000)
+    for number in range(100):
+        one = batch(number, range(100 * number, 100 * number + 100), 1.0)
+        if number == 3:
+            one.values["loss"][:2] = [99.0, "nan"]
+        for _ in range(0 if number == 50 else 2):
+            await store.append(ATTEMPT, one)
+        assert (tmp_path / "runs/7/train.0.1.metrics").stat().st_size <= 20_000
+    loss = (await store.read(ATTEMPT)).by_name["loss"]
+    assert len(loss) + loss.skipped_count == 9_900 and (loss.steps[0], loss.steps[-1]) == (0, 9_999)
+    assert {"99.0", "nan"} <= set(map(str, loss.values))
+    assert [loss.steps[index - 1] < 5_000 < loss.steps[index] for index in loss.gaps] == [True]
+
+
+async def test_head_nodes_without_a_shared_directory_complete_each_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cold, "SEGMENT_BYTES", 1_000)
+    blobs = MemoryBlobStore()
+
+    async def database_id() -> str:
+        return "db"
+
+    tiers = [TieredLogs(FileLogs(tmp_path / name, is_apart=True), BlobColdLogs(blobs), database_id) for name in "abc"]
+    old, new, third = (cold.ShippedSeries(each, Limits(series_bytes=8_000), None) for each in tiers)
+    for number in range(10):
+        await old.append(ATTEMPT, batch(number, range(10 * number, 10 * number + 10)))
+        if number < 8:
+            await old.ship(ATTEMPT)
+    for number in range(9, 20):  # the old leader did not acknowledge batch 9
+        await new.append(ATTEMPT, batch(number, range(10 * number, 10 * number + 10)))
+    loss = (await new.read(ATTEMPT)).by_name["loss"]
+    assert (list(loss.steps), loss.gaps) == ([*range(80), *range(90, 200)], [80])
+    await old.ship(ATTEMPT)  # as a standby
+    assert await new.ship(ATTEMPT, delete=True) and not new.local_attempts(7)
+    loss = (await third.read(ATTEMPT)).by_name["loss"]
+    assert (list(loss.steps), loss.gaps) == (list(range(200)), [])
+
+    other = AttemptId(7, "train", 0, 2)
+    for number in range(80):  # a compacted file replaces the shipped one
+        await new.append(other, batch(number, range(10 * number, 10 * number + 10)))
+        await new.ship(other)
+    loss = (await third.read(other)).by_name["loss"]
+    assert loss.skipped_count and len(loss) + loss.skipped_count == 800
+    assert len(await tiers[2].cold.ranks("db", AttemptId(7, "train-metrics", 0, 2))) == 1
+    await tiers[2].remove_cold([7])
+    assert await third.version(ATTEMPT) is None

@@ -1,0 +1,163 @@
+"""Report points from real tasks to a real daemon, and read them with the CLI, HTTP and the Python client."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import math
+import sys
+import tempfile
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import anyio
+import anyio.lowlevel
+import pytest
+from test_long_term_history import Site, until
+
+import ffd
+from ffd.errors import Refusal
+
+pytestmark = pytest.mark.anyio
+# The first attempt of item 1 saves a checkpoint at step 600, and is killed. Item 0 uses HTTP instead of gRPC.
+TRIAL = """
+import ffd, os, sys
+lr, me = float(sys.argv[1]), ffd.current()
+if not me.item:
+    sys.modules["google.protobuf"] = None
+for step in range((ffd.load_checkpoint() or {"step": 0})["step"], 1000):
+    more = {} if step % 100 else {"=acc": me.attempt}
+    ffd.progress(step, 1000, loss=float("nan") if step == 7 else lr * step, **more)
+    if (me.item, me.attempt, step) == (1, 1, 700):
+        ffd.save_checkpoint({"step": 600})
+        os.kill(os.getpid(), 9)
+"""
+SWEEP = {
+    "name": "sweep",
+    "params": {"tag": "a"},
+    "tasks": {
+        "train": {
+            "matrix": {"lr": [0.5, 2], "same": [1]},
+            "command": [sys.executable, "-c", TRIAL, "${{ matrix.lr }}"],
+            "retry": {"max": 1, "backoff": "1ms"},
+            "cache": True,
+        }
+    },
+}
+# Reports until the file exists, and then some more. It ends with an exception.
+ENDLESS = """
+import ffd, os, sys, time
+step = 0
+while not os.path.exists(sys.argv[1]):
+    ffd.progress(step, loss=step)
+    step += 1
+    time.sleep(0.01)
+for step in range(step, int(sys.argv[2])):
+    ffd.progress(step, loss={543_210: 1e9, 765_432: float("nan")}.get(step, step))
+raise RuntimeError
+"""
+
+
+@pytest.fixture
+async def site() -> AsyncIterator[Site]:
+    with tempfile.TemporaryDirectory(prefix="ffd-") as directory:
+        site = Site(Path(directory))
+        yield site
+        if site.daemon.process is not None and site.daemon.process.poll() is None:
+            site.daemon.kill()
+
+
+async def submit(site: Site, document: dict[str, Any], *options: str) -> None:
+    (site.directory / "flow.json").write_text(json.dumps(document))
+    await site.ffd("submit", str(site.directory / "flow.json"), *options)
+
+
+async def series(site: Site, *arguments: str) -> list[dict[str, Any]]:
+    found: list[dict[str, Any]] = json.loads((await site.ffd("metrics", *arguments, "-o", "json")).stdout)
+    return found
+
+
+async def test_the_points_of_a_sweep_are_complete_in_every_interface(site: Site) -> None:
+    await site.start("[limits]\nreply_bytes = 30_000\n")  # so that every response has several pages
+    for tag in "ab":
+        await submit(site, SWEEP, "-p", f"tag={tag}")
+        await site.ffd("wait", "sweep")
+
+    found = await series(site, "sweep.1", "--name", "loss")
+    assert [(one["ref"], one["label"]) for one in found] == [
+        ("sweep.1/train[0]", "lr=0.5"),
+        ("sweep.1/train[1]", "lr=2"),
+    ]
+    for one, lr in zip(found, (0.5, 2), strict=True):
+        assert (one["steps"], one["gaps"]) == (list(range(1000)), [])
+        assert one["values"] == ["nan" if step == 7 else lr * step for step in range(1000)]
+    assert (await series(site, "sweep.1/train[1]", "-n", "=acc"))[0]["values"] == [1] * 6 + [2] * 4
+    assert (await series(site, "sweep.1/train[1]", "-n", "loss", "--attempt", "1"))[0]["steps"] == list(range(701))
+    (cached,) = await series(site, "sweep.2/train[1]", "-n", "loss")
+    assert (cached["reused_from"], cached["values"]) == ("sweep.1/train[1]", found[1]["values"])
+
+    rows = list(csv.reader(io.StringIO((await site.ffd("metrics", "sweep.1/train", "sweep.1", "-o", "csv")).stdout)))
+    assert len(rows) == 1 + 2 * 1010 and rows[8][:5] == ["sweep.1/train[0]", "lr=0.5", "loss", "7", "nan"]
+    assert rows[-1][2] == "'=acc"
+    chart = (await site.ffd("metrics", "sweep.1/train[0]", "sweep.2/train[0]", "-n", "loss", "--ascii")).stdout
+    assert chart.isascii() and "** " in chart and "tag=a" in chart and "tag=b" in chart and "nan at step 7" in chart
+
+    assert "available metrics: loss, =acc" in (await site.ffd("metrics", "sweep", "-n", "los", code=6)).stderr
+    for arguments in (["sweep/test"], ["sweep/train[2]"], ["sweep.1/train", "--attempt", "3"]):
+        await site.ffd("metrics", *arguments, code=6)
+    await site.ffd("metrics", "1", user="other", code=6)
+
+    url, headers = f"http://127.0.0.1:{site.port}/api/v1/workflows/1/metrics", {"Authorization": "Bearer token-of-lab"}
+    async with aiohttp.ClientSession(headers=headers) as session:
+        page = await (await session.get(f"{url}?name=loss&points=20")).json()
+        assert [("nan" in one["values"], len(one["steps"]) <= 20) for one in page["series"]] == [(True, True)] * 2
+        for query in ("points=1", "points=10001", "points=9&raw=true", "after=x", "item=0", "attempt=-1"):
+            assert (await session.get(f"{url}?{query}")).status == 400, query
+
+    def use_python_client() -> None:
+        task = ffd.connect(site.daemon.address, token="token-of-lab", project="lab").run("sweep.1")["train"]
+        table = task.metrics("loss")
+        assert len(table) == 2_000 and math.isnan(table[7]["value"]) and len(task[0].metrics(points=8)) <= 16
+        assert table.columns == ["index", "lr", "same", "name", "step", "value", "at_ms"]
+        assert list(table[-1].values())[:-1] == [1, 2, 1, "loss", 999, 1998]
+        with pytest.raises(Refusal, match="has not reported the metric 'los'"):
+            task.metrics("los")
+
+    await anyio.to_thread.run_sync(use_python_client)
+
+
+@pytest.mark.slow
+async def test_a_million_points_survive_a_restart_a_failure_and_archiving_without_a_commit(site: Site) -> None:
+    gate = site.directory / "gate"
+    await site.start()
+    await submit(
+        site, {"name": "long", "tasks": {"t": {"command": [sys.executable, "-c", ENDLESS, str(gate), "1000000"]}}}
+    )
+    await until(lambda: site.files("runs/1/*.metrics"))
+    site.daemon.kill()
+    await site.start()
+
+    async def commit_number() -> int:
+        count = sum(one["point_count"] for one in await series(site, "long"))
+        with anyio.fail_after(60):
+            while (await series(site, "long"))[0]["point_count"] == count:
+                await anyio.lowlevel.checkpoint()
+        return int(json.loads((await site.ffd("daemon", "status", "-o", "json")).stdout)["commit_number"])
+
+    await commit_number()
+    assert await commit_number() == await commit_number()
+    gate.touch()
+    await site.ffd("wait", "long", code=1)
+    site.daemon.stop()
+    await site.start("[archive]\nenabled = true\n[retention]\nfailure_ms = 1\n")
+    await site.daemon.says('"swept"')
+    assert not site.files("runs/1")
+    (whole,) = await series(site, "long.1")
+    assert whole["steps"] == list(range(1_000_000)) and not whole["gaps"]
+    (reduced,) = await series(site, "long.1", "--points", "100")
+    assert len(reduced["values"]) <= 100 and {1e9, "nan"} <= set(reduced["values"])
+    chart = (await site.ffd("metrics", "long.1")).stdout
+    assert "1e+09" in chart and "nan at step 765,432" in chart
