@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from ffd.core.commands import Answer, AnyCommand
 from ffd.core.model import AttemptId, Rows
+from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage
 from ffd.core.pages import (
     DaemonPage,
     DrainPage,
@@ -312,6 +313,16 @@ class Engine(Protocol):
     async def quotas(self) -> list[QuotaPage]: ...
 
     async def shares(self) -> list[SharePage]: ...
+
+    async def overview(self, is_visible: Callable[[str], bool]) -> OverviewPage:
+        """Summarize the cluster. Only the projects that `is_visible` accepts, and their ancestors, are named."""
+        ...
+
+    async def racks(self, is_visible: Callable[[str], bool]) -> list[RackPage]:
+        """List the GPU nodes by rack. Only the projects that `is_visible` accepts are named."""
+        ...
+
+    async def placement(self, workflow: int) -> PlacementPage: ...
 
     async def usage(self, since_at_ms: int) -> UsageReport:
         """Report the GPU time of every combination of project, user and GPU model."""

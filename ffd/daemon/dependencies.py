@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ffd.core.model import AttemptId
+from ffd.core.overview_pages import TrendPoint
 from ffd.daemon.clock import Clock, Entropy
 from ffd.daemon.failpoints import Failpoints
 from ffd.daemon.tls_ca import CaBundle
@@ -41,6 +42,7 @@ class Dependencies(msgspec.Struct, frozen=True):
         sink_types: The class of each kind of event sink that is configured.
         secret_keys: The keys that encrypt stored secrets.
         series: Where the points of `ffd.progress` are stored, or None if they are not.
+        past_trends: The dashboard's trends for the time before the daemon started. Only the demo has any.
     """
 
     settings: Settings
@@ -59,3 +61,4 @@ class Dependencies(msgspec.Struct, frozen=True):
     sink_types: Mapping[str, SinkType] = {}
     secret_keys: KeyFile = KeyFile()
     series: SeriesStore | None = None
+    past_trends: tuple[TrendPoint, ...] = ()

@@ -35,6 +35,7 @@ from ffd.core.handlers.approval import late_approval_error
 from ffd.core.handlers.preconditions import key_scope
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.model import AttemptId, Rows, Workflow
+from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage
 from ffd.core.pages import (
     RUNTIME_DEGRADED,
     Check,
@@ -58,7 +59,7 @@ from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Spec
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
-from ffd.core.views import cluster, tenants, why, workflows
+from ffd.core.views import cluster, gpu_map, overview, tenants, why, workflows
 from ffd.core.views.attempts import Histories
 from ffd.core.views.usage import usage_report
 from ffd.core.workflow.spec_diff import given_params
@@ -479,6 +480,18 @@ class DaemonEngine(TaskCalls):
 
     async def shares(self) -> list[SharePage]:
         return await self.require_leader().reads.cluster(tenants.share_pages)
+
+    async def overview(self, is_visible: Callable[[str], bool]) -> OverviewPage:
+        term = self.require_leader()
+        return await term.reads.cluster(
+            lambda state: overview.overview_page(state, is_visible, term.trends.points(), term.degraded)
+        )
+
+    async def racks(self, is_visible: Callable[[str], bool]) -> list[RackPage]:
+        return await self.require_leader().reads.cluster(lambda state: gpu_map.rack_pages(state, is_visible))
+
+    async def placement(self, workflow: int) -> PlacementPage:
+        return await self.require_leader().reads.cluster(lambda state: gpu_map.placement_page(state, workflow))
 
     async def usage(self, since_at_ms: int) -> UsageReport:
         now_ms = self._deps.clock.wall_ms()

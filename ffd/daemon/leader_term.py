@@ -44,6 +44,7 @@ from ffd.daemon.ref_resolver import RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.daemon.tenant_metrics import TenantMetrics
 from ffd.daemon.timers import Timers
+from ffd.daemon.trends import Trends
 from ffd.daemon.watcher import Watcher
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
@@ -77,6 +78,7 @@ class LeaderTerm:
     names: RefResolver
     reads: Reads
     tenant_metrics: TenantMetrics
+    trends: Trends
     records: StoredRecords
     history: WorkflowHistory  # the store, joined with the archive if there is one
     archive: Archive | None = None
@@ -240,6 +242,7 @@ class LeaderTerm:
         self.blob_collector = BlobCollector(parts, state, self.commits, self.records, self.blobs)
         series_count = parts.settings.telemetry.task_series_count
         self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count)
+        self.trends = Trends(state, self.ready_count, parts.clock, parts.past_trends)
         self.publisher = Publisher(
             self.history, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics
         )
@@ -345,6 +348,7 @@ class LeaderTerm:
             for listener in self.commit_listeners:
                 listener(batch)
             self.tenant_metrics.committed(batch)
+            self.trends.committed(batch)
             for listing in batch.listings:
                 if not listing.live:
                     self._metrics.ended.labels(listing.state).inc()
