@@ -65,10 +65,12 @@ class Source(NamedTuple):
     Attributes:
         key: The name of the field that uniquely identifies a row.
         read: Fetches the rows for a query.
+        interval_s: The shortest time between refreshes, for a list that needs fewer than `MAX_REFRESHES_PER_S`.
     """
 
     key: str
     read: Callable[[Access, LiveQuery], Awaitable[Sequence[Page]]]
+    interval_s: float = 0.0
 
 
 async def _workflows(access: Access, query: LiveQuery) -> Sequence[Page]:
@@ -89,6 +91,16 @@ async def _queue(access: Access, query: LiveQuery) -> Sequence[Page]:
     return (await access.queue(query.scope))[query.skip : query.skip + query.limit]
 
 
+async def _overview(access: Access, query: LiveQuery) -> Sequence[Page]:
+    return [await access.engine.overview(access.may_use)]
+
+
+async def _placement(access: Access, query: LiveQuery) -> Sequence[Page]:
+    if not query.workflow:
+        raise Refusal("the placement list requires a workflow", field="ref")
+    return [await access.engine.placement(query.workflow)]
+
+
 LISTS = {
     "workflows": Source("id", _workflows),
     "tasks": Source("name", lambda access, query: access.engine.tasks(query.workflow, query.after, query.limit)),
@@ -100,6 +112,9 @@ LISTS = {
     "queue": Source("position", _queue),
     "gpus": Source("model", lambda access, query: access.engine.gpus()),
     "shares": Source("tenant", lambda access, query: tenants.shares(access)),
+    "overview": Source("resource", _overview, interval_s=1.0),
+    "racks": Source("key", lambda access, query: access.engine.racks(access.may_use), interval_s=1.0),
+    "placement": Source("workflow", _placement, interval_s=1.0),
 }
 
 
@@ -158,7 +173,7 @@ class LivePage:
                 await self.changes.after(self._number)
             await anyio.sleep_until(self._due_s)
         await self._throttle.take(self, is_urgent=not self.version)
-        self._due_s = anyio.current_time() + 1 / MAX_REFRESHES_PER_S
+        self._due_s = anyio.current_time() + max(1 / MAX_REFRESHES_PER_S, self._source.interval_s)
 
     async def refresh(self) -> None:
         """Reread the list's rows. If they have changed, increment `version` and build the updates for subscribers."""

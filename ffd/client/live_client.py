@@ -9,13 +9,14 @@ import msgspec
 
 from ffd.client.connection import Connection
 from ffd.core import pages
+from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage
 from ffd.errors import Unavailable
 from ffd.proto.ffd.v1.live_grpc import LiveStub
 from ffd.proto.ffd.v1.live_pb2 import LivePageRequest
 
 R = TypeVar(
     "R", pages.WorkflowPage, pages.TaskPage, pages.ItemPage, pages.NodePage, pages.QueuePage, pages.GpuPage,
-    pages.SharePage,
+    pages.SharePage, OverviewPage, RackPage, PlacementPage,
 )  # fmt: skip
 
 LISTS: dict[type, tuple[str, str]] = {  # row type -> (list name, key field)
@@ -26,6 +27,9 @@ LISTS: dict[type, tuple[str, str]] = {  # row type -> (list name, key field)
     pages.QueuePage: ("queue", "position"),
     pages.GpuPage: ("gpus", "model"),
     pages.SharePage: ("shares", "tenant"),
+    OverviewPage: ("overview", "resource"),
+    RackPage: ("racks", "key"),
+    PlacementPage: ("placement", "workflow"),
 }
 
 
@@ -80,8 +84,8 @@ class LiveCalls:
 
         Args:
             kind: The row type, which selects the list: `WorkflowPage`, `TaskPage`, `ItemPage`, `NodePage`, `QueuePage`,
-                `GpuPage` or `SharePage`.
-            ref: The workflow whose tasks or items to list.
+                `GpuPage`, `SharePage`, `RackPage`, or the single row `OverviewPage` or `PlacementPage`.
+            ref: The workflow whose tasks, items or placement to list.
             task: The task whose items to list.
             project: Only include workflows or queue entries of this project.
             name: Only include workflows with this name.

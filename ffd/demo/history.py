@@ -63,7 +63,7 @@ class History:
         self._decisions: list[tuple[int, Decision]] = []
         # Disable preemption. Selecting victims would double the simulation time, and they would have restarted by now
         # anyway.
-        state = State(settings.limits, replace(settings.scheduling, preempt="off"))
+        self.state = state = State(settings.limits, replace(settings.scheduling, preempt="off"))
         self._steps_ms = self._step_times()
         self._world = World(
             state, self._behave, now_ms=self._steps_ms[0], keep=lambda *entry: self._decisions.append(entry)

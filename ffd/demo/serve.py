@@ -26,6 +26,7 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.demo.cluster import Runtime, TickClock
 from ffd.demo.history import History
 from ffd.demo.logs import Logs
+from ffd.demo.past_trends import past_trends
 from ffd.demo.work import Work
 from ffd.errors import FfdError
 from ffd.plugins.pretend import parse_pretend
@@ -66,6 +67,7 @@ class Demo:
         self.cluster = VirtualCluster(self.nodes, clock=self.ticks)
         self.cluster.listeners.append(self._on_report)
         self._speed = asked.speed
+        self._seed = asked.seed
         self._clock = clock
         self._begin_ms = 0
 
@@ -84,7 +86,7 @@ class Demo:
     async def prepare(self, parts: Dependencies) -> Dependencies:
         """Simulate and store a day of history, and return the daemon dependencies to use for the demo.
 
-        The result is a copy of `parts` with a simulated runtime and log store.
+        The result is a copy of `parts` with a simulated runtime, log store and past trends.
         """
         self._begin_ms = self._clock.wall_ms()
         history = History(self.work, self.nodes, parts.settings, self.logs, self._begin_ms)
@@ -97,7 +99,8 @@ class Demo:
                 self.cluster.start(attempt.order, rank)
         self.cluster.behave = self._behave
         start_ms = START_MS / self._speed
-        return replace(parts, logs=self.logs, make_runtime=lambda: Runtime(self.cluster, start_ms))
+        trends = past_trends(history.state, self._speed, self._seed)
+        return replace(parts, logs=self.logs, make_runtime=lambda: Runtime(self.cluster, start_ms), past_trends=trends)
 
     def _behave(self, launch: Launch, rank: int) -> Behaviour:
         behavior = self.work.behave(launch, rank)

@@ -28,6 +28,7 @@ from ffd.tui.screens.logs import Logs
 from ffd.tui.screens.overview import Overview
 from ffd.tui.screens.why import Why
 from ffd.tui.screens.workflows import Workflows
+from ffd.tui.tenant_styles import TenantStyles
 from ffd.tui.widgets.question import Question
 from ffd.view import refs, terminal
 
@@ -83,6 +84,7 @@ class Dashboard(App[None], inherit_bindings=False):
         self.daemon_name = name
         self.is_readonly = is_readonly
         self.is_demo = is_demo
+        self.tenant_styles = TenantStyles(use_letters=is_ascii or self.no_color)
         self._start = start
         self._extra_filters: list[LineFilter] = [state_styles.AsciiOnly()] if is_ascii else []
 

@@ -29,6 +29,11 @@ FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.2, 5.0  # backoff range for reconnection atte
 T = TypeVar("T")
 
 
+def is_unknown_list(error: FfdError) -> bool:
+    """Return whether a subscription failed because the daemon is too old to have the list."""
+    return error.field == "list"
+
+
 class Feed:
     """A client wrapper that tracks the connection state and resumes streams after an outage.
 

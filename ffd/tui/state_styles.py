@@ -17,7 +17,7 @@ from ffd.view import terminal
 PLAIN = Style()
 DIM = Style(dim=True)
 BOLD = Style(bold=True)
-SELECTED = Style(reverse=True)
+SELECTED = Style(color="cyan", reverse=True)
 SEARCH_MATCH = Style(reverse=True, bold=True)
 WARNING = Style(color="yellow", bold=True)
 KEY = Style(color="cyan", bold=True)
@@ -34,7 +34,7 @@ SYMBOLS = {
     "cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗", "probation": "◐",
 }  # fmt: skip
 ASCII = dict(  # for terminals without Unicode
-    zip("·○◐●◑↻‖✓✗⊘░▒▓│─╭╮╰╯├┤┬┴┼›…█↑↓←→⏎", ".o~*~r=+x-:%@|-+++++++++>~#^v<>>", strict=True)
+    zip("·○◐●◑↻‖✓✗⊘░▒▓│─╭╮╰╯├┤┬┴┼›…█↑↓←→⏎■▪◆▁▂▃▄▅▆▇", ".o~*~r=+x-:%@|-+++++++++>~#^v<>>=-@_.,:-=+", strict=True)
 )
 
 

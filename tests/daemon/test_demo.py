@@ -41,6 +41,8 @@ async def test_cluster_is_busy_from_the_start() -> None:
         ended = await engine.workflows(ListQuery(states=("succeeded", "failed")))
         assert {"succeeded", "failed"} == {page.state for page in ended}
         assert any("fan replacement" in node.why for node in await engine.nodes())
+        trends = (await engine.overview(lambda project: True)).trends
+        assert len(trends) == 60 and all(point.used_permille for point in trends)
         oldest = (await engine.live_workflows(ListQuery(limit=1), (), "oldest", 0))[0]
         assert demo.ticks.now_ms() - oldest.accepted_at_ms > 60_000
 

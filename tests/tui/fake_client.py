@@ -15,6 +15,16 @@ import msgspec
 from ffd.client.live_client import LISTS, LivePage
 from ffd.core.commands import Done, NodesMarked, TenantSet
 from ffd.core.model import Cause
+from ffd.core.overview_pages import (
+    Alert,
+    MapNode,
+    OverviewPage,
+    PendingGroup,
+    PlacementPage,
+    RackPage,
+    TenantUse,
+    TrendPoint,
+)
 from ffd.core.pages import (
     AttemptPage,
     Check,
@@ -66,7 +76,8 @@ class FakeClient:
     def __init__(self) -> None:
         self.pages: dict[type, list[Any]] = {
             WorkflowPage: workflows(), TaskPage: tasks(), ItemPage: items(), NodePage: nodes(), QueuePage: queue(),
-            GpuPage: gpus(), SharePage: shares(),
+            GpuPage: gpus(), SharePage: shares(), OverviewPage: [overview()], RackPage: racks(),
+            PlacementPage: [PlacementPage(workflow=42, nodes=("n-0101", "n-0102"))],
         }  # fmt: skip
         self.caller = Caller("ada", ("read", "write", "operate", "admin"), ("*",), ACTIONS)
         self.explain = waiting()
@@ -121,10 +132,13 @@ class FakeClient:
         states: Sequence[str] = (),
         **query: Any,
     ) -> AsyncGenerator[LivePage[Any], None]:
+        if kind not in self.pages:
+            raise Refusal("unknown list", field="list")
         self.watched.append(kind)
         try:
             async for page in self._pages(kind, after, limit, states):
-                yield page
+                rows = tuple(row for row in page.rows if kind is not PlacementPage or str(row.workflow) == ref)
+                yield msgspec.structs.replace(page, rows=rows)
         finally:
             self.watched.remove(kind)
 
@@ -378,6 +392,38 @@ def gpus() -> list[GpuPage]:
             cordoned_count=8, quarantined_count=8, gang_replicas=0,
         )
     ]  # fmt: skip
+
+
+def racks() -> list[RackPage]:
+    users = ("research/llm",) * 3 + ("robotics/sim",) * 4 + ("",)
+    mapped = [
+        MapNode(name=node.name, total_millis=8_000, state=node.state,
+                used_millis={user: 1_000 * node.gpu_used_count} if node.gpu_used_count else {})
+        for node, user in zip(nodes(), users, strict=True)
+    ]  # fmt: skip
+    return [RackPage(key=rack, rack=rack, nodes=tuple(mapped[at : at + 4])) for at, rack in ((0, "01"), (4, "02"))]
+
+
+def overview() -> OverviewPage:
+    return OverviewPage(
+        resource="gpus", total_millis=64_000, used_millis=42_000, trend_step_ms=30 * SECOND,
+        tenants=(
+            TenantUse(tenant="research/llm", used_millis=24_000, entitled_millis=20_000, quota_millis=16_000,
+                      borrowed_millis=8_000),
+            TenantUse(tenant="robotics/sim", used_millis=10_000, entitled_millis=32_000),
+        ),
+        pending=(
+            PendingGroup(cause="no single rack has room for the gang", task_count=1, gpu_millis=32_000,
+                         example="42/evaluate", example_label="llm-pretrain.7/evaluate"),
+            PendingGroup(cause="the gpus quota of robotics/sim is used up", task_count=4, gpu_millis=4_000,
+                         example="41/sim[20]", example_label="etl-daily.311/sim[20]"),
+            PendingGroup(cause="in projects that you cannot read", task_count=12),
+        ),
+        alerts=(Alert(key="node/n-0202", severity="error", text="n-0202: quarantined", node="n-0202"),),
+        trends=tuple(
+            TrendPoint(used_permille=260 + 10 * n, queued_count=n // 2, failed_count=n % 3) for n in range(40)
+        ),
+    )  # fmt: skip
 
 
 def shares() -> list[SharePage]:

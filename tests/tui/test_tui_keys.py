@@ -12,7 +12,8 @@ from fake_client import FAILED, FakeClient, nodes, tasks, workflows
 from tui_driver import Driver, Open
 
 from ffd.cli import why
-from ffd.core.pages import Explain, GpuPage, NodePage, TaskPage, WorkflowPage
+from ffd.core.overview_pages import RackPage
+from ffd.core.pages import Explain, NodePage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
 from ffd.tui.screens.frame import Frame
@@ -247,7 +248,7 @@ def test_why_screen_matches_ffd_why(dashboard: Open, client: FakeClient) -> None
     answer = why.text(client.explain)
 
     async def steps(driver: Driver) -> None:
-        screen = re.sub(r"[○✓✗] ", "", await driver.press("w"))
+        screen = re.sub(r"[○✓✗] |│", "", await driver.press("w"))
         shown = " ".join(screen.split())
         for line in answer.splitlines():
             expected = " ".join(line.removeprefix("- ").split())
@@ -312,7 +313,7 @@ def test_each_overview_panel_has_its_own_keys(dashboard: Open, client: FakeClien
         screen = await driver.press("n", "tab")
         assert "$ ffd queue" in screen and "cancel" not in screen
         assert "llm-pretrain.7/evaluate why" in await driver.press("enter")
-        await driver.press("escape", "tab")
+        await driver.press("escape", "tab", "j")
         assert "asr.9 running" in await driver.press("r", "y")
 
     run_steps(dashboard, steps, size=(150, 40), start="pulse")
@@ -322,9 +323,9 @@ def test_each_overview_panel_has_its_own_keys(dashboard: Open, client: FakeClien
 def test_cursor_moves_across_overview_panels(dashboard: Open) -> None:
     async def steps(driver: Driver) -> None:
         assert "1 of 3  $ ffd ls" in driver.screen()
-        assert "1 of 3  $ ffd queue" in await driver.press("j", "j", "j")
+        assert "1 of 3  e.g. llm-pretrain.7/evaluate  $ ffd queue" in await driver.press("j", "j", "j")
         assert "3 of 3  $ ffd ls" in await driver.press("k")
-        assert "$ ffd gpus" in await driver.press("k", "k", "k", "k")
+        assert "$ ffd nodes n-0101" in await driver.press(*"jjjjjj")
 
     run_steps(dashboard, steps, start="pulse", size=(100, 40))
 
@@ -417,13 +418,13 @@ def test_demo_is_labeled_as_a_simulated_cluster(dashboard: Open) -> None:
 
 def test_covered_screen_unsubscribes_from_updates(dashboard: Open, client: FakeClient) -> None:
     async def steps(driver: Driver) -> None:
-        assert GpuPage in client.watched
+        assert RackPage in client.watched
         await driver.paste(":nodes\n")
         client.change()
         await driver.wait_idle()
         assert client.watched == [NodePage]
         await driver.press("escape")
-        assert GpuPage in client.watched
+        assert RackPage in client.watched
 
     run_steps(dashboard, steps, start="pulse", size=(150, 40))
 

@@ -47,6 +47,8 @@ def test_each_screen_matches_its_golden_file(dashboard: Open, size: tuple[int, i
         async with dashboard(size) as driver:
             for name, keys in SCREENS.items():
                 texts[name] = await driver.press(*keys)
+                if name == "pulse":
+                    texts[name] = await driver.until("█ ████████")  # the highlight arrives a little later
                 if isinstance(driver.app.screen, Question):
                     await driver.press("n")
                 driver.app.go("workflows")

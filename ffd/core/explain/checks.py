@@ -123,18 +123,23 @@ def _usable_hardware(state: State, it: PendingItem, now_ms: int) -> Iterator[Non
         yield
 
 
+def brief_checks(state: State, it: PendingItem, now_ms: int) -> tuple[CheckResults, QuotaBlock | None]:
+    """Determine only which checks the pending task instance `it` passes, and which quota blocks it, if any."""
+    examination = _Examination(state, it, Visibility(state, frozenset(), it.live.row.project), now_ms, is_brief=True)
+    with _usable_hardware(state, it, now_ms):
+        return examination.run(), examination.block
+
+
 def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
     """Return a short reason why the pending task instance `it` has not started.
 
     The reason agrees with `examine` but is much cheaper to compute. It names no other workflows, so it is safe to show
     to any user.
     """
-    examination = _Examination(state, it, Visibility(state, frozenset(), it.live.row.project), now_ms, is_brief=True)
-    with _usable_hardware(state, it, now_ms):
-        results = examination.run()
+    results, block = brief_checks(state, it, now_ms)
     check = results.check(results.reason)
-    if results.reason == "quota" and examination.block is not None:
-        return examination.block.text()
+    if results.reason == "quota" and block is not None:
+        return block.text()
     return BRIEF_REASONS.get(results.reason) or (
         check.detail if check is not None else "starts in the next scheduling cycle"
     )

@@ -96,7 +96,7 @@ def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
         slot_count=node.slot_count,
         slot_used_count=used_slots,
         labels=node.labels,
-        state=_node_state(mark, used_slots > others.slot_count, node),
+        state=node_state(mark, used_slots > others.slot_count, node),
         why="; ".join(
             filter(
                 None, (_mark_reason(mark), quarantined_gpus_text(mark), condition_text(node), planned_drain_text(mark))
@@ -129,7 +129,7 @@ def _lost_page(state: State, name: str) -> NodePage:
     return NodePage(name=name, state="lost", why=_mark_reason(mark), until_at_ms=mark.until_at_ms)
 
 
-def _node_state(mark: NodeMark, is_used: bool, node: Node) -> str:
+def node_state(mark: NodeMark, is_used: bool, node: Node) -> str:
     if mark.cordoned:
         return "draining" if mark.draining and is_used else "cordoned"
     if node.conditions:

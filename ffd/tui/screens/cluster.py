@@ -16,11 +16,13 @@ from ffd.core.pages import DaemonPage, HoldPage, NodeDetail, NodePage, QuotaPage
 from ffd.errors import FfdError
 from ffd.tui import lists, state_styles
 from ffd.tui.actions import NODE_ACTIONS
-from ffd.tui.screens.frame import Frame, action_bindings
+from ffd.tui.screens.frame import MIN_FRAMED_WIDTH, Frame, action_bindings
 from ffd.tui.screens.live_list import LiveList
+from ffd.tui.screens.map_panel import MapPanel
 from ffd.tui.screens.report import Report, facts, table, title
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.gpu_map import LEGEND, GpuMap
+from ffd.tui.widgets.panel import border_title
 from ffd.tui.widgets.table import Column
 from ffd.view import formatting, refs, terminal
 
@@ -116,7 +118,7 @@ class Node(Report):
 
 
 class NodeMap(Vertical):
-    """A live map of GPU usage across all nodes, with a header and legend."""
+    """A live map of GPU usage without tenants or racks, for a daemon that does not serve `RackPage`."""
 
     DEFAULT_CSS = "NodeMap { height: 1fr; }"
 
@@ -155,13 +157,34 @@ class Gpus(LiveList):
 
     DEFAULT_CSS = """
     Gpus Rows, Gpus Rows Lines { height: auto; max-height: 8; }
-    Gpus NodeMap { margin-top: 1; }
+    Gpus MapPanel { margin-top: 1; }
+    Gpus.-wide MapPanel { margin-top: 0; }
+    Gpus.-wide Rows { border: round ansi_bright_black; border-title-color: ansi_default; padding: 0 1; }
     """
+    has_panels = True
     crumb = "gpus"
     listing = lists.GPUS
 
     def below(self) -> Iterator[Widget]:
-        yield NodeMap()
+        self.rows.border_title = border_title("GPU models")
+        self._map = MapPanel(self.dashboard.tenant_styles, NodeMap)
+        yield self._map
+
+    def on_mount(self) -> None:
+        self._map.map.focus()
+
+    def on_resize(self) -> None:
+        self._map.set_class(self.size.width >= MIN_FRAMED_WIDTH, "-framed")
+
+    def on_descendant_focus(self) -> None:
+        self.update_frame()
+
+    def facts(self) -> list[Part]:
+        return self._map.selection() if self._map.map.has_focus else super().facts()
+
+    def action_open(self) -> None:
+        if self._map.map.has_focus and self._map.map.node:
+            self.app.push_screen(Node(self._map.map.node.name))
 
 
 class Queue(LiveList):

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, cast
 from rich.text import Text
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
+from textual.containers import Vertical
 from textual.screen import Screen
 from textual.widget import Widget
 from textual.widgets import Input
@@ -26,6 +27,7 @@ from ffd.tui import state_styles
 from ffd.tui.actions import Action
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.lines import Lines
+from ffd.tui.widgets.panel import border_title
 from ffd.tui.widgets.question import Question
 from ffd.view import terminal
 from ffd.view.refs import Target
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
     from ffd.tui.feed import Feed
 
 SLOW_MS = 1_000  # latency above which the connection is shown as slow
+MIN_FRAMED_WIDTH = 130  # a narrower screen needs all of its columns for the content
 MESSAGE_DURATION_S = 6.0  # how long a message stays in the key bar
 NAVIGATION_KEYS = ("open", "why", "logs", "go to", "keys", "back")  # hidden last when the key bar is too narrow
 
@@ -49,7 +52,10 @@ class Frame(Screen[None], inherit_bindings=False):
 
     DEFAULT_CSS = """
     Frame Input { height: 1; border: none; padding: 0; }
+    Frame.-wide #body { border: round ansi_bright_black; border-title-color: ansi_default; padding: 0 1; }
     """
+    HORIZONTAL_BREAKPOINTS = [(0, "-narrow"), (MIN_FRAMED_WIDTH, "-wide")]
+    BAR_LINES = 3  # the status bar, the breadcrumbs and the key bar
     BINDINGS = [
         Binding("escape", "back", "back"),
         Binding("q", "back", "back", show=False),
@@ -57,6 +63,7 @@ class Frame(Screen[None], inherit_bindings=False):
     ]
 
     crumb = ""
+    has_panels = False  # whether the content draws its own frames
     actions: ClassVar[tuple[Action, ...]] = ()
 
     def __init__(self) -> None:
@@ -101,7 +108,12 @@ class Frame(Screen[None], inherit_bindings=False):
     def compose(self) -> ComposeResult:
         yield self._connection
         yield self._breadcrumbs
-        yield from self.body()
+        if self.has_panels:
+            yield from self.body()
+        else:
+            body = Vertical(*self.body(), id="body")
+            body.border_title = border_title(self.crumb)
+            yield body
         yield self._keys
         yield self._prompt
 
@@ -299,7 +311,7 @@ def action_bindings(actions: Sequence[Action]) -> list[BindingType]:
 
 def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
     """Build the status bar, which shows the daemon's name, its workload and the connection state."""
-    parts = [Part(f"ffd {name}".rstrip(), state_styles.BOLD, worth=8)]
+    parts = [Part(f"ffd {name}".rstrip(), state_styles.KEY, worth=8)]
     if feed.status is not None:
         status = feed.status
         parts += [

@@ -82,7 +82,7 @@ class Rows(Vertical):
 
     def show_titles(self) -> None:
         """Update the headers to match the current column layout."""
-        self.titles.show([Part(self.table.titles().rstrip(), state_styles.DIM)])
+        self.titles.show([Part(self.table.titles().rstrip(), state_styles.BOLD)])
 
     def ask(self, **query: Any) -> None:
         """Set the query that selects the table's rows. If the query changed, reload the table from its first page."""

@@ -80,7 +80,7 @@ def table(rows: Sequence[Any], columns: Sequence[Column], now_ms: int) -> Iterat
         for index, column in enumerate(fixed_columns)
     ]
     yield state_styles.line(
-        ("  " + _row([column.title for column in columns], widths, fixed_columns), state_styles.DIM)
+        ("  " + _row([column.title for column in columns], widths, fixed_columns), state_styles.BOLD)
     )
     for texts in cells:
         line = Hanging("  ")

@@ -9,6 +9,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from rich.segment import Segment
+from rich.style import Style
 from textual.binding import Binding
 from textual.message import Message
 from textual.strip import Strip
@@ -37,6 +38,7 @@ class Column(NamedTuple):
         is_state: Whether the text is a state name, which is shown with a symbol and color.
         by: Returns the sort key, for columns that cannot be sorted by their text.
         is_last: Returns whether a row lacks a proper value in this column. Such rows come last in both sort orders.
+        style: Returns the style of a row's cell.
     """
 
     title: str
@@ -48,6 +50,7 @@ class Column(NamedTuple):
     is_state: bool = False
     by: Callable[[Any, int], Any] | None = None
     is_last: Callable[[Any], bool] | None = None
+    style: Callable[[Any], Style] | None = None
 
 
 def arrange(
@@ -270,7 +273,8 @@ class Table(Lines):
                 symbol = state_styles.SYMBOLS.get(text, " ")
                 segments.append(Segment(f"{symbol} {pad_to_width(text, width - 2, False)}  ", state_styles.style(text)))
             else:
-                segments.append(Segment(pad_to_width(text, width, column.is_right) + " " * GAP))
+                style = column.style(row) if column.style else None
+                segments.append(Segment(pad_to_width(text, width, column.is_right) + " " * GAP, style))
         return segments
 
     def titles(self) -> str:
