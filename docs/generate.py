@@ -139,6 +139,7 @@ def grpc() -> str:
         "roles",
         "schedules",
         "secrets",
+        "exec",
         "live",
         "export",
         "errors",

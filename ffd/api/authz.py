@@ -25,7 +25,7 @@ from ffd.plugins.ports import TASK_AUDIENCE, Auth, Permission, Principal
 #   public: anyone who can connect
 #   known: any authenticated user
 #   task: a running attempt, identified by its task token
-#   read, write: a user who has that permission (see `ports.INCLUDED`) in the project that the request concerns
+#   read, write, exec: a user who has that permission (see `ports.INCLUDED`) in the project that the request concerns
 #   operate: a user who has that permission in any project, because nodes belong to no project
 #   project_admin: an admin of the project that the request concerns
 #   admin: an admin of all projects
@@ -56,6 +56,8 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "preview_retry": "read",
     "set_priority": "write",
     "approve": "read",  # the workflow file further restricts who can approve
+    "exec": "exec",
+    "port_forward": "exec",
     "set_schedule": "write",
     "schedules": "read",
     "get_schedule": "read",

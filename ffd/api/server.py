@@ -13,6 +13,7 @@ import anyio
 from ffd.api.authz import Authenticator, TokenMinter
 from ffd.api.engine import Engine
 from ffd.api.grpc.cluster import Cluster, Health, Logs
+from ffd.api.grpc.exec import Exec
 from ffd.api.grpc.export import Export
 from ffd.api.grpc.live import Live
 from ffd.api.grpc.login import Login
@@ -46,6 +47,7 @@ SERVICES = tuple(
         "Schedules",
         "Login",
         "Export",
+        "Exec",
         "Metrics",
         "Secrets",
     )
@@ -130,6 +132,7 @@ class ApiServer:
             Live(serving, self._live),
             Login(serving, self._issuers),
             Export(serving),
+            Exec(serving),
             Metrics(serving),
             Secrets(serving),
             Health(serving, SERVICES),

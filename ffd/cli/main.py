@@ -43,6 +43,8 @@ COMMANDS: dict[str, CommandEntry] = {
     "why": CommandEntry(DAILY, "why:why", "Explain why a workflow or task is waiting or has failed."),
     "logs": CommandEntry(DAILY, "logs:logs", "Print or follow task logs."),
     "metrics": CommandEntry(DAILY, "metrics:metrics", "Plot or export loss curves and other task metrics."),
+    "exec": CommandEntry(DAILY, "exec:exec_", "Run a command or a shell inside a running task."),
+    "port-forward": CommandEntry(DAILY, "port_forward:port_forward", "Forward a local port to a running task."),
     "artifact": CommandEntry(DAILY, "artifact:artifact", "List and download the files that tasks produced."),
     "watch": CommandEntry(DAILY, "events:watch", "Print events as they happen."),
     "events": CommandEntry(DAILY, "events:events", "Print or export past events."),

@@ -14,6 +14,7 @@ import msgspec
 from ffd.client.cluster_client import ClusterCalls, new_key
 from ffd.client.code_client import with_snapshot
 from ffd.client.connection import Connection
+from ffd.client.exec_client import ExecCalls
 from ffd.client.export_client import ExportCalls
 from ffd.client.live_client import LiveCalls, LivePage
 from ffd.client.role_client import RoleCalls
@@ -66,7 +67,9 @@ TIMEOUT_MS = 30_000
 P = TypeVar("P", WatchPage, EventBatch)
 
 
-class Client(ClusterCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, SecretCalls, SeriesCalls, LiveCalls):
+class Client(
+    ClusterCalls, ExecCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, SecretCalls, SeriesCalls, LiveCalls
+):
     """An asynchronous client for the daemon's gRPC API.
 
     Create a client with `connect`, and close it with `async with` or `aclose`:

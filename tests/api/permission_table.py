@@ -77,6 +77,8 @@ CASES = {
     "preview_retry": Case(WORKFLOW),
     "set_priority": Case(WORKFLOW, {"priority": 5}),
     "approve": Case(WORKFLOW),
+    "exec": Case(WORKFLOW),
+    "port_forward": Case(WORKFLOW, {"port": 80}),
     "set_schedule": Case(PROJECT, {**SCHEDULE, "source": SOURCE, "cron": "@daily", "timetable": {"cron": "@daily"}}),
     "schedules": Case(FILTER),
     "get_schedule": Case(PROJECT, SCHEDULE),

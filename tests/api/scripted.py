@@ -11,11 +11,13 @@ import os
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 import anyio
 import msgspec
+from fake_replicas import FakeReplicas
 from grpclib.client import Channel
 
 from ffd.api.authz import TokenMinter
@@ -280,6 +282,18 @@ class ScriptedEngine:
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         return ()
+
+    @cached_property
+    def runtime(self) -> FakeReplicas:
+        return FakeReplicas()
+
+    def exec_runtime(self) -> FakeReplicas:
+        return self.runtime
+
+    port_forward_runtime = exec_runtime
+
+    def replica_nodes(self, attempt: AttemptId) -> tuple[str, ...]:
+        return ("n1", "n1")
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         return {}

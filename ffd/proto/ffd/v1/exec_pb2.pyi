@@ -1,0 +1,86 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class ReplicaRef(_message.Message):
+    __slots__ = ("ref", "project", "task", "item", "attempt", "rank")
+    REF_FIELD_NUMBER: _ClassVar[int]
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    ITEM_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    ref: str
+    project: str
+    task: str
+    item: int
+    attempt: int
+    rank: int
+    def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., rank: _Optional[int] = ...) -> None: ...
+
+class TerminalSize(_message.Message):
+    __slots__ = ("rows", "columns")
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    rows: int
+    columns: int
+    def __init__(self, rows: _Optional[int] = ..., columns: _Optional[int] = ...) -> None: ...
+
+class ExecRequest(_message.Message):
+    __slots__ = ("replica", "argv", "all_ranks", "term", "terminal", "stdin", "close_input")
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    ARGV_FIELD_NUMBER: _ClassVar[int]
+    ALL_RANKS_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    TERMINAL_FIELD_NUMBER: _ClassVar[int]
+    STDIN_FIELD_NUMBER: _ClassVar[int]
+    CLOSE_INPUT_FIELD_NUMBER: _ClassVar[int]
+    replica: ReplicaRef
+    argv: _containers.RepeatedScalarFieldContainer[str]
+    all_ranks: bool
+    term: str
+    terminal: TerminalSize
+    stdin: bytes
+    close_input: bool
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., argv: _Optional[_Iterable[str]] = ..., all_ranks: bool = ..., term: _Optional[str] = ..., terminal: _Optional[_Union[TerminalSize, _Mapping]] = ..., stdin: _Optional[bytes] = ..., close_input: bool = ...) -> None: ...
+
+class ExecResponse(_message.Message):
+    __slots__ = ("rank", "stdout", "stderr", "exit_code", "error")
+    RANK_FIELD_NUMBER: _ClassVar[int]
+    STDOUT_FIELD_NUMBER: _ClassVar[int]
+    STDERR_FIELD_NUMBER: _ClassVar[int]
+    EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    rank: int
+    stdout: bytes
+    stderr: bytes
+    exit_code: int
+    error: str
+    def __init__(self, rank: _Optional[int] = ..., stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
+
+class PortForwardRequest(_message.Message):
+    __slots__ = ("replica", "port", "check_only", "data", "close_input")
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    PORT_FIELD_NUMBER: _ClassVar[int]
+    CHECK_ONLY_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    CLOSE_INPUT_FIELD_NUMBER: _ClassVar[int]
+    replica: ReplicaRef
+    port: int
+    check_only: bool
+    data: bytes
+    close_input: bool
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., port: _Optional[int] = ..., check_only: bool = ..., data: _Optional[bytes] = ..., close_input: bool = ...) -> None: ...
+
+class PortForwardResponse(_message.Message):
+    __slots__ = ("replica", "name", "data")
+    REPLICA_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    replica: ReplicaRef
+    name: str
+    data: bytes
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ...) -> None: ...
