@@ -16,12 +16,16 @@ from ffd.errors import Refusal
 from ffd.protocol.role_shapes import Verdict
 
 # What each name requires. Besides operations, users can ask about a permission or use a command's name.
-COMMANDS = {"run": "submit", "ls": "list", "describe": "get", "why": "explain", "logs": "read_log", "events": "story"}
+COMMANDS = {
+    "run": "submit", "ls": "list", "describe": "get", "why": "explain", "logs": "read_log", "events": "story",
+    "port-forward": "port_forward",
+}  # fmt: skip
 PERMISSIONS = {"read": "read", "write": "write", "operate": "operate", "admin": "project_admin", "exec": "exec"}
 # The target of these is a workflow. For all others, it is a project.
 ON_WORKFLOWS = {
     "get", "tasks", "items", "attempts", "spec", "explain", "watch", "story", "read_log", "follow_log", "cancel",
-    "suspend", "resume", "retry", "preview_retry", "set_priority", "approve", "read_artifact", *PERMISSIONS,
+    "suspend", "resume", "retry", "preview_retry", "set_priority", "approve", "read_artifact", "port_forward",
+    *PERMISSIONS,
 }  # fmt: skip
 ON_THE_CLUSTER = {"nodes", "node", "gpus", "queue", "tenants", "quotas", "shares", "status", "leader"}
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 import math
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from typing import Any
 
 import anyio
@@ -23,7 +23,7 @@ from hpack import Encoder
 
 from ffd.contexts import add_authority
 from ffd.credentials import TokenSource
-from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, why_unreachable
+from ffd.errors import FfdError, Refusal, Unanswered, Unavailable, only_error, why_unreachable
 from ffd.protocol.address import Address, parse_address
 from ffd.protocol.problem import DetailsCodec, from_grpc
 from ffd.protocol.write_coalescing import CoalescingProtocol
@@ -133,6 +133,52 @@ class Connection:
             if was_open and await self.tokens.token_async() != token:
                 patience.renew()  # the stream outlived its token, which is not an outage
             raise
+
+    async def exchange(
+        self,
+        stub: type[Any],
+        method: str,
+        first: Any,
+        rest: AsyncIterable[Any] | None,
+        receive: Callable[[Any], Awaitable[None]],
+        *,
+        waits_for_response: bool = False,
+    ) -> None:
+        """Make a bidirectional call, without a deadline or retries, and pass each response to `receive`.
+
+        With `waits_for_response`, `rest` is not read before the first response, so that the caller can retry until
+        then. The call has its own connection: a stream that is not being read would stall the others on a shared one.
+        """
+
+        async def send_rest() -> None:
+            if rest is not None and (not waits_for_response or await has_response.wait()):
+                async for request in rest:
+                    with suppress(StreamTerminatedError, H2Error):  # the receiving side reports it
+                        await stream.send_message(request)
+
+        token, has_response = await self.tokens.token_async(), asyncio.Event()
+        local_error: BaseException | None = None
+        with closing(_open_channel(self._address)) as channel, self._translate_errors(token):
+            async with getattr(stub(channel), method).open(metadata=_metadata(token)) as stream:
+                await stream.send_message(first)
+                try:
+                    async with anyio.create_task_group() as group:
+                        group.start_soon(send_rest)
+                        async for response in stream:
+                            self._reached = True
+                            has_response.set()
+                            await receive(response)
+                        group.cancel_scope.cancel()
+                except BaseExceptionGroup as errors:
+                    local_error = only_error(errors)
+                    if not isinstance(local_error, OSError):  # an OSError is the caller's own, such as a full disk
+                        raise local_error from None
+                try:
+                    await (stream.cancel() if local_error else stream.end())
+                except H2Error as error:  # the daemon has just reset the stream, so grpclib must raise its status
+                    raise StreamTerminatedError(str(error)) from None
+        if local_error:
+            raise local_error
 
     def retry_budget(self, *, lasts: bool = False) -> RetryBudget:
         """Create the object that tracks the retry deadline and backoff for one call or stream.

@@ -99,7 +99,7 @@ class SupportsExec(Protocol):
 
 class SupportsPortForward(Protocol):
     def connect(self, attempt: AttemptId, rank: int, port: int, /) -> AbstractAsyncContextManager[Connection]:
-        """Connect to a port on which a running replica listens, and never to anything outside that replica.
+        """Connect to a port of a running replica. This must not reach the daemon, which trusts local connections.
 
         Raises the same errors as `SupportsExec.exec`. If nothing listens, this call or the first `Connection.read`
         raises `not_listening(port)`.
@@ -108,7 +108,7 @@ class SupportsPortForward(Protocol):
 
 
 def not_running(rank: int) -> Refusal:
-    return Refusal(f"rank {rank} is not running", code="conflict", hint="see its state with `ffd show`")
+    return Refusal(f"rank {rank} is not running", code="conflict", hint="see its state with `ffd describe`")
 
 
 def replica_ended() -> Refusal:

@@ -1,15 +1,20 @@
-"""Test the task wrapper in pods on real nodes, with no volume: code, inputs, stored artifacts, caching and signals."""
+"""Test the task wrapper in pods on real nodes, with no volume: code, inputs, stored artifacts, caching and signals.
+
+The same cluster also tests `ffd exec` and `ffd port-forward`.
+"""
 
 from __future__ import annotations
 
 import json
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import anyio
 import conftest  # noqa: F401  (makes `harness` importable when this file runs as a script)
 import pytest
+from exec_scenario import check_exec_and_port_forward
 from harness import RealDaemon
 from images import PYTHON
 from real_nodes import GATEWAY, real_cluster
@@ -83,6 +88,8 @@ def main(directory: Path) -> None:
         anyio.run(daemon.start)
         try:
             run_workflows(ffd.connect(daemon.address), directory / "project")
+            allow = partial(plane.kubectl, "apply", "-k", str(CONFIG / "exec"))
+            check_exec_and_port_forward(daemon, directory / "debugged", 100_000_000, allow)
         finally:
             daemon.stop()
 

@@ -1,8 +1,8 @@
 """The gRPC server and the decorators for its handlers. HTTP/1.1 connections are passed on to the HTTP server.
 
-A handler is a method decorated with `unary` or `streaming`. It receives an `Access` and a request, and responds with
-protobuf messages or with structs that `ffd.protocol.codec` can convert. Exceptions from `ffd.errors` become gRPC
-statuses. grpclib enforces client deadlines by cancelling the handler.
+A handler is a method decorated with `unary`, `streaming` or `bidirectional`. It receives an `Access` and a request, and
+responds with protobuf messages or with structs that `ffd.protocol.codec` can convert. Exceptions from `ffd.errors`
+become gRPC statuses. grpclib enforces client deadlines by cancelling the handler.
 
 `_receive` and `_transport` use grpclib internals, because its public API cannot limit message sizes or expose peer
 credentials. Keep all such server code in this module.
@@ -11,9 +11,10 @@ credentials. Keep all such server code in this module.
 from __future__ import annotations
 
 import asyncio
+import socket
 import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import wraps
 from typing import TYPE_CHECKING, Any
 
@@ -54,6 +55,8 @@ Handler = Callable[[Any, Stream], Coroutine[Any, Any, None]]
 Send = Callable[[Any], Awaitable[None]]
 CLOSE_WAIT_S = 1.0
 RESETS_PER_S = 200  # sustained rate at which a connection may cancel calls; it may also cancel all open calls twice
+# These options close a TCP connection about a minute after its client has vanished, for example because a laptop slept.
+DEAD_PEER_OPTIONS = {"TCP_KEEPIDLE": 20, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 4, "TCP_USER_TIMEOUT": 60_000}
 _PREFIX = struct.Struct(">?I")  # gRPC message prefix: compression flag and length
 
 
@@ -118,6 +121,35 @@ def streaming(verb: str) -> Callable[[Callable[[Any, Access, Any, Send], Awaitab
         return handler
 
     return decorate
+
+
+def bidirectional(
+    verb: str,
+) -> Callable[[Callable[[Any, Access, Any, AsyncIterator[Any], Send], Awaitable[None]]], Handler]:
+    """Decorate a handler like `streaming` does. It receives the first request, and an iterator over the others."""
+
+    def decorate(method: Callable[[Any, Access, Any, AsyncIterator[Any], Send], Awaitable[None]]) -> Handler:
+        @wraps(method)
+        async def handler(self: Any, stream: Stream) -> None:
+            async def with_requests(self: Any, access: Access, first: Any, send: Send) -> None:
+                _detect_dead_peer(_transport(stream))
+                await method(self, access, first, _requests(stream, access.limits), send)
+
+            await streaming(verb)(with_requests)(self, stream)
+
+        return handler
+
+    return decorate
+
+
+def _detect_dead_peer(transport: asyncio.BaseTransport | None) -> None:
+    link = transport.get_extra_info("socket") if transport else None
+    if link is not None and link.family != socket.AF_UNIX:
+        with suppress(OSError):  # the connection is already closed
+            link.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for name, value in DEAD_PEER_OPTIONS.items():
+                if hasattr(socket, name):
+                    link.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _message(reply: Any) -> Any:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
@@ -162,6 +162,28 @@ class Api:
                 yield response.content.iter_any()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise await self._connection_error(error) from None
+
+    async def websocket(
+        self, path: str, params: Sequence[tuple[str, str]], protocol: str
+    ) -> aiohttp.ClientWebSocketResponse:
+        """Open a WebSocket, which the caller must close. A `Refused` error has no message, because aiohttp drops it."""
+        options = await self._options()
+        try:
+            link: aiohttp.ClientWebSocketResponse = await self._http.ws_connect(
+                self._access.server + path, params=params, protocols=(protocol,), **options
+            )
+        except aiohttp.WSServerHandshakeError as error:
+            if error.status == 401:
+                await self._access.renew()
+                raise Unavailable(f"{UNAUTHENTICATED}; {CREDENTIALS_HINT}") from None
+            if error.status >= 500:
+                raise Unavailable(f"the Kubernetes API server cannot reach the pod (HTTP {error.status})") from None
+            raise Refused(error.status, "", "") from None
+        except aiohttp.ClientResponseError as error:  # Its text would include the URL, and so the user's command.
+            raise Unavailable(f"the Kubernetes API server sent an invalid response: {error.message}") from None
+        except (aiohttp.ClientError, TimeoutError) as error:
+            raise await self._connection_error(error) from None
+        return link
 
 
 def _decode(response: bytes, kind: type[T]) -> T:

@@ -57,6 +57,7 @@ from ffd.plugins.runtime.kubernetes.pod_status import (
     classify_removed_pod,
     cleanup_grace_s,
 )
+from ffd.plugins.runtime.kubernetes.pod_streams import PodStreams
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_error
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
 from ffd.plugins.runtime.kubernetes.reflector import Reflector
@@ -74,7 +75,7 @@ FOREIGN_PODS_TIMEOUT_S = 5.0
 _log = logging.getLogger(__name__)
 
 
-class KubernetesRuntime:
+class KubernetesRuntime(PodStreams):
     """A runtime that runs each replica as a Kubernetes pod.
 
     Log resume positions are stored with the logs, in `logs_dir` if it is set and otherwise under `state_dir`.

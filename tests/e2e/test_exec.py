@@ -1,0 +1,23 @@
+"""`ffd exec` and `ffd port-forward` against a real daemon with the local runtime."""
+
+from __future__ import annotations
+
+import sys
+
+import anyio
+import pytest
+from exec_scenario import check_exec_and_port_forward
+from harness import RealDaemon
+
+
+@pytest.mark.server
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_exec_and_port_forward(tmp_path_factory: pytest.TempPathFactory) -> None:
+    directory = tmp_path_factory.mktemp("exec")
+    daemon = RealDaemon(directory / "state")
+    anyio.run(daemon.start)
+    try:
+        check_exec_and_port_forward(daemon, directory / "project", 100_000_000)
+    finally:
+        daemon.stop()
+    assert not [line for line in daemon.lines if "Traceback" in line]
