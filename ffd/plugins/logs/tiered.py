@@ -234,14 +234,20 @@ class TieredLogs:
         self._collecting.add((attempt, rank))
 
     async def finish_collecting(self, attempt: AttemptId, rank: int) -> None:
-        """Ship the end of a log before its source is deleted, if a failover would otherwise put it out of reach."""
+        """Ship the end of a log before its source is deleted, if a failover would otherwise put it out of reach.
+
+        The size is recorded first. If shipping fails, another leader then reports the end as missing until it arrives.
+        """
         try:
             if self.hot.is_apart:
-                with contextlib.suppress(FfdError, OSError), anyio.move_on_after(HAND_OVER_S):  # the shipper will retry
+                with anyio.fail_after(HAND_OVER_S):
                     if self.sizes and (local := await self._inspect(attempt, rank)):
                         await self.sizes.extend(attempt, rank, local.size)
                     if not self.is_failing:
                         await self._ship_log(attempt, rank, delete=False)
+        except (FfdError, OSError) as error:  # the shipper will retry
+            reason = str(error) or "timed out"
+            _log.warning("the end of the log of %s is only on this head node for now: %s", attempt.label(), reason)
         finally:
             self._collecting.discard((attempt, rank))
 
