@@ -45,12 +45,13 @@ class S3Server(Server):
         return {"endpoint": self.endpoint, "region": REGION, "access_key_id": KEY, "secret_access_key": SECRET}
 
     def _accepts_writes(self):
-        """Write an object that needs a volume. This server creates the bucket on the first write."""
+        """Write two objects. The first creates the bucket, and the second can take 13 s while the server settles."""
         if not accepts_connections(self.port):
             return False
         retries = {"max_retries": 0, "retry_timeout": timedelta(seconds=30)}
         try:
-            obstore.put(self.client(retry_config=retries), "ready", bytes(100_000))
+            for _ in range(2):
+                obstore.put(self.client(retry_config=retries), "ready", bytes(100_000))
         except (BaseError, OSError):
             return False
         return True
