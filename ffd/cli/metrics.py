@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import click
 
 from ffd.cli import output, refs
+from ffd.cli.compare import spreadsheet_text
 from ffd.cli.session import ClientCommand, Session, pass_session
-from ffd.cli.usage import _as_text
 from ffd.core.text import some
 from ffd.errors import Refusal
 from ffd.view import plot, terminal
@@ -149,7 +149,7 @@ def _write_csv(curves: Sequence[plot.Labelled]) -> None:
     writer.writerow(["ref", "label", "name", "step", "value", "at_ms"])
     for curve in curves:
         series = curve.series
-        texts = [_as_text(text) for text in (curve.ref, curve.label, series.name)]
+        texts = [spreadsheet_text(text) for text in (curve.ref, curve.label, series.name)]
         writer.writerows((*texts, *point) for point in zip(series.steps, series.values, series.times_ms, strict=True))
     sys.stdout.flush()
 

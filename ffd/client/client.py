@@ -330,6 +330,7 @@ class Client(
         archived: bool = False,
         since_at_ms: int = 0,
         until_at_ms: int = 0,
+        outputs: bool = False,
     ) -> builtins.list[WorkflowPage]:
         """List workflows, newest first. An empty filter matches every workflow.
 
@@ -343,6 +344,7 @@ class Client(
             archived: List the archive instead. Raises `Refusal` (`unsupported`) if the daemon has none.
             since_at_ms: Exclude workflows that ended before this time.
             until_at_ms: Exclude workflows that were submitted after this time.
+            outputs: Include the outputs of each workflow's successful tasks.
         """
         pages: list[WorkflowPage] = []
         more = True
@@ -350,6 +352,7 @@ class Client(
             remaining = limit and limit - len(pages)
             request = pb.ListRequest(project=project, name=name, states=states, by=by, before=before, limit=remaining)
             request.archived, request.since_at_ms, request.until_at_ms = archived, since_at_ms, until_at_ms
+            request.outputs = outputs
             reply = await self._call_workflows("List", request)
             if archived and not all(page.archived for page in reply.workflows):
                 raise Refusal("this daemon's version has no archive", code="unsupported", hint="upgrade the daemon")

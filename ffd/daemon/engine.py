@@ -31,14 +31,13 @@ from ffd.core.commands import (
     Suspend,
 )
 from ffd.core.document import cache_file_paths
+from ffd.core.explain.answers import outage_page
 from ffd.core.handlers.approval import late_approval_error
 from ffd.core.handlers.preconditions import key_scope
 from ffd.core.limits import Limits as CoreLimits
 from ffd.core.model import AttemptId, Rows, Workflow
 from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage
 from ffd.core.pages import (
-    RUNTIME_DEGRADED,
-    Check,
     DaemonPage,
     DrainPage,
     Explain,
@@ -63,6 +62,7 @@ from ffd.core.views import cluster, gpu_map, overview, tenants, why, workflows
 from ffd.core.views.attempts import Histories
 from ffd.core.views.usage import usage_report
 from ffd.core.workflow.spec_diff import given_params
+from ffd.daemon import explanations
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.file_digests import digests_of
 from ffd.daemon.gauges import register_gauges
@@ -340,7 +340,10 @@ class DaemonEngine(TaskCalls):
         pages = await self._read_task(
             workflow, task, lambda state: workflows.item_pages(state, workflow, task, after, limit, progress=progress)
         )
-        return await self._with_history(workflow, task, pages) if history and pages else pages
+        if not history or not pages:
+            return pages
+        pages = await explanations.with_activities(self.require_leader(), self._deps.logs, workflow, pages)
+        return await self._with_history(workflow, task, pages)
 
     async def _with_history(self, workflow: int, task: str, pages: list[ItemPage]) -> list[ItemPage]:
         """Add the list of attempts to each task instance in `pages`. This reads the workflow's entire event log."""
@@ -410,35 +413,9 @@ class DaemonEngine(TaskCalls):
 
         term = self.require_leader()
         if workflow in term.state.workflows and (outage := term.outage):  # reading the state would wait for the store
-            subject, check = (
-                term.state.workflows[workflow].row.handle,
-                Check(name="storage", verdict="wait", detail=outage),
-            )
-            headline = f"no tasks can start: {outage}"
-            return Explain(subject=subject, state="unknown", headline=headline, reason="storage", checks=(check,))
+            return outage_page(term.state.workflows[workflow].row.handle, outage)
         page = await self._read_task(workflow, task, explain, may_be_none=item < 0)
-        degraded = self.require_leader().degraded
-        if not degraded:
-            return self._with_start_blocker(page, workflow, task, item)
-        if degraded.startswith(RUNTIME_DEGRADED):  # some tasks may be unaffected
-            page, problem = self._with_start_blocker(page, workflow, task, item), degraded[len(RUNTIME_DEGRADED) :]
-            headline = f"{page.headline}; the runtime is degraded: {problem}"
-            return msgspec.structs.replace(page, headline=headline)
-        storage_check = Check(name="storage", verdict="wait", detail=degraded)
-        return msgspec.structs.replace(
-            page, headline=f"no tasks can start: {degraded}", reason="storage", checks=(storage_check, *page.checks)
-        )
-
-    def _with_start_blocker(self, page: Explain, workflow: int, task: str, item: int) -> Explain:
-        """Add a reason to an `ffd why` explanation (`page`) if the runtime cannot start a launched task yet.
-
-        The runtime supplies the reason, which is appended to the explanation's headline.
-        """
-        for attempt, reason in self.require_leader().obstacles(workflow).items():
-            if task in ("", attempt.task) and item in (-1, attempt.item):
-                headline = f"{page.headline}; {attempt.task} cannot start yet: {reason}"
-                return msgspec.structs.replace(page, headline=headline)
-        return page
+        return await explanations.complete(self.require_leader(), self._deps.logs, page, workflow, task, item, now_ms)
 
     async def _read_task(self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False) -> T:
         """Check that the workflow has a task named `task`, and return the result of calling `view(state)`.

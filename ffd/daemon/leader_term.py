@@ -102,6 +102,7 @@ class LeaderTerm:
         self.ephemeral = Ephemeral(parts.settings.limits.barriers_count)
         self.commit_listeners: list[Callable[[Batch], None]] = []  # called with each durable commit
         self._deps = parts
+        self.started_at_ms = parts.clock.wall_ms()
         self._lease_guard = lease_guard
         self._poison = poison
         self._metrics = metrics

@@ -70,6 +70,8 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.HolderPage: pages_pb2.HolderPage,
     pages.WhatIfPage: pages_pb2.WhatIfPage,
     pages.WaitPage: pages_pb2.WaitPage,
+    pages.AnswerPage: pages_pb2.AnswerPage,
+    pages.ActivityPage: pages_pb2.ActivityPage,
     pages.Explain: pages_pb2.Explain,
     pages.QueuePage: pages_pb2.QueuePage,
     pages.TenantPage: pages_pb2.TenantPage,

@@ -26,6 +26,7 @@ from ffd.core.overview_pages import (
     TrendPoint,
 )
 from ffd.core.pages import (
+    AnswerPage,
     AttemptPage,
     Check,
     DaemonPage,
@@ -343,6 +344,19 @@ def waiting() -> Explain:
             "would start now with gang.replicas=3, on n-0101",
             "would start now with uncordon=n-0203, on n-0203",
             "etl-daily.311/sim is using the required resources on n-0104; end time unknown",
+        ),
+        answer=AnswerPage(
+            task="evaluate", item=0, state="ready",
+            summary="llm-pretrain.7/evaluate is queued: only 3 of its 4 replicas fit now.",
+            when="It should start in 16m.",
+            actions=(
+                "submit a smaller gang (gang.replicas=3): it would start now, on n-0101",
+                "return a node to service (uncordon=n-0203): it would start now, on n-0203",
+            ),
+            details=(
+                "each replica needs 8 GPUs", "closest fit: n-0104 has 6 GPUs free, 8 needed", "it is next in line",
+                "in its way: etl-daily.311/sim on n-0104, ends in 16m (from earlier runs)",
+            ),
         ),
     )  # fmt: skip
 

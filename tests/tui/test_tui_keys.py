@@ -248,10 +248,10 @@ def test_why_screen_matches_ffd_why(dashboard: Open, client: FakeClient) -> None
     answer = why.text(client.explain)
 
     async def steps(driver: Driver) -> None:
-        screen = re.sub(r"[○✓✗] |│", "", await driver.press("w"))
+        screen = re.sub(r"[○✓✗] |│", "", await driver.press("w", "e"))
         shown = " ".join(screen.split())
         for line in answer.splitlines():
-            expected = " ".join(line.removeprefix("- ").split())
+            expected = " ".join(line.removeprefix("  - ").split())
             assert expected in shown, expected
 
     run_steps(dashboard, steps, size=(180, 48))

@@ -99,6 +99,7 @@ async def list_workflows(call: Call) -> shapes.WorkflowList:
             before=query.before,
             limit=size,
             archived=query.archived,
+            outputs=query.outputs,
         )
     )
     pages, more = call.truncate(pages, size)

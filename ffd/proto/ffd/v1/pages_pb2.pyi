@@ -42,7 +42,7 @@ class Cause(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., message: _Optional[str] = ..., rank: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., attempt: _Optional[int] = ..., node: _Optional[str] = ...) -> None: ...
 
 class WorkflowPage(_message.Message):
-    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived")
+    __slots__ = ("id", "handle", "name", "project", "state", "verdict", "priority", "by", "round", "description", "labels", "params_json", "task_count", "counts", "accepted_at_ms", "started_at_ms", "ended_at_ms", "cause", "number", "ref", "code", "code_commit", "archived", "outputs_json", "omitted_outputs_count")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -80,6 +80,8 @@ class WorkflowPage(_message.Message):
     CODE_FIELD_NUMBER: _ClassVar[int]
     CODE_COMMIT_FIELD_NUMBER: _ClassVar[int]
     ARCHIVED_FIELD_NUMBER: _ClassVar[int]
+    OUTPUTS_JSON_FIELD_NUMBER: _ClassVar[int]
+    OMITTED_OUTPUTS_COUNT_FIELD_NUMBER: _ClassVar[int]
     id: int
     handle: str
     name: str
@@ -103,7 +105,9 @@ class WorkflowPage(_message.Message):
     code: str
     code_commit: str
     archived: bool
-    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ...) -> None: ...
+    outputs_json: bytes
+    omitted_outputs_count: int
+    def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ...) -> None: ...
 
 class TaskPage(_message.Message):
     __slots__ = ("workflow", "name", "state", "finally_", "item_count", "fanout", "counts", "needs", "replicas", "attempt", "nodes", "reason", "outputs_json", "opened_at_ms", "started_at_ms", "ended_at_ms", "cause", "warning", "reused_from", "reused_count", "approval")
@@ -173,7 +177,7 @@ class ApprovalPage(_message.Message):
     def __init__(self, approvers: _Optional[_Iterable[str]] = ..., asked_at_ms: _Optional[int] = ..., by: _Optional[str] = ..., at_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class ItemPage(_message.Message):
-    __slots__ = ("workflow", "task", "item", "state", "attempt", "user_failures", "infra_failures", "nodes", "since_at_ms", "retry_at_ms", "outputs_json", "progress_json", "cause", "ran_ms", "values_json", "attempts", "warning", "reused_from")
+    __slots__ = ("workflow", "task", "item", "state", "attempt", "user_failures", "infra_failures", "nodes", "since_at_ms", "retry_at_ms", "outputs_json", "progress_json", "cause", "ran_ms", "values_json", "attempts", "warning", "reused_from", "activity")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     ITEM_FIELD_NUMBER: _ClassVar[int]
@@ -192,6 +196,7 @@ class ItemPage(_message.Message):
     ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
     WARNING_FIELD_NUMBER: _ClassVar[int]
     REUSED_FROM_FIELD_NUMBER: _ClassVar[int]
+    ACTIVITY_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     task: str
     item: int
@@ -210,7 +215,20 @@ class ItemPage(_message.Message):
     attempts: _containers.RepeatedCompositeFieldContainer[AttemptPage]
     warning: str
     reused_from: str
-    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ...) -> None: ...
+    activity: ActivityPage
+    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., activity: _Optional[_Union[ActivityPage, _Mapping]] = ...) -> None: ...
+
+class ActivityPage(_message.Message):
+    __slots__ = ("logged_at_ms", "progress_at_ms", "observed_since_at_ms", "is_partial")
+    LOGGED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    PROGRESS_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    OBSERVED_SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    logged_at_ms: int
+    progress_at_ms: int
+    observed_since_at_ms: int
+    is_partial: bool
+    def __init__(self, logged_at_ms: _Optional[int] = ..., progress_at_ms: _Optional[int] = ..., observed_since_at_ms: _Optional[int] = ..., is_partial: bool = ...) -> None: ...
 
 class AttemptPage(_message.Message):
     __slots__ = ("attempt", "state", "nodes", "admitted_at_ms", "started_at_ms", "ended_at_ms", "cause", "progress_json", "code")
@@ -502,7 +520,7 @@ class WaitPage(_message.Message):
     def __init__(self, task: _Optional[str] = ..., item_count: _Optional[int] = ..., reason: _Optional[str] = ..., detail: _Optional[str] = ...) -> None: ...
 
 class Explain(_message.Message):
-    __slots__ = ("subject", "state", "headline", "checks", "position", "hints", "cause", "tail", "reason", "start_at_ms", "holders", "what_ifs", "groups", "is_lower_bound")
+    __slots__ = ("subject", "state", "headline", "checks", "position", "hints", "cause", "tail", "reason", "start_at_ms", "holders", "what_ifs", "groups", "is_lower_bound", "answer")
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     HEADLINE_FIELD_NUMBER: _ClassVar[int]
@@ -517,6 +535,7 @@ class Explain(_message.Message):
     WHAT_IFS_FIELD_NUMBER: _ClassVar[int]
     GROUPS_FIELD_NUMBER: _ClassVar[int]
     IS_LOWER_BOUND_FIELD_NUMBER: _ClassVar[int]
+    ANSWER_FIELD_NUMBER: _ClassVar[int]
     subject: str
     state: str
     headline: str
@@ -531,7 +550,28 @@ class Explain(_message.Message):
     what_ifs: _containers.RepeatedCompositeFieldContainer[WhatIfPage]
     groups: _containers.RepeatedCompositeFieldContainer[WaitPage]
     is_lower_bound: bool
-    def __init__(self, subject: _Optional[str] = ..., state: _Optional[str] = ..., headline: _Optional[str] = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., position: _Optional[int] = ..., hints: _Optional[_Iterable[str]] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., tail: _Optional[str] = ..., reason: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[HolderPage, _Mapping]]] = ..., what_ifs: _Optional[_Iterable[_Union[WhatIfPage, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[WaitPage, _Mapping]]] = ..., is_lower_bound: bool = ...) -> None: ...
+    answer: AnswerPage
+    def __init__(self, subject: _Optional[str] = ..., state: _Optional[str] = ..., headline: _Optional[str] = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., position: _Optional[int] = ..., hints: _Optional[_Iterable[str]] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., tail: _Optional[str] = ..., reason: _Optional[str] = ..., start_at_ms: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[HolderPage, _Mapping]]] = ..., what_ifs: _Optional[_Iterable[_Union[WhatIfPage, _Mapping]]] = ..., groups: _Optional[_Iterable[_Union[WaitPage, _Mapping]]] = ..., is_lower_bound: bool = ..., answer: _Optional[_Union[AnswerPage, _Mapping]] = ...) -> None: ...
+
+class AnswerPage(_message.Message):
+    __slots__ = ("summary", "when", "actions", "details", "tail", "task", "item", "state")
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
+    WHEN_FIELD_NUMBER: _ClassVar[int]
+    ACTIONS_FIELD_NUMBER: _ClassVar[int]
+    DETAILS_FIELD_NUMBER: _ClassVar[int]
+    TAIL_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    ITEM_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    summary: str
+    when: str
+    actions: _containers.RepeatedScalarFieldContainer[str]
+    details: _containers.RepeatedScalarFieldContainer[str]
+    tail: str
+    task: str
+    item: int
+    state: str
+    def __init__(self, summary: _Optional[str] = ..., when: _Optional[str] = ..., actions: _Optional[_Iterable[str]] = ..., details: _Optional[_Iterable[str]] = ..., tail: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ...) -> None: ...
 
 class QueuePage(_message.Message):
     __slots__ = ("position", "project", "gang", "waiting_count", "head", "reason", "expected_at_ms")

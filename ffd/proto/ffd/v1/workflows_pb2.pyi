@@ -125,7 +125,7 @@ class GetRequest(_message.Message):
     def __init__(self, ref: _Optional[str] = ..., project: _Optional[str] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("project", "name", "states", "by", "before", "limit", "archived", "since_at_ms", "until_at_ms")
+    __slots__ = ("project", "name", "states", "by", "before", "limit", "archived", "since_at_ms", "until_at_ms", "outputs")
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +135,7 @@ class ListRequest(_message.Message):
     ARCHIVED_FIELD_NUMBER: _ClassVar[int]
     SINCE_AT_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     states: _containers.RepeatedScalarFieldContainer[str]
@@ -144,7 +145,8 @@ class ListRequest(_message.Message):
     archived: bool
     since_at_ms: int
     until_at_ms: int
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., states: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., before: _Optional[int] = ..., limit: _Optional[int] = ..., archived: bool = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ...) -> None: ...
+    outputs: bool
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., states: _Optional[_Iterable[str]] = ..., by: _Optional[str] = ..., before: _Optional[int] = ..., limit: _Optional[int] = ..., archived: bool = ..., since_at_ms: _Optional[int] = ..., until_at_ms: _Optional[int] = ..., outputs: bool = ...) -> None: ...
 
 class ListReply(_message.Message):
     __slots__ = ("workflows", "more")
