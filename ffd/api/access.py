@@ -33,9 +33,9 @@ from ffd.core.commands import (
     Uncordon,
 )
 from ffd.core.document.scalars import MAX_DURATION_MS
+from ffd.core.explain.answers import outage_page
 from ffd.core.model import AttemptId, WorkflowState
 from ffd.core.pages import (
-    Check,
     DrainPage,
     Explain,
     HoldPage,
@@ -202,9 +202,7 @@ class Access(RequestContext, frozen=True):
             except Unavailable:
                 if not (outage := self.engine.outage()):
                     raise
-        check = Check(name="storage", verdict="wait", detail=outage)
-        headline = f"no tasks can start: {outage}"
-        return Explain(subject=ref, state="unknown", headline=headline, reason="storage", checks=(check,))
+        return outage_page(ref, outage)
 
     async def control(self, kind: type[Control], ref: str, project: str, key: str, **arguments: Any) -> Done:
         """Send a command to the workflow `ref`, and return the result once it is stored.

@@ -51,7 +51,8 @@ def describe(session: Session, target: refs.Target, is_document: bool, form: str
             return {"item": item, "attempts": [attempt.attempt for attempt in item.attempts]}
         if target.task:
             task = await refs.find_task(client, target)
-            return {"task": task, "items": await client.items(target.workflow, target.task)}
+            has_activity = task.state == "running" and not task.fanout  # the activity comes with the history
+            return {"task": task, "items": await client.items(target.workflow, target.task, history=has_activity)}
         page = await client.get(target.workflow)
         tasks = [task async for task in client.all_tasks(target.workflow)]
         return {"workflow": page, "tasks": tasks, "events": await _last_events(client, target.workflow)}

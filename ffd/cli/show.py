@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli import items, output, refs
+from ffd.cli import compare, items, output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session, read_labels
 from ffd.errors import Refusal
@@ -95,7 +95,17 @@ async def fetch_pending_reasons(client: Client, pages: Iterable[WorkflowPage]) -
     show_default=True,
     help="Maximum number of workflows to list.",
 )
-@output.output_option
+@click.option("--params", "has_params", is_flag=True, help="Add a column for each param that differs between runs.")
+@click.option("--outputs", "has_outputs", is_flag=True, help="Add a column for each output of a successful task.")
+@click.option(
+    "-o",
+    "--output",
+    "form",
+    type=click.Choice((*output.FORMATS, "csv")),
+    default="table",
+    show_default=True,
+    help="Output format.",
+)
 @pass_session
 def ls(
     session: Session,
@@ -107,12 +117,19 @@ def ls(
     limit: int,
     form: str,
     archived: bool = False,
+    has_params: bool = False,
+    has_outputs: bool = False,
 ) -> None:
     """List workflows, newest first.
 
-    To include subprojects, add a trailing slash to the project name, e.g. `--project research/`.
+    To include subprojects, add a trailing slash to the project name, e.g. `--project research/`. To compare
+    the runs of one workflow:
+
+    \b
+      ffd ls --name train --params --outputs
     """
     project = "" if all_projects else session.config.project.text
+    compares = has_params or has_outputs
 
     async def work(client: Client) -> tuple[list[WorkflowPage], dict[int, str]]:
         pages: list[WorkflowPage] = []
@@ -120,14 +137,23 @@ def ls(
         while len(pages) < limit:
             batch_size = PAGE_SIZE if labels else min(limit - len(pages), PAGE_SIZE)
             batch = await client.list(
-                project=project, name=name, states=states, by=by, before=before, limit=batch_size, archived=archived
+                project=project,
+                name=name,
+                states=states,
+                by=by,
+                before=before,
+                limit=batch_size,
+                archived=archived,
+                outputs=has_outputs,
             )
             pages += [page for page in batch if labels.items() <= page.labels.items()]
             if len(batch) < batch_size:
                 break
             before = batch[-1].id
         pages = pages[:limit]
-        return pages, await fetch_pending_reasons(client, pages) if form in ("table", "wide") else {}
+        return pages, await fetch_pending_reasons(client, pages) if form == "wide" or (
+            form == "table" and not compares
+        ) else {}
 
     def name_of(page: WorkflowPage) -> str:
         """Return the name to print for a workflow with `-o name`, which other commands accept as a REF argument.
@@ -145,7 +171,18 @@ def ls(
     if project:
         subproject_hint = "" if project.endswith("/") else f"--project {project}/ to include subprojects, or "
         empty = f"{empty} in project {project}; use {subproject_hint}-A to include all projects"
-    output.emit_list(pages, workflow_columns(reasons), form, name_of, empty)
+    columns = workflow_columns(reasons)
+    if compares:  # make room for the new columns
+        kept = ("WORKFLOW", "STATE", "TOOK", *(["PROJECT"] if len({page.project for page in pages}) > 1 else []))
+        others = [column._replace(wide=True) for column in columns if column.title not in kept]
+        columns = [column for column in columns if column.title in kept]
+        columns += [*compare.columns(pages, has_params=has_params, is_wide=form == "wide"), *others]
+    if form == "csv":
+        output.write(compare.to_csv(pages, has_params=has_params))
+    else:
+        output.emit_list(pages, columns, form, name_of, empty)
+    if has_outputs:
+        compare.warn_about_missing_outputs(pages)
 
 
 @click.command(cls=ClientCommand)

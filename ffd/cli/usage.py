@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ffd.cli import output
+from ffd.cli.compare import spreadsheet_text
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.cli.times import TimeType, local_time
@@ -24,7 +25,6 @@ MEASURES = {
     "preempted_gpu_hours": "LOST TO PREEMPTION",
     "failed_gpu_hours": "LOST TO FAILURE",
 }
-FORMULA_STARTS = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
 
 
 @click.command(cls=ClientCommand)
@@ -89,11 +89,7 @@ def to_csv(rows: Sequence[UsagePage], dimensions: Sequence[str]) -> str:
     writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
     writer.writerow([*dimensions, *MEASURES])
     for row in rows:
-        writer.writerow([*(_as_text(_name(name, row)) for name in dimensions), *(getattr(row, n) for n in MEASURES)])
+        writer.writerow(
+            [*(spreadsheet_text(_name(name, row)) for name in dimensions), *(getattr(row, n) for n in MEASURES)]
+        )
     return text.getvalue()
-
-
-def _as_text(name: str) -> str:
-    """Escape control characters, and prefix an apostrophe to text that a spreadsheet would evaluate as a formula."""
-    cell = terminal.cell(name)
-    return f"'{cell}" if cell.lstrip().startswith(FORMULA_STARTS) else cell

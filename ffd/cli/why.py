@@ -1,12 +1,13 @@
 """The `ffd why` command, which explains the state of a workflow, task or item.
 
-It prints the API's `Explain` response as a one-sentence answer followed by the supporting checks. The checks are
-implemented in `ffd.core.explain.checks`.
+It prints the answer in the API's `Explain` response: the cause, the start time, what the user can do, and details. The
+answer is built in `ffd.core.explain`.
 """
 
 from __future__ import annotations
 
 import sys
+import textwrap
 from typing import TYPE_CHECKING
 
 import click
@@ -14,8 +15,7 @@ import click
 from ffd.cli import output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
-from ffd.core.model import TERMINAL
-from ffd.view import formatting, terminal
+from ffd.view import explanation, terminal
 
 if TYPE_CHECKING:
     from ffd.core.pages import Explain
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @click.command(cls=ClientCommand)
 @click.argument("target", type=refs.TARGET, metavar="REF")
-@click.option("--all", "is_whole", is_flag=True, help="Show all scheduling checks, including those that pass.")
+@click.option("--all", "is_whole", is_flag=True, help="Also show the result of every scheduling check.")
 @click.option(
     "--what-if",
     "what_if",
@@ -43,38 +43,29 @@ def why(session: Session, target: refs.Target, is_whole: bool, what_if: tuple[st
 
 
 def text(page: Explain, is_whole: bool = True) -> str:
-    """Format an explanation as human-readable text. Include passing checks only if `is_whole` is true."""
-    lines = [_headline(page)]
-    checks = [check for check in page.checks if is_whole or check.verdict != "pass"]
-    if is_whole or len(checks) > 1:  # a single check would only repeat the headline
+    """Format an explanation as human-readable text. Append the table of checks if `is_whole` is true."""
+    answer = explanation.answer_of(page)
+    before, state, after = map(terminal.cell, explanation.split_summary(answer))
+    lines = [f"{before}{terminal.paint(state, state, terminal.use_color(sys.stdout))}{after}"]
+    lines += [terminal.cell(answer.when)] if answer.when else []
+    for title, entries in (("What you can do:", answer.actions), ("Details:", answer.details)):
+        if entries:
+            lines += ["", title, *(line for entry in entries for line in _bullet(entry))]
+    if answer.tail:
+        lines += ["", "Last log lines:", *(f"  | {line}" for line in terminal.sanitise(answer.tail).splitlines())]
+    if is_whole and page.checks:
         columns = [
             Column("CHECK", lambda check: check.name),
             Column("RESULT", lambda check: check.verdict, state=True),
             Column("DETAIL", lambda check: check.detail),
         ]
-        lines += ["", output.table(checks, columns, indent="  ").rstrip("\n")] if checks else []
-    if page.groups:
-        columns = [
-            Column("TASK", lambda group: group.task),
-            Column("ITEMS", lambda group: str(group.item_count), right=True),
-            Column("WAITS FOR", lambda group: group.reason),
-            Column("DETAIL", lambda group: group.detail),
-        ]
-        lines += ["", output.table(page.groups, columns, indent="  ").rstrip("\n")]
-    is_over = page.state in (*TERMINAL, "stopping")
-    # Show the cause only if it adds information to the headline.
-    if page.cause is not None and (formatting.has_log(page.cause) or not is_over):
-        title = "cause" if is_over else "previous attempt"
-        lines += ["", *formatting.cause_block(refs.parse(page.subject), page.cause, title=title)]
-    if page.hints:
-        lines += ["", *(terminal.cell(f"- {hint}") for hint in page.hints)]
-    passed = sum(check.verdict == "pass" for check in page.checks)
-    if passed and not is_whole:
-        lines += ["", f"{passed} {'check passes' if passed == 1 else 'checks pass'}; use --all to show every check"]
+        lines += ["", output.table(page.checks, columns, indent="  ", is_whole=True).rstrip("\n")]
     return "\n".join(lines) + "\n"
 
 
-def _headline(page: Explain) -> str:
-    """Format the summary sentence of `ffd why`, with the state name highlighted in color."""
-    before, state, after = map(terminal.cell, formatting.headline(page))
-    return f"{before}{terminal.paint(state, page.state, terminal.use_color(sys.stdout))}{after}"
+def _bullet(entry: str) -> list[str]:
+    """Format a list entry. On a terminal, wrap it between words."""
+    line, width = f"  - {terminal.cell(entry)}", terminal.columns(sys.stdout)
+    if not width:
+        return [line]
+    return textwrap.wrap(line, width, subsequent_indent="    ", break_long_words=False, break_on_hyphens=False)

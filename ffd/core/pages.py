@@ -26,6 +26,8 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
             workflow has the same handle.
         code: The digest of the code snapshot, or "".
         code_commit: The git commit of the snapshot. It ends with "-dirty" if there were uncommitted changes.
+        outputs: The outputs of the successful tasks, keyed by `TASK.OUTPUT`. None unless a list requested them.
+        omitted_outputs_count: The number of outputs that were too large or too many to include.
     """
 
     id: int
@@ -51,6 +53,8 @@ class WorkflowPage(Page, frozen=True, kw_only=True):
     code: str = ""
     code_commit: str = ""
     archived: bool = False  # whether retention has moved the workflow to the archive
+    outputs: dict[str, Any] | None = None
+    omitted_outputs_count: int = 0
 
 
 class ApprovalPage(Page, frozen=True, kw_only=True):
@@ -120,6 +124,22 @@ class AttemptPage(Page, frozen=True, kw_only=True):
     code: str = ""
 
 
+class ActivityPage(Page, frozen=True, kw_only=True):
+    """When a running attempt last showed signs of life. In a gang, the most recent replica counts.
+
+    Attributes:
+        logged_at_ms: The time of the last log output, or 0 if there is none.
+        progress_at_ms: The time of the last progress report, or 0 if the current leader has received none.
+        observed_since_at_ms: When the attempt or the current leader started, whichever is later.
+        is_partial: Whether the attempt is older than the leader, so that earlier progress reports are unknown.
+    """
+
+    logged_at_ms: int = 0
+    progress_at_ms: int = 0
+    observed_since_at_ms: int = 0
+    is_partial: bool = False
+
+
 class ItemPage(Page, frozen=True, kw_only=True):
     """The status of one task instance (item), such as one element of a fan-out.
 
@@ -131,6 +151,7 @@ class ItemPage(Page, frozen=True, kw_only=True):
         attempts: All attempts, oldest first. Set only if the history was requested.
         warning: Problems with the outputs of a successful item.
         reused_from: The source of the item's cached result.
+        activity: The last signs of life of a running item. Set only if the history was requested.
     """
 
     workflow: str
@@ -151,6 +172,7 @@ class ItemPage(Page, frozen=True, kw_only=True):
     attempts: tuple[AttemptPage, ...] = ()
     warning: str = ""
     reused_from: str = ""
+    activity: ActivityPage | None = None
 
 
 class NodePage(Page, frozen=True, kw_only=True):
@@ -393,6 +415,28 @@ class WaitPage(Page, frozen=True, kw_only=True):
     detail: str
 
 
+class AnswerPage(Page, frozen=True, kw_only=True):
+    """The text of `ffd why`, in reading order. Each fact appears once.
+
+    Attributes:
+        summary: The cause, in one sentence of at most 80 columns.
+        when: When the task should start or end, when it ended, or that there is no estimate.
+        actions: What the user can do. The first entries describe the `what_ifs` of the explanation, in order.
+        details: The supporting facts, one per line.
+        tail: The last log lines of the replica that failed.
+        task, item, state: What the answer describes. For a workflow, this can be its most relevant task.
+    """
+
+    summary: str
+    when: str = ""
+    actions: tuple[str, ...] = ()
+    details: tuple[str, ...] = ()
+    tail: str = ""
+    task: str = ""
+    item: int = -1
+    state: str = ""
+
+
 class Explain(Page, frozen=True, kw_only=True):
     """An explanation of why a workflow, task or item is waiting, or why it ended.
 
@@ -417,6 +461,7 @@ class Explain(Page, frozen=True, kw_only=True):
     what_ifs: tuple[WhatIfPage, ...] = ()
     groups: tuple[WaitPage, ...] = ()
     is_lower_bound: bool = False  # `start_at_ms` is only the earliest possible start, because other gangs may go first
+    answer: AnswerPage | None = None
 
 
 class QueuePage(Page, frozen=True, kw_only=True):

@@ -74,10 +74,11 @@ class Barrier:
 class AttemptLiveness:
     """The last activity time, progress metrics and barriers of one attempt."""
 
-    __slots__ = ("active_at_ms", "barriers", "exit_codes", "parts", "phases", "progress", "resumed")
+    __slots__ = ("active_at_ms", "barriers", "exit_codes", "parts", "phases", "progress", "progress_at_ms", "resumed")
 
     def __init__(self) -> None:
         self.active_at_ms = 0
+        self.progress_at_ms = 0
         self.progress: dict[int, dict[str, Any]] = {}  # rank -> latest metrics
         self.barriers: dict[str, Barrier] = {}
         self.exit_codes: dict[int, int] = {}  # rank -> exit code, for replicas that have exited
@@ -111,7 +112,7 @@ class Ephemeral:
 
     def progressed(self, attempt: AttemptId, rank: int, values: dict[str, Any], at_ms: int) -> None:
         liveness = self.liveness(attempt)
-        liveness.active_at_ms = at_ms
+        liveness.active_at_ms = liveness.progress_at_ms = at_ms
         merged = {**liveness.progress.get(rank, {}), **values}
         liveness.progress[rank] = merged if len(merged) <= MAX_PROGRESS_METRICS else values
 
@@ -119,6 +120,11 @@ class Ephemeral:
         """Return when the attempt last showed activity, such as a heartbeat, or 0 if it never did."""
         liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
         return liveness.active_at_ms if liveness else 0
+
+    def progress_at_ms(self, attempt: AttemptId) -> int:
+        """Return when the attempt last reported progress, or 0 if it never did."""
+        liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
+        return liveness.progress_at_ms if liveness else 0
 
     def progress(self, workflow: int) -> dict[AttemptId, dict[str, Any]]:
         """Return the latest progress metrics of each running attempt in a workflow.

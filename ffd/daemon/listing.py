@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+import anyio.lowlevel
 from msgspec.structs import replace
 
 from ffd.core.model import Listing
 from ffd.core.pages import WorkflowPage
+from ffd.core.views.listed_outputs import listed_outputs
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.ports import ListQuery, Store
@@ -17,6 +19,23 @@ SCAN_COUNT = 2_000  # listings per read while a period is searched
 
 async def list_pages(term: LeaderTerm, store: Store, query: ListQuery) -> list[WorkflowPage]:
     """Return the status of each matching workflow, newest first."""
+    pages = await _status_pages(term, store, query)
+    return [await _with_outputs(term, page) for page in pages] if query.outputs else pages
+
+
+async def _with_outputs(term: LeaderTerm, page: WorkflowPage) -> WorkflowPage:
+    """Add a workflow's outputs, unless it has just been deleted or its archive file is unreadable."""
+    await anyio.lowlevel.checkpoint()  # a long list of workflows in memory must not hold up the scheduler
+    try:
+        outputs, omitted_count = await term.reads.read(page.id, lambda state: listed_outputs(state.workflows[page.id]))
+    except (Refusal, PluginError) as error:
+        if isinstance(error, PluginError) and not page.archived:
+            raise
+        return page
+    return replace(page, outputs=outputs, omitted_outputs_count=omitted_count)
+
+
+async def _status_pages(term: LeaderTerm, store: Store, query: ListQuery) -> list[WorkflowPage]:
     read: Callable[[ListQuery], Awaitable[list[Listing]]] = store.list_workflows
     if query.archived:
         if term.archive is None:

@@ -218,6 +218,7 @@ class ListQuery(msgspec.Struct, frozen=True):
         archived: Whether to list the archive instead. The daemon applies this and the next two, and stores ignore them.
         since_at_ms: Exclude the workflows that ended before this time.
         until_at_ms: Exclude the workflows that were submitted after this time.
+        outputs: Whether the daemon adds each workflow's outputs to the result. Stores ignore this.
     """
 
     project: str = ""
@@ -230,6 +231,7 @@ class ListQuery(msgspec.Struct, frozen=True):
     archived: bool = False
     since_at_ms: int = 0
     until_at_ms: int = 0
+    outputs: bool = False
 
 
 class Page(msgspec.Struct, frozen=True):

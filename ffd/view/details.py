@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from ffd.core.explain.activity import last_log_text, last_progress_text, silence_text, stack_action
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 from ffd.view import formatting, terminal
 
@@ -53,6 +54,7 @@ def describe_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
             ("Nodes", ", ".join(page.nodes)),
             ("Took", formatting.took(page.started_at_ms, page.ended_at_ms, now_ms)),
             ("Progress", "" if page.fanout or not items else formatting.progress(items[0].progress)),
+            *([] if page.fanout or not items else _activity(items[0], f"{page.workflow}/{page.name}", now_ms)),
             ("Items", formatting.counts(page.counts) if page.fanout else ""),
             ("Outputs", pairs(page.outputs)),
             ("Cached from", formatting.reused(page)),
@@ -73,11 +75,23 @@ def describe_item(page: ItemPage, now_ms: int) -> Facts:
             ("Nodes", ", ".join(page.nodes)),
             ("Took", formatting.ran(page, now_ms)),
             ("Progress", formatting.progress(page.progress)),
+            *_activity(page, f"{page.workflow}/{page.task}[{page.item}]", now_ms),
             ("Outputs", pairs(formatting.outputs(page))),
             ("Cached from", formatting.reused(page)),
             ("Warning", page.warning),
         ]
     )
+
+
+def _activity(page: ItemPage, ref: str, now_ms: int) -> Facts:
+    if page.activity is None:
+        return []
+    silence = silence_text(page.activity, now_ms)
+    return [
+        ("Last log line", last_log_text(page.activity, now_ms)),
+        ("Last progress", last_progress_text(page.activity, now_ms)),
+        ("Warning", f"{silence}; {stack_action(ref)}" if silence else ""),
+    ]
 
 
 def pairs(of: Mapping[str, Any]) -> str:

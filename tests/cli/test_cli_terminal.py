@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from ffd.cli import logs, output
 from ffd.core.model import Cause
-from ffd.core.pages import Explain, TaskPage, WorkflowPage
+from ffd.core.pages import AnswerPage, Explain, TaskPage, WorkflowPage
 from ffd.view import terminal
 
 CONTROL_CHARACTERS = re.compile(
@@ -150,7 +150,14 @@ def test_commands_escape_control_characters_in_data(ffd: Ffd, network: Network, 
         TaskPage(workflow="w.1", name="t", state="failed", reason=UNSAFE_TEXT, nodes=(UNSAFE_TEXT,))
     ]
     network.explains["w.1", "", -1] = Explain(
-        subject=UNSAFE_TEXT, state=UNSAFE_TEXT, headline=UNSAFE_TEXT, hints=(UNSAFE_TEXT,), tail=UNSAFE_TEXT
+        subject=UNSAFE_TEXT,
+        state=UNSAFE_TEXT,
+        headline=UNSAFE_TEXT,
+        hints=(UNSAFE_TEXT,),
+        tail=UNSAFE_TEXT,
+        answer=AnswerPage(
+            summary=UNSAFE_TEXT, when=UNSAFE_TEXT, actions=(UNSAFE_TEXT,), details=(UNSAFE_TEXT,), tail=UNSAFE_TEXT
+        ),
     )
     result = ffd(*command.split())
     assert CONTROL_CHARACTERS.search(result.stdout + result.stderr) is None

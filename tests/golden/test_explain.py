@@ -29,6 +29,7 @@ from ffd.core.commands import Cancel, Cordon, Drain, Retry, SetPriority, SetQuot
 from ffd.core.document import compile_document
 from ffd.core.document.scalars import duration_ms
 from ffd.core.model import Node
+from ffd.core.pages import Explain
 from ffd.core.policy import Policy
 from ffd.core.state.apply import State
 from ffd.core.views.why import explain
@@ -63,6 +64,7 @@ class World:
         assert parsed.is_readable and not parsed.faults, parsed.faults
         scenario = parsed.mapping
         self.queries = scenario["ask"]
+        self.pages: list[Explain] = []
         self.handles: dict[str, int] = {}
         behaviors = {name: _behavior(fields) for name, fields in scenario.get("run", {}).items()}
         policy = {
@@ -126,6 +128,7 @@ class World:
             )
         except Refusal as refusal:
             return [f"error: {refusal.message} ({refusal.hint})"]
+        self.pages.append(page)
         return text(page).rstrip("\n").split("\n")
 
 

@@ -75,6 +75,7 @@ class Workflows(workflows_grpc.WorkflowsBase):
             archived=request.archived,
             since_at_ms=request.since_at_ms,
             until_at_ms=request.until_at_ms,
+            outputs=request.outputs,
         )
         pages = await access.workflows(query)
         workflows, more = to_protos_within(pages, access.limits.reply_bytes)

@@ -54,6 +54,7 @@ class ListWorkflows(Scope):
     before: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 0
     limit: Int = DEFAULT_PAGE_COUNT
     archived: bool = False
+    outputs: bool = False
 
 
 class ListTasks(Scope):

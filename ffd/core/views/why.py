@@ -1,7 +1,8 @@
 """Build the `ffd why` response, which explains why a workflow, task or item is waiting or why it ended.
 
-The scheduling checks are in `core.explain.checks`, and the what-if dry runs are in `core.explain.what_if`. Clients
-shorten a headline by splitting it at the first semicolon, so the first clause must make sense on its own.
+The scheduling checks are in `core.explain.checks`, and the what-if dry runs are in `core.explain.what_if`. The text
+that `ffd why` prints is the response's `answer`. The `headline` is for lists: clients shorten it by splitting it at the
+first semicolon, so the first clause must make sense on its own.
 """
 
 from __future__ import annotations
@@ -12,10 +13,12 @@ from typing import Literal
 from msgspec.structs import replace
 
 from ffd.core.event_text import any_of
+from ffd.core.explain import answers
 from ffd.core.explain.checks import CheckResults, examine
-from ffd.core.explain.what_if import HYPOTHETICAL_NODE_PREFIX, parse_changes, suggest_changes, try_changes
+from ffd.core.explain.queued_answer import blocker_of, holder_line, nodes_text, queued_answer
+from ffd.core.explain.what_if import parse_changes, suggest_changes, try_changes
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause, Item, Workflow
-from ffd.core.pages import Check, Explain, HolderPage, WaitPage, WhatIfPage
+from ffd.core.pages import AnswerPage, Check, Explain, HolderPage, WaitPage, WhatIfPage
 from ffd.core.scheduler.demand import scale_up_text
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, label, subject_of, time_until_text
 from ffd.core.spec import Need
@@ -34,6 +37,7 @@ CONTENTION_REASONS = (
     "preemption",
     "reservation",
 )  # reasons caused by other attempts holding resources
+SCALE_UP_REASONS = ("cluster", "space", "reservation")  # reasons that more nodes can remove
 BASIS_TEXTS = {
     "declared": "based on its declared duration",
     "learnt": "based on earlier attempts",
@@ -73,7 +77,7 @@ def explain(
     live_task = live.tasks[task]
     if not live_task.items or live_task.lacks_approval or (item < 0 and live_task.row.state == "succeeded"):
         _refuse_what_if(what_if, f"{live.row.handle}/{task}", live_task.row.state)
-        return _explain_task(live, task, live_task)
+        return _explain_task(live, task, live_task, now_ms)
     number = item if item >= 0 else _most_relevant_item(live_task)
     return _explain_item(state, live, task, number, visibility, now_ms, what_if)
 
@@ -103,16 +107,55 @@ def _explain_workflow(state: State, live: LiveWorkflow, visibility: Visibility, 
             headline=_ended(row.state, row.cause) + despite,
             cause=row.cause,
             tail=row.cause.tail if row.cause else "",
+            answer=answers.ended_answer(live, "", -1, now_ms, despite),
         )
     counts = {name: task.counts() for name, task in live.tasks.items()}
-    groups = tuple(_groups(state, live, counts, visibility, now_ms))
+    causes: dict[WaitPage, str] = {}
+    groups = tuple(_groups(state, live, counts, visibility, now_ms, causes))
     for item_state in ("unapproved", "ready", "backoff", "running", "launching", "stopping", "waiting"):
         name = next((name for name, by_state in counts.items() if item_state in by_state), "")
         if name:
             page = explain(state, row.id, name, -1, now_ms, visibility.projects)
             headline = _workflow_headline(row) or _with_task_name(page.subject.removeprefix(f"{row.handle}/"), page)
-            return replace(page, headline=headline, subject=row.handle, state=row.state, groups=groups)
-    return Explain(subject=row.handle, state=row.state, headline=row.state, groups=groups)
+            answer = answers.workflow_answer(live) or page.answer
+            assert answer is not None
+            if row.state != "suspended":  # otherwise all tasks wait for that reason
+                answer = _with_other_tasks(answer, page.reason, groups, causes)
+            return replace(page, headline=headline, subject=row.handle, state=row.state, groups=groups, answer=answer)
+    answer = answers.workflow_answer(live) or answers.idle_workflow_answer(live)
+    return Explain(subject=row.handle, state=row.state, headline=row.state, groups=groups, answer=answer)
+
+
+def _with_other_tasks(
+    answer: AnswerPage, reason: str, groups: tuple[WaitPage, ...], causes: dict[WaitPage, str]
+) -> AnswerPage:
+    """Add the workflow's other waiting tasks to an answer, with one line for each cause.
+
+    `reason` is the check that blocks the task that the answer describes, and `causes` has each queued group's cause.
+    """
+    by_cause: dict[str, list[str]] = {}
+    lines = []
+    for group in groups:
+        is_answered = group.task == answer.task and group.reason == (reason or answer.state)
+        if group in causes:
+            cause = "the same reason" if is_answered or answer.summary.endswith(f" {causes[group]}.") else causes[group]
+            count = group.item_count - is_answered
+            if count:
+                items = counted(count, "more item" if is_answered else "item")
+                by_cause.setdefault(cause, []).append(
+                    f"{group.task} ({items})" if is_answered or count > 1 else group.task
+                )
+        elif not is_answered:
+            is_named = not group.task or group.detail.startswith(f"{group.task} is ")
+            is_predicate = group.detail.startswith("waiting")
+            lines.append(group.detail if is_named else f"{group.task} {'is ' * is_predicate}{group.detail}")
+    queued = [
+        f"also queued: {some(names)}, for {cause}"
+        if cause == "the same reason"
+        else f"also queued: {some(names)}, because {cause}"
+        for cause, names in by_cause.items()
+    ]
+    return answers.with_details(answer, *queued, *lines)
 
 
 def _with_task_name(name: str, page: Explain) -> str:
@@ -137,12 +180,18 @@ def _workflow_headline(row: Workflow) -> str:
 
 
 def _groups(
-    state: State, live: LiveWorkflow, counts: dict[str, dict[str, int]], visibility: Visibility, now_ms: int
+    state: State,
+    live: LiveWorkflow,
+    counts: dict[str, dict[str, int]],
+    visibility: Visibility,
+    now_ms: int,
+    causes: dict[WaitPage, str],
 ) -> Iterator[WaitPage]:
     """Yield summaries of the workflow's waiting tasks, grouped by the reason for the wait.
 
     Tasks that are queued or need approval are listed individually. All tasks that are waiting to retry share one
-    summary, and so do all tasks that are waiting for dependencies.
+    summary, and so do all tasks that are waiting for dependencies. `causes` receives the short cause of each
+    group of queued items.
     """
     more_tasks = more_items = 0
     examined = 0
@@ -153,7 +202,9 @@ def _groups(
             more_tasks, more_items = more_tasks + 1, more_items + by_state["ready"]
             continue
         examined += 1
-        yield from _ready_groups(state, live, name, by_state["ready"], visibility, now_ms)
+        for group, cause in _ready_groups(state, live, name, by_state["ready"], visibility, now_ms):
+            causes[group] = cause
+            yield group
     if more_tasks:
         detail = f"{counted(more_tasks, 'more task')} in the queue"
         yield WaitPage(task="", item_count=more_items, reason="ready", detail=detail)
@@ -177,11 +228,12 @@ def _groups(
 
 def _ready_groups(
     state: State, live: LiveWorkflow, name: str, ready_count: int, visibility: Visibility, now_ms: int
-) -> Iterator[WaitPage]:
+) -> Iterator[tuple[WaitPage, str]]:
     """Summarize why a task's ready instances (items) have not started.
 
     Yield up to two summaries: one for the queued items, and one for the items that `max_parallel` holds back. Only the
-    first item in each group is examined, and its reason for waiting is reported for the whole group.
+    first item in each group is examined, and its reason for waiting is reported for the whole group. Each summary
+    comes with its short cause.
     """
     items = live.tasks[name].items
     for has_slot in (True, False):
@@ -190,10 +242,12 @@ def _ready_groups(
         if first is None:
             continue
         count = 1 + sum(1 for _ in numbers) if live.is_bounded(name) else ready_count
-        results = examine(state, subject_of(state, live, name, first), visibility, now_ms)
+        pending = subject_of(state, live, name, first)
+        results = examine(state, pending, visibility, now_ms)
         check = results.check(results.reason)
         detail = check.detail if check else "about to start"
-        yield WaitPage(task=name, item_count=count, reason=results.reason or "ready", detail=detail)
+        group = WaitPage(task=name, item_count=count, reason=results.reason or "ready", detail=detail)
+        yield group, blocker_of(state, pending, results).causes[0]
 
 
 def _first_ready(live: LiveWorkflow) -> str:
@@ -203,17 +257,23 @@ def _first_ready(live: LiveWorkflow) -> str:
 # ---------------------------------------------------------------------------------------------------- tasks and items
 
 
-def _explain_task(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
+def _explain_task(live: LiveWorkflow, name: str, task: LiveTask, now_ms: int) -> Explain:
     """Build the `ffd why` response for a whole task instead of one of its instances (items).
 
     This is used when the task has no instances, has not been approved, or has succeeded.
     """
     subject, cause = f"{live.row.handle}/{name}", task.row.cause
     if task.row.state == "unapproved":
-        return _explain_unapproved(subject, task)
+        return replace(_explain_unapproved(subject, task), answer=answers.unapproved_answer(live, name))
     if failed := failed_inner_task(live, name):
         hint = f"run `ffd why {live.row.handle}/{failed}` for details"
-        return Explain(subject=subject, state="failed", headline=f"failed: its task {failed} failed", hints=(hint,))
+        return Explain(
+            subject=subject,
+            state="failed",
+            headline=f"failed: its task {failed} failed",
+            hints=(hint,),
+            answer=answers.failed_inside_answer(live, name, failed),
+        )
     if task.row.state != "waiting":
         headline = _ended(task.row.state, cause)
         if not task.items and not cause:
@@ -227,9 +287,20 @@ def _explain_task(live: LiveWorkflow, name: str, task: LiveTask) -> Explain:
         elif origins:
             headline += _with_result_of(origins[0])
         hints = tuple(_skipped_dependency_hints(live, name)) if cause and cause.kind == "need" else ()
-        return Explain(subject=subject, state=task.row.state, headline=headline, cause=cause, hints=hints)
+        note = headline.removeprefix(_ended(task.row.state, cause))
+        answer = answers.ended_answer(live, name, -1, now_ms, note, hints)
+        return Explain(
+            subject=subject, state=task.row.state, headline=headline, cause=cause, hints=hints, answer=answer
+        )
     checks = tuple(_need_check(need, live.tasks[need.task]) for need in live.dag.tasks[name].needs)
-    return Explain(subject=subject, state="waiting", headline=waits_for(live, name), checks=checks, reason="needs")
+    return Explain(
+        subject=subject,
+        state="waiting",
+        headline=waits_for(live, name),
+        checks=checks,
+        reason="needs",
+        answer=answers.waiting_answer(live, name, checks),
+    )
 
 
 def _explain_unapproved(subject: str, task: LiveTask) -> Explain:
@@ -273,12 +344,28 @@ def _explain_item(
     cause = item.cause or (item.live.stop_cause if item.live else None)
     if live.tasks[name].awaits_retry(item):
         _refuse_what_if(what_if, subject, item.state)
-        return Explain(subject=subject, state="ready", headline="it is being retried and is about to enter the queue")
+        return Explain(
+            subject=subject,
+            state="ready",
+            headline="it is being retried and is about to enter the queue",
+            answer=answers.retried_answer(live, name, number),
+        )
     if item.state != "ready":
         _refuse_what_if(what_if, subject, item.state)
         headline = _not_ready(item, cause, now_ms)
+        if item.state in TERMINAL:
+            answer = answers.ended_answer(
+                live, name, number, now_ms, _with_result_of(item.origin.ref) if item.origin else ""
+            )
+        else:
+            answer = answers.active_answer(state, live, name, number, now_ms)
         return Explain(
-            subject=subject, state=item.state, headline=headline, cause=cause, tail=cause.tail if cause else ""
+            subject=subject,
+            state=item.state,
+            headline=headline,
+            cause=cause,
+            tail=cause.tail if cause else "",
+            answer=answer,
         )
     pending = subject_of(state, live, name, number)
     changes = parse_changes(state, pending, what_if) if what_if else None
@@ -287,7 +374,17 @@ def _explain_item(
         what_ifs: tuple[WhatIfPage, ...] = (try_changes(state, pending, changes, visibility, now_ms),)
     else:
         what_ifs = suggest_changes(state, pending, results, now_ms)
-    return _waiting_page(state, pending, results, what_ifs, visibility, now_ms, cause)
+    page = _waiting_page(state, pending, results, what_ifs, visibility, now_ms, cause)
+    notes = [scale_up_text(state, pending)] if results.reason in SCALE_UP_REASONS else []
+    notes += [holder_line(holder, visibility, now_ms) for holder in page.holders] + answers.previous_attempt(cause)
+    answer = queued_answer(
+        state, pending, results, what_ifs, now_ms, is_suggested=changes is None, notes=[*filter(None, notes)]
+    )
+    if cause is not None:
+        answer = replace(
+            answer, actions=(*answer.actions, *answers.log_action(live, name, number, cause)), tail=cause.tail
+        )
+    return replace(page, answer=answer)
 
 
 def _waiting_page(
@@ -303,7 +400,7 @@ def _waiting_page(
     is_blocked = check is not None and check.verdict == "wait" and results.reason in CONTENTION_REASONS
     holders = results.holders if is_blocked else ()
     headline = check.detail if check else "nothing is blocking it, so it is about to start"
-    if results.reason in ("cluster", "space", "reservation"):
+    if results.reason in SCALE_UP_REASONS:
         headline = "; ".join(filter(None, (headline, scale_up_text(state, pending))))
     return Explain(
         subject=label(pending.live, pending.name, pending.number),
@@ -332,7 +429,7 @@ def _hints(
     """
     for page in what_ifs:
         if page.outcome == "starts":
-            yield f"would start now with {' and '.join(page.changes)}{_where(page)}"
+            yield f"would start now with {' and '.join(page.changes)}{nodes_text(page)}"
         elif page.outcome == "waits":
             when = (
                 f"; it could start {time_until_text(page.start_at_ms, now_ms)} at the earliest"
@@ -345,12 +442,6 @@ def _hints(
             yield f"with {' and '.join(page.changes)} the outcome is unknown: {page.detail}"
     for holder in holders:
         yield _holder_text(holder, visibility, now_ms)
-
-
-def _where(page: WhatIfPage) -> str:
-    """Format the nodes on which the item would start, omitting hypothetical nodes."""
-    nodes = [name for name in page.nodes if not name.startswith(HYPOTHETICAL_NODE_PREFIX)]
-    return f", on {some(nodes)}" if nodes else ""
 
 
 def _holder_text(holder: HolderPage, visibility: Visibility, now_ms: int) -> str:

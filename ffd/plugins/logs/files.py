@@ -120,9 +120,11 @@ class FileLogs:
         newest = 0
         for rank in self._ranks(attempt):
             try:
-                newest = max(newest, os.stat(f"{self.path(attempt, rank)}.log").st_mtime_ns // 1_000_000)
+                status = os.stat(f"{self.path(attempt, rank)}.log")
             except FileNotFoundError:
                 continue
+            if status.st_size:  # the time of an empty file says only when it was created
+                newest = max(newest, status.st_mtime_ns // 1_000_000)
         return newest
 
     async def remove(self, workflow: int) -> None:

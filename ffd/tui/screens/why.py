@@ -12,9 +12,9 @@ from ffd.core.model import TERMINAL
 from ffd.core.pages import Explain
 from ffd.tui import state_styles
 from ffd.tui.actions import Remedy, remedies
-from ffd.tui.screens.report import Report, table
+from ffd.tui.screens.report import Report, table, title
 from ffd.tui.widgets.table import Column
-from ffd.view import formatting, refs, terminal
+from ffd.view import explanation, formatting, refs, terminal
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -35,12 +35,16 @@ GROUPS = (
 class Why(Report):
     """A screen that explains why a workflow, task or item is waiting or how it ended. It refreshes periodically."""
 
-    BINDINGS = [Binding(str(number), f"apply({number})", "apply suggestion") for number in range(1, 6)]
+    BINDINGS = [
+        *(Binding(str(number), f"apply({number})", "apply suggestion") for number in range(1, 6)),
+        Binding("e", "toggle_checks", "every check"),
+    ]
 
     def __init__(self, subject: refs.Target, called: str) -> None:
         super().__init__()
         self.crumb = f"{called} why".strip()
         self.subject = subject
+        self.is_whole = False
 
     def target(self) -> refs.Target:
         return self.subject
@@ -61,44 +65,46 @@ class Why(Report):
         return {number: remedy for number, remedy in remedies(self.found).items() if self.dashboard.may(remedy.verb)}
 
     def text(self, found: Explain, now_ms: int) -> Sequence[Text]:
-        return list(explanation_lines(found, now_ms, self._remedies()))
+        return list(explanation_lines(found, now_ms, self._remedies(), self.is_whole))
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
         if action == "apply":
             return parameters[0] in self._remedies()
         return super().check_action(action, parameters)
 
+    def action_toggle_checks(self) -> None:
+        self.is_whole = not self.is_whole
+        self.tick()
+
     def action_apply(self, place: int) -> None:
         remedy = self._remedies()[place]
         self.act(remedy.question, lambda client: remedy.apply(client, self.subject.workflow))
 
 
-def explanation_lines(page: Explain, now_ms: int, remedies: dict[int, Remedy]) -> Iterator[Text]:
+def explanation_lines(
+    page: Explain, now_ms: int, remedies: dict[int, Remedy], is_whole: bool = False
+) -> Iterator[Text]:
     """Render the daemon's answer to `ffd why` (`page`) as lines of text.
 
-    The lines show the summary sentence, expected start time, scheduling checks, failure cause and hints. A hint that
-    the dashboard can apply (see `remedies`) is prefixed with the number key that applies it.
+    An action that the dashboard can apply (see `remedies`) is prefixed with the number key that applies it. If
+    `is_whole` is true, the tables of checks and waiting tasks follow.
     """
-    before, state, after = formatting.headline(page)
-    yield state_styles.line((before, state_styles.BOLD), (state, state_styles.style(state)), after)
-    if page.start_at_ms:
-        left_ms = page.start_at_ms - now_ms
-        expected = f"at {terminal.clock(page.start_at_ms)}, in {terminal.duration(left_ms)}" if left_ms > 0 else "now"
-        label = "earliest possible start: " if page.is_lower_bound else "expected to start "
-        yield state_styles.line(label, (expected, state_styles.BOLD))
-    if page.checks:
-        yield Text("")
-        yield from table(page.checks, CHECKS, now_ms)
-    if page.groups:
-        yield Text("")
-        yield from table(page.groups, GROUPS, now_ms)
-    is_over = page.state in (*TERMINAL, "stopping")
-    if page.cause is not None and (formatting.has_log(page.cause) or not is_over):
-        yield Text("")
-        name = "cause" if is_over else "previous attempt"
-        yield from map(Text, formatting.cause_block(refs.parse(page.subject), page.cause, title=name))
-    if page.hints:
-        yield Text("")
-    for number, hint in enumerate(page.hints, start=1):
-        key = (f"{number} ", state_styles.KEY) if number in remedies else "- "
-        yield state_styles.line(key, hint)
+    answer = explanation.answer_of(page)
+    before, state, after = explanation.split_summary(answer)
+    yield state_styles.line((before, state_styles.BOLD), (state, state_styles.style(state)), (after, state_styles.BOLD))
+    if answer.when:
+        yield state_styles.line(answer.when)
+    if answer.actions:
+        yield from title("What you can do:")
+    for number, action in enumerate(answer.actions, start=1):
+        yield state_styles.line("  ", (f"{number} ", state_styles.KEY) if number in remedies else "- ", action)
+    if answer.details:
+        yield from title("Details:")
+        yield from (state_styles.line("  - ", detail) for detail in answer.details)
+    if answer.tail:
+        yield from title("Last log lines:")
+        yield from (Text(f"  | {line}") for line in terminal.sanitise(answer.tail).splitlines())
+    for rows, columns in ((page.checks, CHECKS), (page.groups, GROUPS)):
+        if is_whole and rows:
+            yield Text("")
+            yield from table(rows, columns, now_ms)

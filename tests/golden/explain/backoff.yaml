@@ -7,7 +7,11 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is in backoff: attempt 1 failed: exit code 3; retrying in 58.8 s
+  one.1/a failed and will retry: exit code 3.
+  It enters the queue again in 58s.
 
-  previous attempt: on n1: exit code 3
-  full log:  ffd logs one.1/a
+  What you can do:
+    - read the full log: ffd logs one.1/a
+
+  Details:
+    - it happened on n1

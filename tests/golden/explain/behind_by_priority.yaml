@@ -7,7 +7,18 @@ ask: [{why: one.1/a}, {why: one.1/a, what_if: [priority=700, nodes=+1x8:H100]}, 
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  one.1/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - add nodes (nodes=+2x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - ahead in the queue: 1 gang in this project with a higher priority
+    - it has a reservation on n1
+    - at most 16 more gangs may overtake it
+    - in its way: full.1/a on n1
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -19,12 +30,20 @@ expected:
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with nodes=+2x8:H100
-  - full.1/a is using the required resources on n1 and has no estimated end time
 
   $ ffd why one.1/a --what-if priority=700 --what-if nodes=+1x8:H100
-  one.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  one.1/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - with priority=700 and nodes=+1x8:H100 it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - ahead in the queue: 1 gang in this project with a higher priority
+    - it has a reservation on n1
+    - at most 16 more gangs may overtake it
+    - in its way: full.1/a on n1
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -36,12 +55,20 @@ expected:
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with priority=700 and nodes=+1x8:H100
-  - full.1/a is using the required resources on n1 and has no estimated end time
 
   $ ffd why one.1/a --what-if nodes=+1x8:H100
-  one.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  one.1/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - with nodes=+1x8:H100 it would still wait: needs 8 GPUs, but no node has enough free resources
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - ahead in the queue: 1 gang in this project with a higher priority
+    - it has a reservation on n1
+    - at most 16 more gangs may overtake it
+    - in its way: full.1/a on n1
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -53,6 +80,3 @@ expected:
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for full.1/a); at most 16 more gangs may overtake it
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - with nodes=+1x8:H100 it would still wait (space): needs 8 GPUs, but no node has enough free resources; 4 GPUs are free on nodes that cannot fit a replica; closest fit: what-if-0000 has 4 GPUs free, 8 needed
-  - full.1/a is using the required resources on n1 and has no estimated end time

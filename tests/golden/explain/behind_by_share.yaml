@@ -7,7 +7,16 @@ ask: [{why: one.1/a}, {why: one.1/a, sees: [rich]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  one.1/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - add nodes (nodes=+2x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - ahead in the queue: tenant poor (weighted share of 0.0%, compared with 100.0% for rich)
+    - in its way: full.1/a on n1, n2
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -20,11 +29,17 @@ expected:
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
-  - would start now with nodes=+2x8:H100
-  - full.1/a is using the required resources on n1, n2 and has no estimated end time
-
   $ ffd why one.1/a   # as a user who can see only rich
-  one.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  one.1/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - add nodes (nodes=+2x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - ahead in the queue: 1 other tenant with a lower share or unused nominal quota
+    - in its way: full.1/a on n1, n2
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -36,6 +51,3 @@ expected:
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with nodes=+2x8:H100
-  - full.1/a is using the required resources on n1, n2 and has no estimated end time

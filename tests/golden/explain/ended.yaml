@@ -7,18 +7,36 @@ ask: [{why: one.1}, {why: one.1/a}, {why: one.1/b}]
 
 expected:
   $ ffd why one.1
-  one.1 failed: a: exit code 3
+  one.1 failed: a: exit code 3.
+  It ended 3s ago.
 
-  cause: a on n1: exit code 3
+  What you can do:
+    - read the full log: ffd logs one.1/a
+    - run the unfinished tasks again: ffd retry one.1
+
+  Details:
+    - it happened on n1
+
+  Last log lines:
     | cannot open data.bin
-  full log:  ffd logs one.1/a
 
   $ ffd why one.1/a
-  one.1/a failed: exit code 3
+  one.1/a failed: exit code 3.
+  It ended 3s ago.
 
-  cause: on n1: exit code 3
+  What you can do:
+    - read the full log: ffd logs one.1/a
+    - run the unfinished tasks again: ffd retry one.1
+
+  Details:
+    - it happened on n1
+
+  Last log lines:
     | cannot open data.bin
-  full log:  ffd logs one.1/a
 
   $ ffd why one.1/b
-  one.1/b cancelled: a failed: exit code 3
+  one.1/b was cancelled: a failed: exit code 3.
+  It ended 3s ago.
+
+  What you can do:
+    - run the unfinished tasks again: ffd retry one.1

@@ -9,7 +9,15 @@ ask: [{why: one.1/a}, {why: one.1/a, sees: [mine]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: held back: starting it now would delay big.1/a of other (due to start in 29m) by 1h31m. It is number 2 in line.
+  one.1/a is queued: what it needs is reserved for another gang.
+  No start estimate: the gang with the reservation goes first.
+
+  What you can do:
+    - see the other pending work: ffd queue
+
+  Details:
+    - starting it now would delay big.1/a of other (due to start in 29m) by 1h31m
+    - ahead in the queue: tenant other (weighted share of 16.7%, compared with 33.3% for mine)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -23,7 +31,15 @@ expected:
     preemption    pass    not needed
 
   $ ffd why one.1/a   # as a user who can see only mine
-  one.1/a is queued: held back: starting it now would delay another tenant's gang (due to start in 29m) by 1h31m. It is number 2 in line.
+  one.1/a is queued: what it needs is reserved for another gang.
+  No start estimate: the gang with the reservation goes first.
+
+  What you can do:
+    - see the other pending work: ffd queue
+
+  Details:
+    - starting it now would delay another tenant's gang (due to start in 29m) by 1h31m
+    - ahead in the queue: 1 other tenant with a lower share or unused nominal quota
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running

@@ -8,7 +8,15 @@ ask: [{why: one.1/a}, {why: one.1/a, sees: [org/a]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: 1 gang is being preempted for it (full.1/a[0] of org/b), so it starts in 10s. It is next in line.
+  one.1/a is queued: other gangs are being preempted for it.
+  It should start in 10s at the latest.
+
+  What you can do:
+    - nothing: it starts by itself
+
+  Details:
+    - it is next in line
+    - in its way: full.1/a[0] of org/b on n1, ends in 10s (being stopped)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -21,10 +29,16 @@ expected:
     reservation   pass    has a reservation on n1; starts in 10s at the latest, once the preempted gangs have stopped
     preemption    wait    1 gang is being preempted for it (full.1/a[0] of org/b), so it starts in 10s
 
-  - full.1/a[0] of org/b is using the required resources on n1 and should end in 10s (it is being stopped)
-
   $ ffd why one.1/a   # as a user who can see only org/a
-  one.1/a is queued: 1 gang is being preempted for it (another tenant's gang), so it starts in 10s. It is next in line.
+  one.1/a is queued: other gangs are being preempted for it.
+  It should start in 10s at the latest.
+
+  What you can do:
+    - nothing: it starts by itself
+
+  Details:
+    - it is next in line
+    - in its way: 1 gang of other tenants
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -36,5 +50,3 @@ expected:
     space         pass    fits now on n3
     reservation   pass    has a reservation on n1; starts in 10s at the latest, once the preempted gangs have stopped
     preemption    wait    1 gang is being preempted for it (another tenant's gang), so it starts in 10s
-
-  - 1 gang from other tenants is using the required resources

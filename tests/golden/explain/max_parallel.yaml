@@ -5,7 +5,14 @@ ask: [{why: "one.1/a[2]"}, {why: one.1}]
 
 expected:
   $ ffd why one.1/a[2]
-  one.1/a[2] is queued: the task is at its max_parallel limit of 2: a[0], a[1] are running
+  one.1/a[2] is queued: the task is at its max_parallel limit of 2.
+  No start estimate: it must wait for another item to end.
+
+  What you can do:
+    - for later runs, raise max_parallel in the workflow file
+
+  Details:
+    - a[0], a[1] are running
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -17,7 +24,14 @@ expected:
     space         pass    fits now on n1
 
   $ ffd why one.1
-  one.1 is running: a[2]: the task is at its max_parallel limit of 2: a[0], a[1] are running
+  one.1/a[2] is queued: the task is at its max_parallel limit of 2.
+  No start estimate: it must wait for another item to end.
+
+  What you can do:
+    - for later runs, raise max_parallel in the workflow file
+
+  Details:
+    - a[0], a[1] are running
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -27,6 +41,3 @@ expected:
     order         pass    it is not in the queue
     cluster       pass    1 of 1 node could host a replica
     space         pass    fits now on n1
-
-    TASK  ITEMS  WAITS FOR     DETAIL
-    a         1  max_parallel  the task is at its max_parallel limit of 2: a[0], a[1] are running

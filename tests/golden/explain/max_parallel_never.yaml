@@ -6,7 +6,14 @@ ask: [{why: one.1/big}, {why: one.1/next}]
 
 expected:
   $ ffd why one.1/big
-  one.1/big is queued: will never run here: every node has H100
+  one.1/big is queued: it can never run on the current nodes.
+  It will not start by itself.
+
+  What you can do:
+    - submit it with a request that the nodes can hold (see `ffd nodes`)
+
+  Details:
+    - every node has H100
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -18,7 +25,14 @@ expected:
     space         wait    needs 1 A100, but no node has enough free resources
 
   $ ffd why one.1/next
-  one.1/next is queued: the workflow is at its max_parallel limit of 1: small is running
+  one.1/next is queued: the workflow is at its max_parallel limit of 1.
+  No start estimate: it must wait for another item to end.
+
+  What you can do:
+    - for later runs, raise max_parallel in the workflow file
+
+  Details:
+    - small is running
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running

@@ -6,7 +6,17 @@ ask: [{why: one.1/a}, {why: one.1/a, what_if: [gpu_type=A100]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 8 H100, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: no usable node has 8 H100 free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - use another GPU model (gpu_type=A100): it would start now, on n2
+    - add nodes (nodes=+1x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - it is next in line
+    - in its way: full.1/a on n1
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -18,13 +28,18 @@ expected:
     space         wait    needs 8 H100, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with gpu_type=A100, on n2
-  - would start now with nodes=+1x8:H100
-  - full.1/a is using the required resources on n1 and has no estimated end time
 
   $ ffd why one.1/a --what-if gpu_type=A100
-  one.1/a is queued: needs 8 H100, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: no usable node has 8 H100 free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - with gpu_type=A100 it would start now, on n2
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - it is next in line
+    - in its way: full.1/a on n1
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -36,6 +51,3 @@ expected:
     space         wait    needs 8 H100, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with gpu_type=A100, on n2
-  - full.1/a is using the required resources on n1 and has no estimated end time

@@ -7,7 +7,15 @@ ask: [{why: one.1/a}, {why: two.1/a}, {why: huge.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: will never run here: the gang needs 5 replicas at once, and the eligible nodes can hold 2 in total
+  one.1/a is queued: it can never run on the current nodes.
+  It will not start by itself.
+
+  What you can do:
+    - submit a smaller gang (gang.replicas=2): it would start now, on n1, n2
+    - add nodes (nodes=+4x8:H100): it would start now, on n1
+
+  Details:
+    - the gang needs 5 replicas at once, and the eligible nodes can hold 2 in total
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -18,11 +26,15 @@ expected:
     cluster       fail    will never run here: the gang needs 5 replicas at once, and the eligible nodes can hold 2 in total
     space         wait    needs 5 x (8 GPUs): 2 of 5 replicas fit now; short by 3 replicas (24 GPUs)
 
-  - would start now with gang.replicas=2, on n1, n2
-  - would start now with nodes=+4x8:H100, on n1
-
   $ ffd why two.1/a
-  two.1/a is queued: will never run here: every node has H100
+  two.1/a is queued: it can never run on the current nodes.
+  It will not start by itself.
+
+  What you can do:
+    - use another GPU model (gpu_type=H100): it would start now, on n1
+
+  Details:
+    - every node has H100
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -33,10 +45,15 @@ expected:
     cluster       fail    will never run here: every node has H100
     space         wait    needs 8 B200, but no node has enough free resources
 
-  - would start now with gpu_type=H100, on n1
-
   $ ffd why huge.1/a
-  huge.1/a is queued: will never run here: the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
+  huge.1/a is queued: it can never run on the current nodes.
+  It will not start by itself.
+
+  What you can do:
+    - submit a smaller gang (gang.replicas=2): it would start now, on n1, n2
+
+  Details:
+    - the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -46,5 +63,3 @@ expected:
     order         wait    ahead in the queue: 2 gangs in this project with the same priority, submitted earlier
     cluster       fail    will never run here: the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
     space         wait    needs 20000 x (8 GPUs): 2 of 20000 replicas fit now; short by 19998 replicas (159984 GPUs)
-
-  - would start now with gang.replicas=2, on n1, n2

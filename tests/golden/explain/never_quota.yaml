@@ -6,7 +6,16 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 12 gpus, and the task needs 16)
+  one.1/a is queued: it requests more than its whole quota.
+  It will not start by itself.
+
+  What you can do:
+    - ask for more quota (quota.gpus=+4): it would start now, on n1, n2
+    - submit a smaller gang (gang.replicas=1): it would start now, on n1
+    - request fewer GPUs (gpus=4): it would start now, on n1
+
+  Details:
+    - tenant team has a quota of 12 gpus, and the task needs 16
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -16,7 +25,3 @@ expected:
     order         pass    next in line
     cluster       pass    4 of 4 nodes could host a replica
     space         pass    fits now on n1, n2
-
-  - would start now with quota.gpus=+4, on n1, n2
-  - would start now with gang.replicas=1, on n1
-  - would start now with gpus=4, on n1

@@ -6,7 +6,19 @@ ask: [{why: one.1/a}, {why: one.1/a, sees: [mine]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: only 1 of its 2 replicas fits now.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - submit a smaller gang (gang.replicas=1): it would start now, on n2
+    - request fewer GPUs (gpus=4): it would start now, on n2
+    - add nodes (nodes=+1x8:H100): it would start now, on n2
+
+  Details:
+    - each replica needs 8 GPUs
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - it is next in line
+    - in its way: full.1/a of other on n1
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -19,13 +31,20 @@ expected:
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for full.1/a of other)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
-  - would start now with gang.replicas=1, on n2
-  - would start now with gpus=4, on n2
-  - would start now with nodes=+1x8:H100, on n2
-  - full.1/a of other is using the required resources on n1 and has no estimated end time
-
   $ ffd why one.1/a   # as a user who can see only mine
-  one.1/a is queued: needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: only 1 of its 2 replicas fits now.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - submit a smaller gang (gang.replicas=1): it would start now, on n2
+    - request fewer GPUs (gpus=4): it would start now, on n2
+    - add nodes (nodes=+1x8:H100): it would start now, on n2
+
+  Details:
+    - each replica needs 8 GPUs
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - it is next in line
+    - in its way: 1 gang of other tenants
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -37,8 +56,3 @@ expected:
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown (no duration estimate for another tenant's gang)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with gang.replicas=1, on n2
-  - would start now with gpus=4, on n2
-  - would start now with nodes=+1x8:H100, on n2
-  - 1 gang from other tenants is using the required resources

@@ -8,7 +8,14 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: ahead in the queue: 1 gang in this project with the same priority, submitted earlier. It is number 2 in line.
+  one.1/a is queued: other work goes first.
+  No start estimate: it depends on the work ahead.
+
+  What you can do:
+    - see the other pending work: ffd queue
+
+  Details:
+    - ahead in the queue: 1 gang in this project with the same priority, submitted earlier
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running

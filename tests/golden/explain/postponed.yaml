@@ -14,7 +14,22 @@ ask: [{why: wide.1/t}, {why: quick.2/short}]
 
 expected:
   $ ffd why wide.1/t
-  wide.1/t is queued: needs 2 x (2 GPUs): 0 of 2 replicas fit now; short by 2 replicas (4 GPUs); 1 GPU is free on nodes that cannot fit a replica; closest fit: n2 has 1 GPU free, 2 needed. It is next in line.
+  wide.1/t is queued: none of its 2 replicas fits now.
+  It should start in 5m29s.
+
+  What you can do:
+    - add nodes (nodes=+2x2:H100): it would start now
+
+  Details:
+    - each replica needs 2 GPUs
+    - 1 GPU is free on nodes that cannot fit a replica
+    - closest fit: n2 has 1 GPU free, 2 needed
+    - it is next in line
+    - it has a reservation on n1, n2
+    - postponed because a task on n1, n2 ran longer than expected
+    - in its way: jobs.1/job[0] on n1, ends in 5m29s (from earlier runs)
+    - in its way: jobs.1/job[1] on n1, ends in 5m29s (from earlier runs)
+    - in its way: jobs.1/job[2] on n2, ends in 5m29s (from earlier runs)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -27,13 +42,16 @@ expected:
     reservation   pass    has a reservation on n1, n2; expected to start in 5m29s, when jobs.1/job[0], jobs.1/job[1], jobs.1/job[2] end (based on past durations); postponed because a task on n1, n2 ran longer than expected
     preemption    pass    preemption is disabled
 
-  - would start now with nodes=+2x2:H100
-  - jobs.1/job[0] is using the required resources on n1 and should end in 5m29s (based on earlier attempts)
-  - jobs.1/job[1] is using the required resources on n1 and should end in 5m29s (based on earlier attempts)
-  - jobs.1/job[2] is using the required resources on n2 and should end in 5m29s (based on earlier attempts)
-
   $ ffd why quick.2/short
-  quick.2/short is queued: held back: wide.1/t (due to start in 5m29s) has already been delayed, so no other gang may use its reserved nodes. It is number 2 in line.
+  quick.2/short is queued: what it needs is reserved for another gang.
+  No start estimate: the gang with the reservation goes first.
+
+  What you can do:
+    - raise the priority (priority=501): it would start now, on n2
+
+  Details:
+    - wide.1/t (due to start in 5m29s) has already been delayed, so no other gang may use its reserved nodes
+    - ahead in the queue: 1 gang in this project with the same priority, submitted earlier
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -45,5 +63,3 @@ expected:
     space         pass    fits now on n2
     reservation   wait    held back: wide.1/t (due to start in 5m29s) has already been delayed, so no other gang may use its reserved nodes
     preemption    pass    preemption is disabled
-
-  - would start now with priority=501, on n2

@@ -7,7 +7,15 @@ ask: [{why: one.1/a}, {why: low.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: 1 gang is being preempted for it (low.1/a), so it starts in 10s. It is next in line.
+  one.1/a is queued: other gangs are being preempted for it.
+  It should start in 10s at the latest.
+
+  What you can do:
+    - nothing: it starts by itself
+
+  Details:
+    - it is next in line
+    - in its way: low.1/a on n1, ends in 10s (being stopped)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -20,7 +28,9 @@ expected:
     reservation   pass    has a reservation on n1; starts in 10s at the latest, once the preempted gangs have stopped
     preemption    wait    1 gang is being preempted for it (low.1/a), so it starts in 10s
 
-  - low.1/a is using the required resources on n1 and should end in 10s (it is being stopped)
-
   $ ffd why low.1/a
-  low.1/a is stopping on n1 to make room for one.1/a, which has a higher priority (700)
+  low.1/a is stopping to make room for one.1/a, which has a higher priority (700).
+  It should have stopped in 10s at the latest.
+
+  What you can do:
+    - nothing: it stops by itself

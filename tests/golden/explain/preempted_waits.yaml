@@ -13,7 +13,20 @@ ask: [{why: be.1/a}, {why: be.2/a}]
 
 expected:
   $ ffd why be.1/a
-  be.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
+  be.1/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - add nodes (nodes=+1x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - it is next in line
+    - it has a reservation on n1
+    - at most 16 more gangs may overtake it
+    - it was last preempted for wide.1/a of guar (quota reclaim)
+    - in its way: wide.1/a of guar on n1, n2
+    - the previous attempt ended: stopped to return borrowed resources to a tenant that is within its nominal quota
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -26,13 +39,17 @@ expected:
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for wide.1/a of guar); at most 16 more gangs may overtake it
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work; it was last preempted for wide.1/a of guar (quota reclaim)
 
-  previous attempt: preempted: stopped to return borrowed resources to a tenant that is within its nominal quota
-
-  - would start now with nodes=+1x8:H100
-  - wide.1/a of guar is using the required resources on n1, n2 and has no estimated end time
-
   $ ffd why be.2/a
-  be.2/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  be.2/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - add nodes (nodes=+2x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - ahead in the queue: 1 gang in this project with the same priority, submitted earlier
+    - in its way: wide.1/a of guar on n1, n2
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -44,6 +61,3 @@ expected:
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because be.1/a holds the one for this resource request; start time unknown (no duration estimate for wide.1/a of guar)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with nodes=+2x8:H100
-  - wide.1/a of guar is using the required resources on n1, n2 and has no estimated end time

@@ -8,7 +8,17 @@ ask: [{why: one.1/a}, {why: two.1/a}, {why: one.1/a, sees: [team/y]}, {why: two.
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is next in line.
+  one.1/a is queued: not enough GPU quota is left.
+  No start estimate: running tasks must release quota first.
+
+  What you can do:
+    - ask for more quota (quota.gpus=+8): it would start now, on n3
+
+  Details:
+    - tenant team uses 16 of its quota of 16 gpus, and the task needs 8
+    - this quota is shared by all tenants under team
+    - it is next in line
+    - in its way: full.1/a of team/x on n1, n2, ends in 2h (its timeout)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -20,12 +30,19 @@ expected:
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with quota.gpus=+8, on n3
-  - full.1/a of team/x is using the required resources on n1, n2 and should end in 2h (based on its declared duration)
 
   $ ffd why two.1/a
-  two.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is number 2 in line.
+  two.1/a is queued: not enough GPU quota is left.
+  No start estimate: running tasks must release quota first.
+
+  What you can do:
+    - ask for more quota (quota.gpus=+16): it would start now, on n4
+
+  Details:
+    - tenant team uses 16 of its quota of 16 gpus, and the task needs 8
+    - this quota is shared by all tenants under team
+    - ahead in the queue: 1 gang in this project with the same priority, submitted earlier
+    - in its way: full.1/a of team/x on n1, n2, ends in 2h (its timeout)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -38,11 +55,18 @@ expected:
     reservation   pass    no reservation while it is waiting for quota
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
-  - would start now with quota.gpus=+16, on n4
-  - full.1/a of team/x is using the required resources on n1, n2 and should end in 2h (based on its declared duration)
-
   $ ffd why one.1/a   # as a user who can see only team/y
-  one.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is next in line.
+  one.1/a is queued: not enough GPU quota is left.
+  No start estimate: running tasks must release quota first.
+
+  What you can do:
+    - ask for more quota (quota.gpus=+8): it would start now, on n3
+
+  Details:
+    - tenant team uses 16 of its quota of 16 gpus, and the task needs 8
+    - this quota is shared by all tenants under team
+    - it is next in line
+    - in its way: 1 gang of other tenants
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -55,11 +79,18 @@ expected:
     reservation   pass    no reservation while it is waiting for quota
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
-  - would start now with quota.gpus=+8, on n3
-  - 1 gang from other tenants is using the required resources
-
   $ ffd why two.1/a --what-if quota.gpus=+8
-  two.1/a is queued: tenant team uses 16 of its quota of 16 gpus, and the task needs 8; this quota is shared by all tenants under team. It is number 2 in line.
+  two.1/a is queued: not enough GPU quota is left.
+  No start estimate: running tasks must release quota first.
+
+  What you can do:
+    - with quota.gpus=+8 it would still wait: tenant team uses 24 of its quota of 24 gpus, and the task needs 8
+
+  Details:
+    - tenant team uses 16 of its quota of 16 gpus, and the task needs 8
+    - this quota is shared by all tenants under team
+    - ahead in the queue: 1 gang in this project with the same priority, submitted earlier
+    - in its way: full.1/a of team/x on n1, n2, ends in 2h (its timeout)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -71,6 +102,3 @@ expected:
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - with quota.gpus=+8 it would still wait (quota): tenant team uses 24 of its quota of 24 gpus, and the task needs 8; this quota is shared by all tenants under team
-  - full.1/a of team/x is using the required resources on n1, n2 and should end in 2h (based on its declared duration)

@@ -8,7 +8,18 @@ ask: [{why: one.1/a}, {why: one.1/a, sees: [org/a]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org. It is next in line.
+  one.1/a is queued: not enough GPU quota is left.
+  No start estimate: running tasks must release quota first.
+
+  What you can do:
+    - ask for more quota (quota.gpus=+8): it would start now, on n3
+
+  Details:
+    - tenant org uses 16 of its quota of 16 gpus, and the task needs 8
+    - org/a uses 0 of its nominal quota of 8 and has lent the rest
+    - this quota is shared by all tenants under org
+    - it is next in line
+    - in its way: full.1/a of org/b on n1, n2
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -20,12 +31,20 @@ expected:
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
     preemption    pass    preemption is disabled
-
-  - would start now with quota.gpus=+8, on n3
-  - full.1/a of org/b is using the required resources on n1, n2 and has no estimated end time
 
   $ ffd why one.1/a   # as a user who can see only org/a
-  one.1/a is queued: tenant org uses 16 of its quota of 16 gpus, and the task needs 8; org/a uses 0 of its nominal quota of 8 and has lent the rest; this quota is shared by all tenants under org. It is next in line.
+  one.1/a is queued: not enough GPU quota is left.
+  No start estimate: running tasks must release quota first.
+
+  What you can do:
+    - ask for more quota (quota.gpus=+8): it would start now, on n3
+
+  Details:
+    - tenant org uses 16 of its quota of 16 gpus, and the task needs 8
+    - org/a uses 0 of its nominal quota of 8 and has lent the rest
+    - this quota is shared by all tenants under org
+    - it is next in line
+    - in its way: 1 gang of other tenants
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -37,6 +56,3 @@ expected:
     space         pass    fits now on n3
     reservation   pass    no reservation while it is waiting for quota
     preemption    pass    preemption is disabled
-
-  - would start now with quota.gpus=+8, on n3
-  - 1 gang from other tenants is using the required resources

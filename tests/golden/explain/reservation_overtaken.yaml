@@ -9,7 +9,18 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 3 x (8 GPUs): 0 of 3 replicas fit now; short by 3 replicas (24 GPUs); closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: none of its 3 replicas fits now.
+  It should start in 3h.
+
+  What you can do:
+    - add nodes (nodes=+4x8:H100): it would start now
+
+  Details:
+    - each replica needs 8 GPUs
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - it is next in line
+    - in its way: runs.1/a on n1, n2, ends in 1h (its timeout)
+    - in its way: urgent.1/a on n3, n4, ends in 3h (its timeout)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -21,7 +32,3 @@ expected:
     space         wait    needs 3 x (8 GPUs): 0 of 3 replicas fit now; short by 3 replicas (24 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because other gangs took the reserved resources; expected to start in 3h, when runs.1/a, urgent.1/a end (based on declared durations)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with nodes=+4x8:H100
-  - runs.1/a is using the required resources on n1, n2 and should end in 1h (based on its declared duration)
-  - urgent.1/a is using the required resources on n3, n4 and should end in 3h (based on its declared duration)

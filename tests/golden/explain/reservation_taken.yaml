@@ -7,7 +7,16 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed. It is number 2 in line.
+  one.1/a is queued: no usable node has 8 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - add nodes (nodes=+2x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - ahead in the queue: tenant first (same share of 0.0%, but started a task less recently)
+    - in its way: full.1/a of runs on n1
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -19,6 +28,3 @@ expected:
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    no reservation, because only one gang can reserve nodes at a time, and another has done so; start time unknown (no duration estimate for full.1/a of runs)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with nodes=+2x8:H100
-  - full.1/a of runs is using the required resources on n1 and has no estimated end time

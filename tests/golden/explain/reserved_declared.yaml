@@ -9,7 +9,19 @@ ask: [{why: one.1/a}, {why: long.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 2 x (8 GPUs): 0 of 2 replicas fit now; short by 2 replicas (16 GPUs); 6 GPUs are free on nodes that cannot fit a replica; closest fit: n2 has 6 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: none of its 2 replicas fits now.
+  It should start in 29m.
+
+  What you can do:
+    - add nodes (nodes=+2x8:H100): it would start now
+
+  Details:
+    - each replica needs 8 GPUs
+    - 6 GPUs are free on nodes that cannot fit a replica
+    - closest fit: n2 has 6 GPUs free, 8 needed
+    - it is next in line
+    - it has a reservation on n1, n2
+    - in its way: full.1/a on n1, ends in 29m (its timeout)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -22,11 +34,16 @@ expected:
     reservation   pass    has a reservation on n1, n2; expected to start in 29m, when full.1/a ends (based on declared durations)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
 
-  - would start now with nodes=+2x8:H100
-  - full.1/a is using the required resources on n1 and should end in 29m (based on its declared duration)
-
   $ ffd why long.1/a
-  long.1/a is queued: held back: starting it now would delay one.1/a (due to start in 29m) by 1h31m. It is number 2 in line.
+  long.1/a is queued: what it needs is reserved for another gang.
+  No start estimate: the gang with the reservation goes first.
+
+  What you can do:
+    - raise the priority (priority=501): it would start now, on n2
+
+  Details:
+    - starting it now would delay one.1/a (due to start in 29m) by 1h31m
+    - ahead in the queue: 1 gang in this project with the same priority, submitted earlier
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -38,5 +55,3 @@ expected:
     space         pass    fits now on n2
     reservation   wait    held back: starting it now would delay one.1/a (due to start in 29m) by 1h31m
     preemption    pass    not needed
-
-  - would start now with priority=501, on n2

@@ -9,7 +9,20 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed. It is next in line.
+  one.1/a is queued: only 1 of its 2 replicas fits now.
+  It should start in 19m.
+
+  What you can do:
+    - submit a smaller gang (gang.replicas=1): it would start now, on n2
+    - request fewer GPUs (gpus=4): it would start now, on n2
+    - add nodes (nodes=+1x8:H100): it would start now, on n2
+
+  Details:
+    - each replica needs 8 GPUs
+    - closest fit: n1 has 0 GPUs free, 8 needed
+    - it is next in line
+    - it has a reservation on n1, n2
+    - in its way: full.1/a on n1, ends in 19m (from earlier runs)
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -21,8 +34,3 @@ expected:
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
     reservation   pass    has a reservation on n1, n2; expected to start in 19m, when full.1/a ends (based on past durations)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with gang.replicas=1, on n2
-  - would start now with gpus=4, on n2
-  - would start now with nodes=+1x8:H100, on n2
-  - full.1/a is using the required resources on n1 and should end in 19m (based on earlier attempts)

@@ -6,7 +6,20 @@ ask: [{why: one.1/a}, {why: one.1/a, what_if: [uncordon=n2]}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
+  one.1/a is queued: it needs nodes that are not accepting work.
+  No start estimate: more nodes must become available first.
+
+  What you can do:
+    - submit a smaller gang (gang.replicas=1): it would start now, on n1
+    - request fewer GPUs (gpus=4): it would start now, on n1
+    - return a node to service (uncordon=n2): it would start now, on n1, n2
+    - add nodes (nodes=+1x8:H100): it would start now, on n1
+
+  Details:
+    - n2 cordoned by ann: disk
+    - on the other nodes, the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total
+    - of 3 nodes, 1 has the taint maintenance, 1 is cordoned
+    - it is next in line
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -18,14 +31,19 @@ expected:
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); nodes not accepting work: n2 cordoned by ann: disk
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with gang.replicas=1, on n1
-  - would start now with gpus=4, on n1
-  - would start now with uncordon=n2, on n1, n2
-  - would start now with nodes=+1x8:H100, on n1
 
   $ ffd why one.1/a --what-if uncordon=n2
-  one.1/a is queued: needs nodes that are not accepting work (n2 cordoned by ann: disk); the other nodes are not enough (the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total); of 3 nodes, 1 has the taint maintenance, 1 is cordoned. It is next in line.
+  one.1/a is queued: it needs nodes that are not accepting work.
+  No start estimate: more nodes must become available first.
+
+  What you can do:
+    - with uncordon=n2 it would start now, on n1, n2
+
+  Details:
+    - n2 cordoned by ann: disk
+    - on the other nodes, the gang needs 2 replicas at once, and the eligible nodes can hold 1 in total
+    - of 3 nodes, 1 has the taint maintenance, 1 is cordoned
+    - it is next in line
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -37,5 +55,3 @@ expected:
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); nodes not accepting work: n2 cordoned by ann: disk
     reservation   pass    no reservation, because no other pending work could overtake it; start time unknown
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-  - would start now with uncordon=n2, on n1, n2

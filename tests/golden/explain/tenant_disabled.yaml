@@ -7,7 +7,14 @@ ask: [{why: one.1/a}]
 
 expected:
   $ ffd why one.1/a
-  one.1/a is queued: tenant team is disabled (enable it with `ffd tenant set team --enable`)
+  one.1/a is queued: tenant team is disabled.
+  It will not start by itself.
+
+  What you can do:
+    - ask an administrator to run: ffd tenant set team --enable
+
+  Details:
+    - in addition, no usable node has 8 GPUs free
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running

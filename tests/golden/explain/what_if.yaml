@@ -15,7 +15,14 @@ ask:
 
 expected:
   $ ffd why one.1/a --what-if quota.gpus=+16
-  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
+  one.1/a is queued: it requests more than its whole quota.
+  It will not start by itself.
+
+  What you can do:
+    - with quota.gpus=+16 it would still wait: needs 2 x (8 GPUs): 1 of 2 replicas fit now
+
+  Details:
+    - tenant team has a quota of 8 gpus, and the task needs 16
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -25,11 +32,16 @@ expected:
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
-
-  - with quota.gpus=+16 it would still wait (space): needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
 
   $ ffd why one.1/a --what-if quota.gpus=+16 --what-if nodes=+1x8:H100
-  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
+  one.1/a is queued: it requests more than its whole quota.
+  It will not start by itself.
+
+  What you can do:
+    - with quota.gpus=+16 and nodes=+1x8:H100 it would start now, on n2
+
+  Details:
+    - tenant team has a quota of 8 gpus, and the task needs 16
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -39,11 +51,16 @@ expected:
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
-
-  - would start now with quota.gpus=+16 and nodes=+1x8:H100, on n2
 
   $ ffd why one.1/a --what-if quota.gpus=+8 --what-if gang.replicas=1
-  one.1/a is queued: requests more than its quota can ever allow (tenant team has a quota of 8 gpus, and the task needs 16)
+  one.1/a is queued: it requests more than its whole quota.
+  It will not start by itself.
+
+  What you can do:
+    - with quota.gpus=+8 and gang.replicas=1 it would start now, on n2
+
+  Details:
+    - tenant team has a quota of 8 gpus, and the task needs 16
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -53,8 +70,6 @@ expected:
     order         pass    next in line
     cluster       pass    2 of 2 nodes could host a replica
     space         wait    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has 0 GPUs free, 8 needed
-
-  - would start now with quota.gpus=+8 and gang.replicas=1, on n2
 
   $ ffd why one.1/a --what-if quota.gpu=+8
   error: no quota for 'gpu' applies to tenant team (did you mean quota.gpus?)

@@ -11,7 +11,22 @@ ask: [{why: one.1}]
 
 expected:
   $ ffd why one.1
-  one.1 is running: b[0] needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed. It is next in line.
+  one.1/b[0] is queued: no usable node has 4 GPUs free.
+  No start estimate: a task in its way has no timeout and no earlier runs.
+
+  What you can do:
+    - add nodes (nodes=+1x8:H100): it would start now
+
+  Details:
+    - closest fit: n1 has 0 GPUs free, 4 needed
+    - it is next in line
+    - it has a reservation on n1
+    - at most 16 more gangs may overtake it
+    - in its way: one.1/a on n1
+    - also queued: b (2 more items), for the same reason
+    - also queued: c, because no usable node has 2 GPUs free
+    - also queued: c (2 items), because the task is at its max_parallel limit of 1
+    - d is waiting for a
 
     CHECK         RESULT  DETAIL
     workflow      pass    the workflow is running
@@ -23,12 +38,3 @@ expected:
     space         wait    needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed
     reservation   pass    has a reservation on n1; start time unknown (no duration estimate for one.1/a); at most 16 more gangs may overtake it
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
-
-    TASK  ITEMS  WAITS FOR     DETAIL
-    b         3  space         needs 4 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 4 needed
-    c         1  space         needs 2 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 2 needed
-    c         2  max_parallel  the task is at its max_parallel limit of 1: c[0] is waiting for resources
-    d         1  needs         waiting for a
-
-  - would start now with nodes=+1x8:H100
-  - one.1/a is using the required resources on n1 and has no estimated end time

@@ -1,0 +1,276 @@
+"""Turn the scheduling checks of a queued item into the answer of `ffd why` (see `pages.AnswerPage`).
+
+The blocking check supplies the cause, and the rest of its text becomes details:
+
+    check    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has ...
+    summary  one.1/a is queued: only 1 of its 2 replicas fits now.
+    details  each replica needs 8 GPUs
+             closest fit: n1 has ...
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from ffd.core.explain import admission_checks
+from ffd.core.explain.checks import VICTIMS_TOO_YOUNG, WILL_PREEMPT, CheckResults
+from ffd.core.explain.sentences import clauses, sentence
+from ffd.core.explain.what_if import HYPOTHETICAL_NODE_PREFIX
+from ffd.core.pages import AnswerPage, Check, HolderPage, WhatIfPage
+from ffd.core.quota.admission import disabled_by
+from ffd.core.scheduler.pending_item import PendingItem, Visibility, label, request_text, time_until_text
+from ffd.core.state.apply import State
+from ffd.core.text import counted, some
+
+NEEDS_ACTION = "It will not start by itself."
+MAY_SHRINK = "It may start"
+SEE_QUEUE = "see the other pending work: ffd queue"
+RESOURCE_NAMES = {"gpus": "GPU", "cpus": "CPU"}
+BASES = {"declared": "its timeout", "learnt": "from earlier runs", "stopping": "being stopped", "": "estimated"}
+# What the user does to apply a what-if change, by the change's key.
+CHANGE_TEXTS = {
+    "quota": "ask for more quota",
+    "gang": "submit a smaller gang",
+    "topology": "relax the topology",
+    "gpu_type": "use another GPU model",
+    "gpus": "request fewer GPUs",
+    "priority": "raise the priority",
+    "nodes": "add nodes",
+    "uncordon": "return a node to service",
+}
+# The facts in the reservation check that neither the start time nor the list of holders states.
+RESERVATION_FACTS = ("has a reservation", "it has waited so long", "postponed because", "at most ")
+
+
+class Blocker(NamedTuple):
+    """A description of the check that blocks a queued item.
+
+    Attributes:
+        causes: Alternative wordings of the cause. The last is short and contains no names.
+        when: What to say about the start if there is no forecast.
+        action: What the user can do if no what-if change helps.
+        details: The facts that the cause leaves out.
+    """
+
+    causes: tuple[str, ...]
+    when: str
+    action: str
+    details: list[str]
+
+
+def _suspended(state: State, it: PendingItem, check: Check) -> Blocker:
+    return Blocker(("its workflow is suspended",), NEEDS_ACTION, f"resume it: ffd resume {it.live.row.handle}", [])
+
+
+def _max_parallel(state: State, it: PendingItem, check: Check) -> Blocker:
+    limit, _, holders = check.detail.partition(": ")
+    return Blocker(
+        (limit, "a max_parallel limit is reached"),
+        "No start estimate: it must wait for another item to end.",
+        "for later runs, raise max_parallel in the workflow file",
+        clauses(holders),
+    )
+
+
+def _tenant(state: State, it: PendingItem, check: Check) -> Blocker:
+    name = (disabled_by(it.live.tenant) or it.live.tenant).label
+    action = f"ask an administrator to run: ffd tenant set {name} --enable"
+    return Blocker((f"tenant {name} is disabled", "its tenant is disabled"), NEEDS_ACTION, action, [])
+
+
+def _quota(state: State, it: PendingItem, check: Check) -> Blocker:
+    action = "ask for more quota, or request less (see `ffd quota ls`)"
+    _, block = admission_checks.quota(state.tenancy, it, it.sizes()[-1])
+    if block is None:
+        numbers = check.detail.partition(" (")[2].removesuffix(")")
+        return Blocker(("it requests more than its whole quota",), NEEDS_ACTION, action, [numbers])
+    resource = RESOURCE_NAMES.get(block.resource, block.resource)
+    return Blocker(
+        (f"not enough {resource} quota is left", "not enough quota is left"),
+        "No start estimate: running tasks must release quota first.",
+        action,
+        clauses(check.detail),
+    )
+
+
+def _order(state: State, it: PendingItem, check: Check) -> Blocker:
+    return Blocker(("other work goes first",), "No start estimate: it depends on the work ahead.", SEE_QUEUE, [])
+
+
+def _cluster(state: State, it: PendingItem, check: Check) -> Blocker:
+    if check.verdict == "fail":
+        return Blocker(
+            ("it can never run on the current nodes",),
+            NEEDS_ACTION,
+            "submit it with a request that the nodes can hold (see `ffd nodes`)",
+            clauses(check.detail.partition(": ")[2]),
+        )
+    cause, _, rest = check.detail.partition(" (")
+    nodes, _, others = rest.partition("); the other nodes are not enough (")
+    shortfall, _, counts = others.partition("); of ")
+    details = [nodes, f"on the other nodes, {shortfall}", f"of {counts}"] if others else []
+    when = "No start estimate: more nodes must become available first."
+    return Blocker((f"it {cause}",), when, "check the nodes: ffd nodes", details)
+
+
+def _space(state: State, it: PendingItem, check: Check) -> Blocker:
+    size, fit, where = check.facts["replicas"], check.facts["fit_count"], check.facts["where"]
+    request = request_text(it.ask)
+    details = [text for text in clauses(check.detail)[1:] if not text.startswith("short by ")]
+    if size == 1:
+        cause = f"no usable node has {request} free"
+    else:
+        count = f"only {fit} of its {size} replicas" if fit else f"none of its {size} replicas"
+        cause = f"{count} {'fit' if fit > 1 else 'fits'} {where or 'now'}"
+        if fit >= size:
+            cause = "no placement meets its constraints"
+        details.insert(0, f"each replica needs {request}")
+    when = "No start estimate: it is not known when enough resources become free."
+    min_replicas = it.task.gang.min_replicas
+    shrinks = next((text for text in details if " it will accept as few as " in text), "")
+    if shrinks and fit >= min_replicas:
+        when = f"{MAY_SHRINK} {shrinks.partition(' it will')[0]} with fewer replicas."
+        details[details.index(shrinks)] = f"it accepts as few as {counted(min_replicas, 'replica')}"
+    return Blocker((cause, "not enough resources are free"), when, SEE_QUEUE, details)
+
+
+def _reservation(state: State, it: PendingItem, check: Check) -> Blocker:
+    action = "a short timeout.run may let it run before that gang" if "no duration" in check.detail else SEE_QUEUE
+    return Blocker(
+        ("what it needs is reserved for another gang",),
+        "No start estimate: the gang with the reservation goes first.",
+        action,
+        clauses(check.detail.removeprefix("held back: ")),
+    )
+
+
+def _preemption(state: State, it: PendingItem, check: Check) -> Blocker:
+    when = "It starts as soon as they have stopped."
+    return Blocker(("other gangs are being preempted for it",), when, "nothing: it starts by itself", [])
+
+
+BLOCKERS: dict[str, Callable[[State, PendingItem, Check], Blocker]] = {
+    "workflow": _suspended,
+    "max_parallel": _max_parallel,
+    "tenant": _tenant,
+    "quota": _quota,
+    "order": _order,
+    "cluster": _cluster,
+    "space": _space,
+    "reservation": _reservation,
+    "preemption": _preemption,
+}
+UNBLOCKED = Blocker(
+    ("nothing is blocking it",), "It should start in the next scheduling cycle.", "nothing: it starts by itself", []
+)
+
+
+def blocker_of(state: State, it: PendingItem, results: CheckResults) -> Blocker:
+    check = results.check(results.reason)
+    return BLOCKERS[check.name](state, it, check) if check else UNBLOCKED
+
+
+def queued_answer(
+    state: State,
+    it: PendingItem,
+    results: CheckResults,
+    what_ifs: tuple[WhatIfPage, ...],
+    now_ms: int,
+    *,
+    is_suggested: bool,
+    notes: list[str],
+) -> AnswerPage:
+    """Answer why the item `it` is queued.
+
+    Args:
+        is_suggested: Whether ffd chose the `what_ifs`. Otherwise the user asked about them.
+        notes: More details to append.
+    """
+    blocker, ref = blocker_of(state, it, results), label(it.live, it.name, it.number)
+    summary, name = sentence(ref, *(f"is queued: {cause}" for cause in blocker.causes))
+    details = [*name, *blocker.details]
+    if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
+        details.insert(0, f"it needs {request_text(it.ask)}")
+    if not any(check.verdict == "fail" and check.name == results.reason for check in results.checks):
+        details += _other_checks(state, it, results)
+    actions = [_suggestion(page) if is_suggested else _outcome(page, results, now_ms) for page in what_ifs]
+    if not actions or (blocker.when == NEEDS_ACTION and results.reason in ("workflow", "tenant")):
+        actions.append(blocker.action)
+    return AnswerPage(
+        task=it.name,
+        item=it.number,
+        state="ready",
+        summary=summary,
+        when=_when(results, blocker, now_ms),
+        actions=tuple(actions),
+        details=tuple(dict.fromkeys((*details, *notes))),
+    )
+
+
+def _when(results: CheckResults, blocker: Blocker, now_ms: int) -> str:
+    if results.start_at_ms:
+        time = time_until_text(results.start_at_ms, now_ms)
+        if results.reason == "preemption":
+            return f"It should start {time} at the latest."
+        return f"It can start {time} at the earliest." if results.is_lower_bound else f"It should start {time}."
+    if blocker.when.startswith(MAY_SHRINK):
+        return blocker.when
+    details = {check.name: check.detail for check in results.checks}
+    if details.get("preemption", "").startswith(WILL_PREEMPT):
+        return "No start estimate: it will preempt other gangs when its turn comes."
+    if details.get("preemption", "").startswith(VICTIMS_TOO_YOUNG):
+        return "No start estimate: it can preempt others after their minimum run time."
+    if results.reason == "space" and "(no duration estimate for " in details.get("reservation", ""):
+        return "No start estimate: a task in its way has no timeout and no earlier runs."
+    return blocker.when
+
+
+def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Iterator[str]:
+    """Yield the queue position, and one line for each further obstacle."""
+    for check in results.checks:
+        if check.name == "order" and results.ahead is not None:
+            yield check.detail if results.ahead.before_count else "it is next in line"
+        elif check.name == "reservation" and check.verdict == "pass" and results.reason != "preemption":
+            facts = (text for text in clauses(check.detail) if text.startswith(RESERVATION_FACTS))
+            yield from (f"it {text}" if text.startswith("has ") else text for text in facts)
+        elif check.name == "preemption" and check.verdict == "pass":
+            yield from (text for text in clauses(check.detail) if text.startswith(("it was last", "held back")))
+        elif check.verdict != "pass" and results.reason not in (check.name, "preemption", "cluster"):
+            yield f"in addition, {BLOCKERS[check.name](state, it, check).causes[0]}"
+
+
+def _suggestion(page: WhatIfPage) -> str:
+    key = page.changes[0].partition("=")[0].partition(".")[0]
+    return f"{CHANGE_TEXTS[key]} ({' and '.join(page.changes)}): it would start now{nodes_text(page)}"
+
+
+def _outcome(page: WhatIfPage, results: CheckResults, now_ms: int) -> str:
+    changes = " and ".join(page.changes)
+    if page.outcome == "starts":
+        return f"with {changes} it would start now{nodes_text(page)}"
+    if page.outcome == "unknown":
+        return f"with {changes} the outcome is unknown: {page.detail}"
+    check = results.check(results.reason)
+    reason = " for the same reason" if check and check.detail == page.detail else f": {page.detail.partition('; ')[0]}"
+    when = f" (it could start {time_until_text(page.start_at_ms, now_ms)} at the earliest)" if page.start_at_ms else ""
+    return f"with {changes} it would still wait{reason}{when}"
+
+
+def nodes_text(page: WhatIfPage) -> str:
+    """Format the nodes on which the item would start, omitting hypothetical nodes."""
+    nodes = [name for name in page.nodes if not name.startswith(HYPOTHETICAL_NODE_PREFIX)]
+    return f", on {some(nodes)}" if nodes else ""
+
+
+def holder_line(holder: HolderPage, visibility: Visibility, now_ms: int) -> str:
+    """Describe a gang that uses the required resources, and when it should end."""
+    if not holder.workflow:
+        count = holder.gang_count
+        gangs = counted(count, "more gang") if visibility.is_full else f"{counted(count, 'gang')} of other tenants"
+        return f"in its way: {gangs}"
+    item = f"[{holder.item}]" if holder.item >= 0 else ""
+    name = f"{holder.workflow}/{holder.task}{item}{visibility.project_suffix(holder.project)}"
+    where = f" on {some(holder.nodes)}" if holder.nodes else ""
+    ends = f", ends {time_until_text(holder.ends_at_ms, now_ms)} ({BASES[holder.basis]})" if holder.ends_at_ms else ""
+    return f"in its way: {name}{where}{ends}"

@@ -1,0 +1,133 @@
+"""Test the form of the answer of `ffd why` for every cause and state.
+
+The rule: the first sentence fits on one 80-column line, the second says when, anything that has not succeeded has an
+action, and no line repeats another.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import get_args
+
+import pytest
+from golden.test_explain import DIRECTORY, NAMES, SEPARATOR, World
+from hypothesis import given, settings
+from why_worlds import Recipe, recipes
+
+from ffd.cli.why import text
+from ffd.core.commands import Cancel
+from ffd.core.explain.answers import CAUSE_TEXTS, ended_answer
+from ffd.core.explain.queued_answer import BLOCKERS
+from ffd.core.explain.sentences import clauses, sentence
+from ffd.core.model import Cause, CauseKind
+from ffd.core.pages import Explain
+from ffd.core.state.apply import State
+from ffd.core.views.why import explain
+from ffd.testing.cluster import Cluster
+from ffd.view import terminal
+
+
+def check_form(page: Explain) -> None:
+    answer = page.answer
+    assert answer is not None
+    summary, when, *rest = text(page, is_whole=False).splitlines()
+    assert summary == answer.summary and terminal.width(summary) <= 80 and summary.endswith("."), summary
+    assert when == answer.when and len(when) <= 80 and when.startswith(("It ", "No ")), when
+    assert answer.actions or answer.state in ("succeeded", "skipped"), page
+    assert not answer.actions or rest[:2] == ["", "What you can do:"]
+    lines = [summary, when, *answer.actions, *answer.details]
+    assert all(lines) and len(set(lines)) == len(lines), lines
+    assert not [detail for detail in answer.details if detail in summary or detail in when], lines
+    for what_if, action in zip(page.what_ifs, answer.actions, strict=False):  # the dashboard relies on this order
+        assert not answer.task or all(change in action for change in what_if.changes)
+    if answer.state == "ready" and page.start_at_ms:
+        assert " start in " in when and ("earliest" in when) == page.is_lower_bound, when
+    elif answer.state == "ready":
+        assert "should start in " not in when or not page.reason, when
+
+
+def explanations(cluster: Cluster, workflows: list[int]) -> Iterator[Explain]:
+    """Explain each workflow, each of its tasks and each of their items."""
+    for workflow in workflows:
+        state = cluster.state if workflow in cluster.state.workflows else State.load(cluster.ledger.rows_of(workflow))
+        yield explain(state, workflow, "", -1, cluster.now_ms)
+        for name, task in state.workflows[workflow].tasks.items():
+            for item in range(-1, min(len(task.items), 3)):
+                yield explain(state, workflow, name, item, cluster.now_ms)
+
+
+def test_every_cause_of_waiting_has_the_form() -> None:
+    reasons = set()
+    for name in NAMES:
+        world = World((DIRECTORY / f"{name}.yaml").read_text().partition(SEPARATOR)[0])
+        world.transcript()
+        for page in (*world.pages, *explanations(world.cluster, list(world.handles.values()))):
+            check_form(page)
+            reasons.add(page.reason)
+    assert reasons >= {*BLOCKERS, "needs"}
+
+
+@settings(max_examples=15, deadline=None, derandomize=True)
+@given(recipes())
+def test_random_clusters_have_the_form(recipe: Recipe) -> None:
+    cluster = recipe.build()
+    for page in explanations(cluster, list(cluster.state.workflows)):
+        check_form(page)
+
+
+LIFE = """
+nodes: [{count: 2, gpus: 8}]
+run: {TASK: {run: 2s, exit: 137, tail: boom}, slow: {run: 1h, stop: 2s}, quick: {run: 1s}, tidy: {run: 2s}}
+ask: []
+do:
+  - submit:
+      name: FLOW
+      tasks:
+        TASK: {run: work, gang: 2, retry: {max: 1, backoff: 1s}}
+        slow: {run: work}
+        quick: {run: work, foreach: [1, 2]}
+        never: {run: work, when: "1 > 2"}
+        after: {run: work, needs: [never]}
+        gate: {run: work, needs: [quick], approve: ["user:ann"]}
+      finally:
+        tidy: {run: work}
+"""
+
+
+@pytest.mark.parametrize("length", [4, 40])
+def test_every_state_in_the_life_of_a_workflow_has_the_form(length: int) -> None:
+    world = World(LIFE.replace("TASK", "t" * length).replace("FLOW", "w" * length))
+    states = set()
+    for step in range(30):
+        if step == 20 and world.cluster.state.workflows:
+            world.send(Cancel, f"{'w' * length}.1")
+        for page in explanations(world.cluster, list(world.handles.values())):
+            check_form(page)
+            states.add(page.answer and page.answer.state)
+        world.cluster.run(500)
+    assert states >= {"waiting", "launching", "running", "backoff", "stopping", "unapproved"}
+    assert states >= {"succeeded", "failed", "cancelled", "skipped"}
+
+
+@pytest.mark.parametrize("message", ["", "short", "long " * 40, "two\nlines", "\x1b[2J", "界" * 35])
+def test_every_cause_of_failure_has_the_form_and_keeps_its_message(message: str) -> None:
+    world = World(LIFE.replace("TASK", "train").replace("FLOW", "llm"))
+    (live,) = world.cluster.state.workflows.values()
+    assert set(CAUSE_TEXTS) == set(get_args(CauseKind))
+    for kind in get_args(CauseKind):
+        live.row.state, live.row.cause = "failed", Cause(kind, message, task="train", item=0, rank=1, attempt=2)
+        answer = ended_answer(live, "", -1, world.cluster.now_ms)
+        check_form(Explain(subject="llm.1", state="failed", headline="", answer=answer))
+        assert not message or sum(message in line for line in (answer.summary, *answer.details)) == 1
+        assert answer.actions[0] == "read the full log: ffd logs 'llm.1/train#2:1'"
+
+
+def test_a_long_name_is_shortened_before_the_cause() -> None:
+    assert sentence(f"{'w' * 70}.1/train", "is queued: a cause", "is queued") == ("train is queued: a cause.", ())
+    ref = f"w.1/{'t' * 70}"
+    assert sentence(ref, "is queued: a cause") == ("The task is queued: a cause.", (f"the task is {ref}",))
+
+
+def test_clauses_keep_parentheses_and_the_shortages_of_one_node_together() -> None:
+    node = "n1 has 0 GPUs free, 8 needed; has 1 cpu free, 2 needed"
+    assert clauses(f"a (b; c); {node}; d") == ["a (b; c)", node, "d"]
