@@ -69,6 +69,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "set_secret": "write",  # whoever can submit to a project can use its secrets anyway
     "remove_secret": "write",
     "rotate_secret_key": "admin",
+    "stack": "exec",
     "nodes": "read",
     "node": "read",
     "gpus": "read",

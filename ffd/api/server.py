@@ -22,6 +22,7 @@ from ffd.api.grpc.roles import Roles
 from ffd.api.grpc.schedules import Schedules
 from ffd.api.grpc.series import Metrics
 from ffd.api.grpc.server import GrpcServer
+from ffd.api.grpc.stacks import Stacks
 from ffd.api.grpc.tasks import Tasks
 from ffd.api.grpc.workflows import Workflows
 from ffd.api.limits import ApiLimits
@@ -50,6 +51,7 @@ SERVICES = tuple(
         "Exec",
         "Metrics",
         "Secrets",
+        "Stacks",
     )
 )
 
@@ -132,6 +134,7 @@ class ApiServer:
             Live(serving, self._live),
             Login(serving, self._issuers),
             Export(serving),
+            Stacks(serving),
             Exec(serving),
             Metrics(serving),
             Secrets(serving),

@@ -46,6 +46,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "exec": CommandEntry(DAILY, "exec:exec_", "Run a command or a shell inside a running task."),
     "port-forward": CommandEntry(DAILY, "port_forward:port_forward", "Forward a local port to a running task."),
     "artifact": CommandEntry(DAILY, "artifact:artifact", "List and download the files that tasks produced."),
+    "stack": CommandEntry(DAILY, "stack:stack", "Print the Python stack of each rank of a running task."),
     "watch": CommandEntry(DAILY, "events:watch", "Print events as they happen."),
     "events": CommandEntry(DAILY, "events:events", "Print or export past events."),
     "tui": CommandEntry(DAILY, "tui:tui", "Open the interactive dashboard."),

@@ -21,6 +21,7 @@ from ffd.client.role_client import RoleCalls
 from ffd.client.schedule_client import ScheduleCalls
 from ffd.client.secret_client import SecretCalls
 from ffd.client.series_client import SeriesCalls
+from ffd.client.stack_client import StackCalls
 from ffd.client.tenant_client import TenantCalls
 from ffd.core.commands import Done
 from ffd.core.model import AttemptId
@@ -68,7 +69,16 @@ P = TypeVar("P", WatchPage, EventBatch)
 
 
 class Client(
-    ClusterCalls, ExecCalls, TenantCalls, ExportCalls, RoleCalls, ScheduleCalls, SecretCalls, SeriesCalls, LiveCalls
+    ClusterCalls,
+    ExecCalls,
+    TenantCalls,
+    ExportCalls,
+    RoleCalls,
+    ScheduleCalls,
+    SecretCalls,
+    StackCalls,
+    SeriesCalls,
+    LiveCalls,
 ):
     """An asynchronous client for the daemon's gRPC API.
 

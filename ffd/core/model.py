@@ -91,6 +91,9 @@ class AttemptId(msgspec.Struct, frozen=True, array_like=True, gc=False, order=Tr
         return f"{self.workflow}/{self.task}[{self.item}]#{self.attempt}"
 
 
+IDLE_TIMEOUT = "no log line, progress or heartbeat"  # the start of the message of a `timeout.idle` cause
+
+
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The reason why an attempt, task or workflow did not succeed.
 

@@ -31,6 +31,7 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.edited_files import EditedFilesCheck
 from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.error_boundary import run_guarded
+from ffd.daemon.idle_stacks import IdleStacks
 from ffd.daemon.inbox import Entry, Inbox
 from ffd.daemon.launch_secrets import LaunchSecrets
 from ffd.daemon.launcher import Launcher
@@ -210,6 +211,7 @@ class LeaderTerm:
         self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
         self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
         self.launcher.secrets = self._secrets
+        self._idle_stacks = IdleStacks(parts, runtime, state, self.launcher.perform)
         self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
         self._artifact_checker = ArtifactChecker(runtime, self.inbox, self.blobs.require_content)
         self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
@@ -256,6 +258,7 @@ class LeaderTerm:
             ("watcher", self.files_check.run),
             ("timers", self.timers.fire_all),
             ("timers", self.timers.fire_idle),
+            ("idle stacks", self._idle_stacks.run),
             ("blob collector", self.blob_collector.run),
             *[("launcher", work) for work in self.launcher.tasks()],
             *[("artifacts", work) for work in self._artifact_checker.tasks()],
@@ -357,7 +360,7 @@ class LeaderTerm:
     def _effect_table(self) -> dict[type, Callable[[Any], None]]:
         return {
             effects.Launch: self.launcher.perform,
-            effects.Stop: self.launcher.perform,
+            effects.Stop: self._idle_stacks.perform,
             effects.Settled: self._end_attempt,
             effects.CheckArtifacts: self._artifact_checker.perform,
             effects.SetTimer: self.timers.set,
@@ -374,6 +377,7 @@ class LeaderTerm:
     def _end_attempt(self, effect: effects.Settled) -> None:
         self.ephemeral.end_attempt(effect.attempt)
         self._secrets.obstacles.pop(effect.attempt, None)
+        self._idle_stacks.release(effect.attempt)
         self.launcher.perform(effect)
 
     def _forget(self, effect: effects.Forget) -> None:

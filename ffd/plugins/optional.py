@@ -126,6 +126,11 @@ def require_port_forward(runtime: Runtime | None) -> replica_access.SupportsPort
     return runtime
 
 
+def records_stacks(runtime: Runtime) -> bool:
+    """Return whether the stacks of an idle attempt can be read and added to its log."""
+    return _supports(runtime, replica_access.SupportsExec) and _supports(runtime, replica_access.SupportsLogNotes)
+
+
 def outlives_store(runtime: Runtime) -> bool:
     """Return whether the runtime keeps workflow files that remain after the daemon's database is deleted.
 

@@ -107,6 +107,12 @@ class SupportsPortForward(Protocol):
         ...
 
 
+class SupportsLogNotes(Protocol):
+    async def add_log_note(self, attempt: AttemptId, rank: int, text: bytes, /) -> None:
+        """Add lines to a running replica's log, now or at its end. Do nothing if the replica has ended."""
+        ...
+
+
 def not_running(rank: int) -> Refusal:
     return Refusal(f"rank {rank} is not running", code="conflict", hint="see its state with `ffd describe`")
 

@@ -20,6 +20,9 @@ class FakeStream:
             await anyio.Event().wait()
         return self._result
 
+    async def write(self, data: bytes) -> None:
+        pass
+
     async def close_input(self) -> None:
         pass
 

@@ -90,6 +90,7 @@ CASES = {
     "set_secret": Case(PROJECT, {**SECRET, "value": "a value"}),
     "remove_secret": Case(PROJECT, SECRET),
     "rotate_secret_key": Case(DAEMON),
+    "stack": Case(WORKFLOW, {"replica": 0}),
     "nodes": Case(DAEMON),
     "node": Case(DAEMON, {"id": "n1", "name": "n1"}),
     "gpus": Case(DAEMON),

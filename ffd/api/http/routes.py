@@ -26,6 +26,7 @@ from ffd.api.http.route import JSON_TYPE, PREFIX, Call, EventSink, Reply, Route
 from ffd.api.http.schedule_routes import SCHEDULE_ROUTES
 from ffd.api.http.secret_routes import SECRET_ROUTES
 from ffd.api.http.series_routes import SERIES_ROUTE
+from ffd.api.http.stack_routes import STACK_ROUTES
 from ffd.api.http.task_routes import TASK_ROUTES
 from ffd.api.http.tenant_routes import TENANT_ROUTES
 from ffd.api.http.uv_route import UV_ROUTE
@@ -426,6 +427,7 @@ ROUTES: tuple[Route, ...] = (
     *TENANT_ROUTES,
     SERIES_ROUTE,
     *EXPORT_ROUTES,
+    *STACK_ROUTES,
     *BLOB_ROUTES,
     *ARTIFACT_ROUTES,
     UV_ROUTE,

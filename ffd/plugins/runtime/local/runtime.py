@@ -481,6 +481,11 @@ class LocalRuntime:
     def connect(self, attempt: AttemptId, rank: int, port: int) -> AbstractAsyncContextManager[Connection]:
         return connect_to_replica(f"{self._running_replica((attempt, rank)).own}{STOP}", port)
 
+    async def add_log_note(self, attempt: AttemptId, rank: int, text: bytes) -> None:
+        if replica := self._replicas.get(name_of((attempt, rank))):
+            with open(f"{replica.own}.log", "ab") as log:
+                log.write(text)
+
     def _running_replica(self, key: Key) -> Replica:
         replica = self._replicas.get(name_of(key))
         if replica is None or replica.is_over or not replica.pid:
@@ -605,5 +610,6 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _supports_obstacles: type[ports.SupportsObstacles] = LocalRuntime
     _supports_secret_warnings: type[ports.SupportsSecretWarnings] = LocalRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = LocalRuntime
+    _supports_log_notes: type[replica_access.SupportsLogNotes] = LocalRuntime
     _supports_exec: type[replica_access.SupportsExec] = LocalRuntime
     _supports_port_forward: type[replica_access.SupportsPortForward] = LocalRuntime
