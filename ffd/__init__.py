@@ -87,3 +87,17 @@ def __getattr__(name: str) -> object:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
+
+
+def _enable_stack_dumps() -> None:
+    """Let `ffd stack` inspect this process if it is part of a task. ffd's own wrappers run with `-I -S`."""
+    import os
+    import sys
+
+    if "FFD_ATTEMPT" in os.environ and not (sys.flags.isolated and sys.flags.no_site):
+        from ffd.stack_signal import register
+
+        register()
+
+
+_enable_stack_dumps()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 PARTS = (
     "__init__.py", "aio.py", "contexts.py", "credentials.py", "errors.py", "oauth.py", "py.typed", "sdk",
-    "subworkflow_files.py", "used.py",
+    "stack_signal.py", "subworkflow_files.py", "used.py",
 )  # fmt: skip
 LEFT_OUT = ("__pycache__", "transport.py")  # gRPC needs dependencies and generated code, so copies use HTTP
 

@@ -54,6 +54,17 @@ async def test_restarted_daemon_resumes_log(world: KubernetesWorld) -> None:
     assert await log_of(world) == b"one\ntwo\nthree\nfour\n"
 
 
+@in_cluster
+async def test_a_note_follows_the_output_of_the_pod(world: KubernetesWorld) -> None:
+    async with opened(world) as watched:
+        await launched_waiting(watched, world, A)
+        await watched.runtime.add_log_note(A, 0, b"note\n")
+        await world.nodes.write(world.name(A), "later")
+        await world.finish(*await watched.runtime.list())
+        await watched.exits(A)
+    assert await log_of(world) == b"later\nnote\n"
+
+
 class StalledLogs(FileLogs):
     """A log store that simulates a stalled disk by blocking writes until `unblocked` is set."""
 

@@ -18,7 +18,7 @@ from ffd.core.expr import ExprError
 from ffd.core.handlers.quarantine import set_node_timer
 from ffd.core.handlers.queue_timeouts import check_workflow_feasibility, queue_until_ms, recheck_feasibility, watch_all
 from ffd.core.handlers.step_context import StepContext
-from ffd.core.model import Attempt, AttemptId, Cause, Item, Timer
+from ffd.core.model import IDLE_TIMEOUT, Attempt, AttemptId, Cause, Item, Timer
 from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
@@ -91,8 +91,9 @@ def stop(work: StepContext, event: ev.AttemptStopping) -> None:
     current = work.state.current(event.attempt)
     if current is not None:
         live, _, _, running = current
-        stop = effects.Stop(event.attempt, len(running.places), event.grace_ms, event.cause.kind, live.row.project)
-        work.effect(stop)
+        cause, project = event.cause, live.row.project
+        is_idle = cause.kind == "timeout" and cause.message.startswith(IDLE_TIMEOUT)
+        work.effect(effects.Stop(event.attempt, len(running.places), event.grace_ms, cause.kind, project, is_idle))
 
 
 def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:

@@ -24,6 +24,7 @@ from ffd.core.handlers.quarantine import node_timer_fired, review_hardware
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import (
     CANCELLATION_CAUSES,
+    IDLE_TIMEOUT,
     RUNTIME_CAUSES,
     Attempt,
     AttemptId,
@@ -434,7 +435,7 @@ def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
         return
     idle_ms = live.dag.tasks[report.timer.attempt.task].timeouts.idle_ms
     if _is_due(work, report.timer, max(report.active_at_ms, running.running_at_ms) + idle_ms):
-        cause = Cause("timeout", f"no log line, progress or heartbeat for {duration_text(idle_ms)}")
+        cause = Cause("timeout", f"{IDLE_TIMEOUT} for {duration_text(idle_ms)}")
         _time_out(work, report.timer.attempt, live, cause)
 
 

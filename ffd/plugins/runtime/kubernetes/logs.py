@@ -72,6 +72,7 @@ class LogState(msgspec.Struct, eq=False):
         is_whole: Whether the stored log is known to include the end of the newest log file.
         is_cut: Whether the file's tail did not reach back to the stored lines, so the whole file must be requested.
         is_in_line: Whether the log is waiting for one of the limited connections.
+        notes: Lines from ffd that follow the pod's output.
     """
 
     key: Key
@@ -84,6 +85,7 @@ class LogState(msgspec.Struct, eq=False):
     is_whole: bool = False
     is_cut: bool = False
     is_in_line: bool = True
+    notes: bytes = b""
 
 
 class LogCollector:
@@ -113,6 +115,11 @@ class LogCollector:
             log = LogState(key, pod, asyncio.Event())
             self._active[key] = log, asyncio.get_running_loop().create_task(self._collect(log))
 
+    def add_note(self, key: Key, text: bytes) -> None:
+        """Append lines when the log is complete. Until then, its offsets must match those of the pod's output."""
+        if key in self._active:
+            self._active[key][0].notes += text
+
     async def finish(self, key: Key, last: str = "", wait_s: float = FINISH_TIMEOUT_S) -> None:
         """Wait until an exited replica's log is complete or has stopped growing for `wait_s` seconds.
 
@@ -135,6 +142,8 @@ class LogCollector:
                 if not log.is_whole:
                     stored_tail = (await self._store.read(*key, -LAST_BYTES, LAST_BYTES)).data
                     await self._store.write(*key, missing_tail(stored_tail, last.encode()), time.time_ns() // 1_000_000)
+                if log.notes:
+                    await self._store.write(*key, log.notes, time.time_ns() // 1_000_000)
                 log.noted = ENDED
                 await self._save_position(log)
         except (OSError, FfdError) as error:

@@ -1,0 +1,346 @@
+"""Read the Python stacks of one replica's processes, and print them as JSON (see `ffd.protocol.stack_shapes`).
+
+`ffd.api.stack_capture` sends this module and `mask_secrets` to a Python interpreter inside the replica, so it may
+import nothing else outside the standard library. It needs Linux and Python 3.8. `ffd.stack_signal` is the other side.
+
+Each process gets a kind, so that only like is compared with like:
+
+    bash                                    omitted: not Python, and has children
+    └─ torchrun                             omitted: only starts main processes
+       ├─ python train.py   RANK=0          main    (its other threads have the kind `thread`)
+       │  ├─ python train.py   RANK=0       child   (a data loader's worker)
+       │  └─ ffmpeg                         child, without a stack
+       └─ python train.py   RANK=1          main
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import fcntl
+import json
+import os
+import re
+import signal
+import threading
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ffd.plugins.runtime.local.mask_secrets import Masker, json_strings
+
+DUMP_FILE = re.compile(r".*/ffd-stacks-[0-9a-f]+ \(deleted\)")
+HEADER = "Stack (most recent call first):"
+FRAME = re.compile(r'^  File "(.*)", line (\d+|\?\?\?) in (.*)$', re.MULTILINE)
+ESCAPE = re.compile(r"\\(x[0-9a-f]{2}|u[0-9a-f]{4}|U00(?:0[0-9a-f]|10)[0-9a-f]{4})")
+SIGURG_BIT = 1 << (signal.SIGURG - 1)
+TGKILL = {"x86_64": 234, "aarch64": 131, "riscv64": 131, "ppc64le": 250, "s390x": 241}  # System call numbers.
+RANK_VARIABLES = ("RANK", "OMPI_COMM_WORLD_RANK", "PMI_RANK")
+ANSWER_S = 0.5  # How long one thread may take to handle the signal.
+SILENCE_S = 0.05  # A running thread that has taken the signal and writes nothing for this long has no Python stack.
+POLL_S = 0.0005
+SOURCES_S = 0.5  # Source files may be on a file system that hangs.
+SOURCE_FILE_BYTES, SOURCE_CHARS = 4 << 20, 200
+
+NOT_REGISTERED = "the program has not imported ffd; add `import ffd` at its top"
+SIGNAL_TAKEN = "the program uses the signal SIGURG for something else"
+OUT_OF_TIME = "the time limit was reached"
+STATE_PROBLEMS = {
+    "D": "it is blocked in the kernel, usually by a file system or a device driver",
+    "T": "it is stopped by a signal",
+    "t": "it is stopped by a debugger",
+}
+
+if TYPE_CHECKING:
+    Frames = tuple[tuple[str, int, str], ...]  # (file, line, function), outermost first.
+
+
+class Process(NamedTuple):
+    pid: int
+    parent: int
+    name: str
+    env: dict[str, str]
+    is_python: bool
+    dump_path: str  # The path in /proc of the file that receives the stacks, or "" if the process has not registered.
+
+    @property
+    def rank(self) -> int:
+        """The rank that a launcher such as torchrun gave the process, or -1."""
+        ranks = [self.env.get(name, "") for name in RANK_VARIABLES]
+        return next((int(rank) for rank in ranks if re.fullmatch(r"[0-9]{1,9}", rank)), -1)
+
+
+def main(budget_s: float, is_container: bool) -> None:
+    """Print the stacks. `is_container` says that the replica has a mount namespace of its own."""
+    deadline_s = time.monotonic() + budget_s
+    processes = replica_processes(is_container)
+    kinds = classify(processes)
+    stacks = read_stacks([processes[pid] for pid in kinds], deadline_s)
+    sources = read_sources({frame[0] for frames, _ in stacks.values() for frame in frames})
+    secrets = [os.environ.get(name, "") for name in ("FFD_TOKEN", *os.environ.get("FFD_SECRET_NAMES", "").split(","))]
+    masker = Masker([*secrets, *(field for secret in secrets for field in json_strings(secret))])
+
+    def clean(text: str) -> str:
+        return masker.finish(os.fsencode(text)).decode(errors="backslashreplace")
+
+    def describe(file: str, line: int, function: str) -> dict[str, Any]:
+        source = clean("".join(sources.get(file, [])[line - 1 : line]).strip())[:SOURCE_CHARS]
+        return {"file": clean(short_path(file)), "line": line, "function": clean(function), "source": source}
+
+    has_ranks = any(processes[pid].rank >= 0 for pid in kinds)
+    groups: dict[tuple[str, Frames, str], list[dict[str, int]]] = {}
+    for (pid, tid), (frames, problem) in sorted(stacks.items()):
+        rank = processes[pid].rank if has_ranks else int(os.environ["FFD_RANK"])
+        key = (kinds[pid] if tid == pid else "thread", frames, problem)
+        groups.setdefault(key, []).append({"rank": rank, "pid": pid, "thread": tid})
+    report = [
+        {"kind": kind, "frames": [describe(*frame) for frame in frames], "problem": clean(problem), "members": members}
+        for (kind, frames, problem), members in groups.items()
+    ]
+    print(json.dumps(report), flush=True)
+    os._exit(0)  # Do not wait for a thread that is stuck in a source file.
+
+
+# ---------------------------------------------------------------------------------------------------------- processes
+
+
+def replica_processes(is_container: bool) -> dict[int, Process]:
+    """Return the replica's processes by PID, except for ffd's own scripts.
+
+    Outside a container, a process belongs to the replica if it or an ancestor has the replica's $FFD_STOP_FILE.
+    """
+
+    def is_marked(pid: int) -> bool:
+        if is_container:  # The containers of a pod see each other's processes.
+            return _link(f"/proc/{pid}/ns/mnt") == _link("/proc/self/ns/mnt")
+        return _environment(pid).get("FFD_STOP_FILE") == os.environ["FFD_STOP_FILE"]
+
+    statuses = {pid: _status(pid, pid) for pid in _numbers("/proc")}
+    parents = {pid: int(status["PPid"]) for pid, status in statuses.items() if status and status["State"][0] != "Z"}
+    marked = set(filter(is_marked, parents))
+    return {
+        pid: Process(pid, parent, statuses[pid]["Name"], _environment(pid), _is_python(pid), _dump_path(pid))
+        for pid, parent in parents.items()
+        if (pid in marked or marked.intersection(_ancestors(pid, parents))) and _is_user_process(pid)
+    }
+
+
+def classify(processes: dict[int, Process]) -> dict[int, str]:
+    """Return the kind, `main` or `child`, of each process that is worth showing. See the example at the top."""
+    parents = {pid: process.parent for pid, process in processes.items()}
+    pythons = {pid: process for pid, process in processes.items() if process.is_python or process.dump_path}
+    kinds: dict[int, str] = {}
+    launchers: set[int] = set()
+    for pid, process in pythons.items():
+        above = [pythons[ancestor] for ancestor in _ancestors(pid, parents) if ancestor in pythons]
+        is_child = any(
+            (each.rank, each.env.get("LOCAL_RANK")) == (process.rank, process.env.get("LOCAL_RANK"))
+            and (each.dump_path or not process.dump_path)
+            for each in above
+        )
+        kinds[pid] = "child" if is_child else "main"
+        launchers.update(each.pid for each in above if not is_child and not each.dump_path)
+    for pid in processes.keys() - pythons.keys() - set(parents.values()):
+        kinds[pid] = "child" if pythons else "main"
+    return {pid: kind for pid, kind in kinds.items() if pid not in launchers}
+
+
+def _ancestors(pid: int, parents: dict[int, int]) -> Iterator[int]:
+    for _ in parents:  # PIDs that were reused during the scan could form a cycle.
+        if pid not in parents:
+            return
+        pid = parents[pid]
+        yield pid
+
+
+def _is_user_process(pid: int) -> bool:
+    """Return False for ffd's scripts, for `exec` sessions in a pod, and for a process that is starting or exiting."""
+    command = _read(f"/proc/{pid}/cmdline")
+    is_session = "FFD_EXEC_ID=" in command or "FFD_EXEC_ID" in _environment(pid)
+    return bool(command) and not is_session and command.split("\0")[1:3] != ["-I", "-S"]
+
+
+def _is_python(pid: int) -> bool:
+    return os.path.basename(_link(f"/proc/{pid}/exe")).startswith(("python", "pypy"))
+
+
+def _dump_path(pid: int) -> str:
+    paths = (f"/proc/{pid}/fd/{fd}" for fd in _numbers(f"/proc/{pid}/fd"))
+    return next((path for path in paths if DUMP_FILE.fullmatch(_link(path))), "")
+
+
+def _environment(pid: int) -> dict[str, str]:
+    pairs = (variable.partition("=") for variable in _read(f"/proc/{pid}/environ").split("\0"))
+    return {name: value for name, _, value in pairs}
+
+
+# ------------------------------------------------------------------------------------------------------------- stacks
+
+
+def read_stacks(processes: list[Process], deadline_s: float) -> dict[tuple[int, int], tuple[Frames, str]]:
+    """Return the frames of each Python thread by (PID, thread ID), or for a main thread the reason why there are none.
+
+    A process shares its dump file with its forks, so their threads take turns. Different files are read concurrently.
+    """
+    stacks: dict[tuple[int, int], tuple[Frames, str]] = {}
+    families: dict[str, list[Process]] = {}
+    for process in processes:
+        if process.dump_path:
+            families.setdefault(_link(process.dump_path), []).append(process)
+            problem = OUT_OF_TIME
+        elif process.is_python:
+            problem = SIGNAL_TAKEN if _has_sigurg(_status(process.pid, process.pid), "SigCgt") else NOT_REGISTERED
+        else:
+            problem = f"{process.name} is not a Python program"
+        stacks[process.pid, process.pid] = (), problem
+
+    def read_family(name: str, family: list[Process]) -> None:
+        threads = [(each, tid) for each in family for tid in _numbers(f"/proc/{each.pid}/task")]
+        dump = DumpFile(name, family, [(each.pid, tid) for each, tid in threads])
+        for process, tid in sorted(threads, key=lambda thread: thread[0].pid != thread[1]):  # Main threads first.
+            frames, problem = dump.ask(process, tid)
+            if frames or tid == process.pid:
+                stacks[process.pid, tid] = frames, problem
+
+    readers = [threading.Thread(target=read_family, args=family, daemon=True) for family in families.items()]
+    for reader in readers:
+        reader.start()
+    for reader in readers:
+        reader.join(max(0, deadline_s - time.monotonic()))
+    return dict(stacks)
+
+
+class DumpFile:
+    """The file to which the threads of a process and of its forks write their stacks.
+
+    A stack does not say which thread wrote it, so only one thread is asked at a time. A thread that misses its time
+    limit may answer during another thread's turn, which is then repeated.
+    """
+
+    def __init__(self, name: str, family: list[Process], threads: list[tuple[int, int]]) -> None:
+        self._name = name
+        self._fd = -1
+        for process in family:
+            with contextlib.suppress(OSError):
+                fd = os.open(process.dump_path, os.O_RDWR | os.O_NONBLOCK)
+                if _link(f"/proc/self/fd/{fd}") == name:  # The process may have reused the descriptor's number.
+                    fcntl.flock(fd, fcntl.LOCK_EX)  # Wait for other probes. The lock ends with this process.
+                    self._fd = fd
+                    break
+        self._overdue = {thread for thread in threads if _has_sigurg(_status(*thread), "SigPnd")}
+        self._syscall = ctypes.CDLL(None).syscall
+
+    def ask(self, process: Process, tid: int) -> tuple[Frames, str]:
+        """Return a thread's frames, or no frames and the reason."""
+        thread = process.pid, tid
+        while True:
+            status = _status(*thread)
+            if self._fd < 0 or not status or _link(process.dump_path) != self._name:
+                return (), "it exited or started another program"
+            if not _has_sigurg(status, "SigCgt") or _has_sigurg(status, "SigBlk"):
+                return (), SIGNAL_TAKEN
+            if status["State"][0] in "Tt":
+                return (), STATE_PROBLEMS[status["State"][0]]
+            os.ftruncate(self._fd, 0)
+            self._overdue.discard(thread)
+            self._syscall(TGKILL[os.uname().machine], *thread, int(signal.SIGURG))
+            if not self._wait_for_answer(thread):
+                self._overdue.add(thread)
+                return (), STATE_PROBLEMS.get(_status(*thread).get("State", "?")[0], "it did not answer in time")
+            text = os.pread(self._fd, 1 << 20, 0).decode("ascii", "replace")
+            late = {each for each in self._overdue if not _has_sigurg(_status(*each), "SigPnd")}
+            if not late and text.count(HEADER) <= 1:
+                frames = parse(text)
+                return frames, "" if frames else "it is not running Python code" if text else SIGNAL_TAKEN
+            self._overdue -= late
+            time.sleep(SILENCE_S)
+
+    def _wait_for_answer(self, thread: tuple[int, int]) -> bool:
+        """Wait until the thread has run the handler. The signal is pending before that, and blocked during it."""
+        deadline_s, taken_s = time.monotonic() + ANSWER_S, 0.0
+        while True:
+            has_output, status, now_s = os.fstat(self._fd).st_size > 0, _status(*thread), time.monotonic()
+            if not _has_sigurg(status, "SigPnd") and not _has_sigurg(status, "SigBlk"):
+                taken_s = taken_s or now_s
+                if has_output or status.get("State", "S")[0] == "S" or now_s - taken_s > SILENCE_S:
+                    return True
+            elif now_s > deadline_s:
+                return False
+            time.sleep(POLL_S)
+
+
+def parse(text: str) -> Frames:
+    """Parse the output of `faulthandler`, which lists the innermost frame first and escapes non-ASCII characters."""
+
+    def unescape(name: str) -> str:
+        return ESCAPE.sub(lambda match: chr(int(match[1][1:], 16)), name)
+
+    return tuple(
+        (unescape(file), int(line) if line.isdecimal() else 0, unescape(function))
+        for file, line, function in reversed(FRAME.findall(text))
+    )
+
+
+# ------------------------------------------------------------------------------------------------------- source files
+
+
+def read_sources(files: set[str]) -> dict[str, list[str]]:
+    """Return the lines of those files that can be read quickly."""
+    sources: dict[str, list[str]] = {}
+
+    def read_all() -> None:
+        for file in files:
+            if os.path.isfile(file) and os.path.getsize(file) <= SOURCE_FILE_BYTES:
+                sources[file] = _read(file).split("\n")
+
+    reader = threading.Thread(target=read_all, daemon=True)
+    reader.start()
+    reader.join(SOURCES_S)
+    return dict(sources)
+
+
+def short_path(file: str) -> str:
+    """Remove the directory of a library or of the task from a path. Local replicas have different copies of `code`."""
+    _, packages, inside = file.rpartition("-packages/")
+    if packages:
+        return inside
+    private = re.sub(r"\.stop$", ".work", os.environ.get("FFD_STOP_FILE", ""))
+    for directory in filter(None, (private, private and os.path.realpath(private), _link("/proc/self/cwd"))):
+        if file.startswith(f"{directory}/"):
+            return file[len(directory) + 1 :]
+    return file
+
+
+# -------------------------------------------------------------------------------------------------------------- /proc
+# A process can exit at any time, so these functions return an empty value instead of raising an error.
+
+
+def _read(path: str) -> str:
+    try:
+        with open(path, "rb") as file:
+            return os.fsdecode(file.read())
+    except OSError:
+        return ""
+
+
+def _link(path: str) -> str:
+    try:
+        return os.readlink(path)
+    except OSError:
+        return ""
+
+
+def _numbers(directory: str) -> list[int]:
+    try:
+        return sorted(int(name) for name in os.listdir(directory) if name.isdecimal())
+    except OSError:
+        return []
+
+
+def _status(pid: int, tid: int) -> dict[str, str]:
+    pairs = (line.partition(":\t") for line in _read(f"/proc/{pid}/task/{tid}/status").split("\n"))
+    return {name: value for name, separator, value in pairs if separator}
+
+
+def _has_sigurg(status: dict[str, str], field: str) -> bool:
+    return bool(int(status.get(field, "0"), 16) & SIGURG_BIT)

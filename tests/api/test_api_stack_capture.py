@@ -1,0 +1,241 @@
+"""Stack capture from real processes, and from replicas that fail, hang or send nonsense."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import anyio
+import pytest
+
+import ffd
+from ffd import stack_signal
+from ffd.api import stack_capture
+from ffd.api.stack_capture import capture
+from ffd.core.model import AttemptId
+from ffd.errors import Refusal, Unavailable
+from ffd.plugins.replica_access import Command, Output
+from ffd.plugins.runtime.local.exec_process import run_in_replica
+from ffd.protocol.stack_shapes import StackGroup
+
+pytestmark = [pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+ATTEMPT = AttemptId(1, "t", 0, 1)
+PRELUDE = "import os, signal, subprocess, sys, threading, time\ndef ready(): os.write(1, b'.')\n"
+
+
+class Replica:
+    """A Python program with the variables of a local replica, and a runtime that can run commands in it."""
+
+    def __init__(self, path: Path, source: str, ready_count: int, env: dict[str, str]) -> None:
+        path.write_text(PRELUDE + source)
+        self.mark = f"{path}.stop"
+        env = {"FFD_STOP_FILE": self.mark, "FFD_ATTEMPT": "1", "FFD_RANK": "0", **env}
+        env |= {"PYTHONPATH": str(Path(ffd.__file__).parents[1]), "PATH": os.defpath, "PYTHONUTF8": "1"}
+        python = os.environ.get("FFD_TASK_PYTHON", sys.executable)
+        self.process = subprocess.Popen(
+            [python, "-S", path], env=env, cwd=path.parent, stdout=subprocess.PIPE, start_new_session=True
+        )
+        assert self.process.stdout is not None
+        assert self.process.stdout.read(ready_count) == b"." * ready_count
+
+    def exec(self, attempt: AttemptId, rank: int, command: Command) -> Any:
+        return run_in_replica(self.process.pid, self.mark, command)
+
+    async def stacks(self) -> list[StackGroup]:
+        """Return the stacks once every process has left `ready`."""
+        while True:
+            groups = await capture(self, ATTEMPT, [0], 60)
+            assert self.process.poll() is None
+            if all(frame.function != "ready" for group in groups for frame in group.frames):
+                return groups
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[..., Replica]]:
+    started: list[Replica] = []
+
+    def start(source: str, ready_count: int = 1, name: str = "main.py", **env: str) -> Replica:
+        started.append(Replica(tmp_path / name, source, ready_count, env))
+        return started[-1]
+
+    yield start
+    for replica in started:
+        os.killpg(replica.process.pid, signal.SIGKILL)
+        replica.process.communicate()
+
+
+def outline(groups: list[StackGroup]) -> list[tuple[str, str, list[int]]]:
+    return sorted(
+        (group.kind, group.frames[-1].function if group.frames else group.problem, [m.rank for m in group.members])
+        for group in groups
+    )
+
+
+async def test_ranks_workers_and_threads_are_told_apart(start: Callable[..., Replica]) -> None:
+    replica = start(
+        """
+if "RANK" not in os.environ:  # a launcher such as torchrun, which does not import ffd
+    for rank in "012":
+        subprocess.Popen([sys.executable, "-S", __file__], env={**os.environ, "RANK": rank})
+    os.wait()
+import ctypes, ffd
+def worker(): ready(); time.sleep(999)
+def feeder(): ready(); time.sleep(999)
+def all_reduce(): ready(); time.sleep(999)
+def hold_gil():
+    libc, mutex = ctypes.PyDLL(None), ctypes.create_string_buffer(64)
+    ready(); libc.pthread_mutex_lock(mutex); libc.pthread_mutex_lock(mutex)
+if not os.fork():
+    worker()
+if os.environ["RANK"] == "1":
+    hold_gil()
+threading.Thread(target=feeder).start()
+all_reduce()
+""",
+        ready_count=8,
+    )
+    start("import ffd; ready(); time.sleep(999)", name="another_task.py")
+    groups = await replica.stacks()
+    assert outline(groups) == [
+        ("child", "worker", [0, 1, 2]),
+        ("main", "all_reduce", [0, 2]),
+        ("main", "hold_gil", [1]),
+        ("thread", "feeder", [0, 2]),
+    ]
+    assert [(frame.file, frame.line, frame.source[:10]) for frame in groups[0].frames] == [
+        ("main.py", 18, "hold_gil()"),
+        ("main.py", 14, "ready(); l"),
+    ]
+
+
+AGAIN = "if not sys.argv[1:]: import ffd; os.execv(sys.executable, [sys.executable, '-S', __file__, 'again'])"
+FATAL = "signal.signal(signal.SIGURG, lambda *_: os._exit(1))"
+
+
+@pytest.mark.parametrize(
+    ("source", "problem"),
+    [
+        ("", "add `import ffd`"),
+        (AGAIN, "add `import ffd`"),
+        (f"{FATAL}; import ffd", "uses the signal SIGURG"),
+        ("import ffd; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGURG])", "uses the signal SIGURG"),
+        ("import ffd; os.closerange(3, 99); kept = open('data', 'w')", "uses the signal SIGURG"),
+        ("os.execvp('sh', ['sh', '-c', 'printf .; kill -STOP $$'])", "sh is not a Python program"),
+    ],
+    ids=["no import", "exec", "own handler", "blocked", "closed file", "shell"],
+)
+async def test_a_process_that_is_not_registered_is_left_alone(
+    start: Callable[..., Replica], tmp_path: Path, source: str, problem: str
+) -> None:
+    (group,) = await start(f"{source}\nready(); time.sleep(999)").stacks()
+    assert problem in group.problem and not group.frames
+    assert all(not path.read_bytes() for path in tmp_path.glob("data"))
+
+
+async def test_a_stopped_process_is_reported_and_answers_later(start: Callable[..., Replica]) -> None:
+    replica = start("import ffd; ready(); time.sleep(999)")
+    replica.process.send_signal(signal.SIGSTOP)
+    os.waitpid(replica.process.pid, os.WUNTRACED)
+    assert outline(await replica.stacks()) == [("main", "it is stopped by a signal", [0])]
+    replica.process.send_signal(signal.SIGCONT)
+    assert outline(await replica.stacks()) == [("main", "<module>", [0])]
+
+
+async def test_secrets_are_masked_in_names_and_source_lines(start: Callable[..., Replica]) -> None:
+    source = "import ffd\ndef größe_hunter22(): ready(); time.sleep(999) # pä'ss-word\ngröße_hunter22()"
+    secrets = {"FFD_SECRET_NAMES": "A,B", "A": "hunter22", "B": '{"key": "pä\'ss-word"}'}
+    (group,) = await start(source, name="hunter22.py", **secrets).stacks()
+    frame = group.frames[-1]
+    assert (frame.file, frame.function, frame.source[-5:]) == ("***.py", "größe_***", "# ***")
+
+
+BUSY = """
+import ffd
+def descend(depth): return sum(map(lambda x: x, (y for y in range(3)))) if not depth else turn(depth - 1)
+def turn(depth): first, second = [depth], {}; return descend(depth)
+def spin():
+    while True:
+        for depth in (1, 5, 20, 40): descend(depth)
+def waits(): ready(); time.sleep(999)
+threading.Thread(target=spin).start()
+waits()
+"""
+
+
+@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.slow)])
+async def test_concurrent_captures_of_a_busy_process_agree(start: Callable[..., Replica], rounds: int) -> None:
+    """`faulthandler` with `all_threads` crashes this program in about one of five dumps."""
+    replica = start(BUSY)
+
+    async def check() -> None:
+        for _ in range(rounds):
+            main, other = await replica.stacks()
+            assert [frame.function for frame in main.frames] == ["<module>", "waits"]
+            assert other.kind == "thread" and "waits" not in [frame.function for frame in other.frames]
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(check)
+        tasks.start_soon(check)
+
+
+def test_import_registers_only_inside_a_task() -> None:
+    assert stack_signal.SIGURG == signal.SIGURG
+    code = "import sys, ffd; print('faulthandler' in sys.modules)"
+    env = {"PYTHONPATH": str(Path(ffd.__file__).parents[1])}
+    assert subprocess.check_output([sys.executable, "-Sc", code], env=env) == b"False\n"
+
+
+# ------------------------------------------------------------------------------------------------- failing replicas
+
+
+class Scripted:
+    """A runtime with images whose replicas give these answers: output, an error, or None to hang."""
+
+    runs_images = True
+
+    def __init__(self, *answers: Output | Exception | None) -> None:
+        self._answers = answers
+
+    @asynccontextmanager
+    async def exec(self, attempt: AttemptId, rank: int, command: Command) -> AsyncIterator[Any]:
+        async def read() -> Output:
+            answer = self._answers[rank] if command.argv[0] == "python" else Output(exit_code=127)
+            if isinstance(answer, Exception):
+                raise answer
+            return answer or await anyio.Event().wait() or Output()
+
+        async def ignore(*data: bytes) -> None:
+            pass
+
+        yield SimpleNamespace(read=read, write=ignore, close_input=ignore)
+
+
+async def test_each_failure_is_reported_for_its_own_replica() -> None:
+    good = b'[{"kind":"main","members":[{"replica":9,"pid":1}],"frames":[{"file":"a","line":1,"function":"f"}]}]'
+    cases: list[tuple[Output | Exception | None, str]] = [
+        (Output(good, exit_code=0), ""),
+        (Output(good.replace(b'"pid":1', b'"pid":99999999999'), exit_code=0), "exit code 0"),
+        (Output(b"\xff", b"hunter22", exit_code=1), "exit code 1"),
+        (Output(b"[]", exit_code=0), "no process"),
+        (Output(exit_code=127), "no Python 3.8"),
+        (Output(b" " * stack_capture.OUTPUT_BYTES), "exceed the limit"),
+        (Refusal("rank 6 is not running"), "not running"),
+        (Unavailable("the node is down"), "is down"),
+        (None, "did not answer within 0.2s"),
+    ]
+    groups = await capture(Scripted(*(answer for answer, _ in cases)), ATTEMPT, range(len(cases)), 0.2)
+    assert [group.members[0].replica for group in groups] == list(range(len(cases)))
+    assert [problem in group.problem for group, (_, problem) in zip(groups, cases, strict=True)] == [True] * len(cases)
+    assert groups[0].frames and "hunter22" not in str(groups)
+
+
+async def test_a_refusal_of_every_replica_is_an_error() -> None:
+    with pytest.raises(Refusal, match="no rights"):
+        await capture(Scripted(Refusal("no rights"), Refusal("no rights")), ATTEMPT, range(2), 5)
