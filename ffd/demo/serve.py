@@ -24,6 +24,7 @@ from ffd.daemon.bootstrap import Running, running
 from ffd.daemon.clock import Clock, SystemClock
 from ffd.daemon.dependencies import Dependencies
 from ffd.demo.cluster import Runtime, TickClock
+from ffd.demo.curves import DemoSeries
 from ffd.demo.history import History
 from ffd.demo.logs import Logs
 from ffd.demo.past_trends import past_trends
@@ -98,6 +99,7 @@ class Demo:
             for rank in range(len(attempt.order.places)):
                 self.cluster.start(attempt.order, rank)
         self.cluster.behave = self._behave
+        parts = replace(parts, series=DemoSeries(self.logs.find, self._clock.wall_ms))
         start_ms = START_MS / self._speed
         trends = past_trends(history.state, self._speed, self._seed)
         return replace(parts, logs=self.logs, make_runtime=lambda: Runtime(self.cluster, start_ms), past_trends=trends)

@@ -25,6 +25,7 @@ from ffd.tui.screens.describe import Describe
 from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.help import Help
 from ffd.tui.screens.logs import Logs
+from ffd.tui.screens.metrics import Metrics
 from ffd.tui.screens.overview import Overview
 from ffd.tui.screens.why import Why
 from ffd.tui.screens.workflows import Workflows
@@ -39,7 +40,9 @@ TOP_LEVEL_SCREENS: dict[str, Callable[[], Frame]] = {
     "pulse": Overview, "workflows": Workflows, "queue": Queue, "nodes": Nodes, "gpus": Gpus, "shares": Shares,
     "quotas": Quotas, "daemon": Daemon,
 }  # fmt: skip
-DETAIL_SCREENS: dict[str, type[Why | Logs | Describe]] = {"why": Why, "logs": Logs, "describe": Describe}
+DETAIL_SCREENS: dict[str, type[Why | Logs | Describe | Metrics]] = {
+    "why": Why, "logs": Logs, "describe": Describe, "metrics": Metrics,
+}  # fmt: skip
 PROJECT = re.compile(r"--project[ =]+(\S+)")  # can appear before or after the reference, as in the CLI
 QUIT = ("q", "quit", "exit")  # accepted at the `:` prompt
 TICK_S = 1.0  # refresh interval for elapsed times
@@ -61,6 +64,7 @@ class Dashboard(App[None], inherit_bindings=False):
         Binding("w", "show('why')", "why"),
         Binding("l", "show('logs')", "logs"),
         Binding("d", "show('describe')", "describe"),
+        Binding("m", "show('metrics')", "metrics"),
         Binding("colon", "go", "go to"),
         Binding("question_mark", "help", "keys"),
         Binding("ctrl+c", "quit", "quit", show=False, priority=True),
@@ -143,14 +147,16 @@ class Dashboard(App[None], inherit_bindings=False):
         return action not in ("go", "help") or isinstance(self.screen, Frame)
 
     def action_show(self, what: str) -> None:
-        """Open the `why`, `logs` or `describe` screen for the selected row."""
+        """Open the `why`, `logs`, `describe` or `metrics` screen for the selected row."""
         if isinstance(self.screen, Frame) and (target := self.screen.target()) is not None:
             self.push_screen(DETAIL_SCREENS[what](target, self.screen.target_label()))
 
     def action_go(self) -> None:
         if isinstance(self.screen, Frame):
             self.screen.type(
-                f"go to {', '.join(TOP_LEVEL_SCREENS)}, or why, logs, describe REF [--project PROJECT]", "", self.go
+                f"go to {', '.join(TOP_LEVEL_SCREENS)}, or {', '.join(DETAIL_SCREENS)} REF [--project NAME]",
+                "",
+                self.go,
             )
 
     def go(self, text: str) -> None:
@@ -178,7 +184,7 @@ class Dashboard(App[None], inherit_bindings=False):
             self.run_worker(self._open_for_ref(frame, DETAIL_SCREENS[matches[0]], ref.strip(), project))
 
     async def _open_for_ref(
-        self, frame: Frame, screen_class: type[Why | Logs | Describe], ref: str, project: str
+        self, frame: Frame, screen_class: type[Why | Logs | Describe | Metrics], ref: str, project: str
     ) -> None:
         try:
             target = refs.parse(ref)
