@@ -38,7 +38,7 @@ async def measure() -> None:
             await client.submit(document(f"case{index}", {"t": task}))
             await until_idle(client, "0.0")
             call_us = (await client.items(f"case{index}", "t"))[0].outputs["us"]
-            remark = verdict(call_us, 10, 5, less=True) if len(names) == 1 else ""
+            remark = verdict(call_us, 10, 5, less=True) if names else ""
             rows.append((f"task CPU per call, {label}", f"{call_us:.1f} µs", remark))
             rows.append(("  daemon CPU for the whole task", f"{server.cpu_s() - before_s:.2f} s", ""))
         size = (server.state / "runs/2/t.0.1.metrics").stat().st_size

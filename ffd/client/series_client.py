@@ -39,7 +39,7 @@ class SeriesCalls:
             names: The metrics, or none for all.
             attempt: Read only this attempt. By default, each replaces the earlier ones from its first step on.
             points: Downsample each series to at most this many points, or 0 for every point.
-            limit: If nonzero, fetch no further page once there are this many series. `next` then says if any is left.
+            limit: If nonzero, stop once there are this many series or pages. `next` then says whether any is left.
         """
         request = pb.ReadSeriesRequest(
             ref=ref,
@@ -53,7 +53,7 @@ class SeriesCalls:
         )
         pages: list[SeriesPage] = []
         pieces: dict[tuple[str, int, str], list[Series]] = {}
-        while not pages or (request.after and not 0 < limit <= len(pieces)):
+        while not pages or (request.after and not 0 < limit <= max(len(pieces), len(pages))):
             pages.append(from_proto(SeriesPage, await self._connection.call(MetricsStub, "ReadSeries", request)))
             request.after = pages[-1].next
             for piece in pages[-1].series:

@@ -8,7 +8,6 @@ be generated from an attempt's start and end times:
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 
 import anyio
@@ -16,6 +15,7 @@ import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
+from ffd.demo.curves import training_loss
 from ffd.plugins.ports import Chunk
 from ffd.plugins.simulated_task import Behaviour
 
@@ -48,11 +48,11 @@ class Logs:
         self._logs.setdefault(order.attempt.workflow, {})[order.attempt] = log
 
     def ended(self, attempt: AttemptId, at_ms: int) -> None:
-        log = self._find(attempt)
+        log = self.find(attempt)
         if log is not None and not log.ended_at_ms:
             log.ended_at_ms = at_ms
 
-    def _find(self, attempt: AttemptId) -> AttemptLog | None:
+    def find(self, attempt: AttemptId) -> AttemptLog | None:
         return self._logs.get(attempt.workflow, {}).get(attempt)
 
     def _lines_count(self, log: AttemptLog) -> int:
@@ -60,7 +60,7 @@ class Logs:
         return min(1 + max(0, until_ms - log.began_at_ms) // LINE_MS, MAX_LINES)
 
     def _size(self, attempt: AttemptId, rank: int) -> int:
-        log = self._find(attempt)
+        log = self.find(attempt)
         if log is None or not 0 <= rank < log.replicas:
             return 0
         return self._lines_count(log) * WIDTH + (len(log.tail) if log.ended_at_ms and not rank else 0)
@@ -69,7 +69,7 @@ class Logs:
         size = self._size(attempt, rank)
         start = max(0, size + offset) if offset < 0 else offset
         end = max(start, min(size, start + limit_bytes))
-        log = self._find(attempt)
+        log = self.find(attempt)
         data = b""
         if log is not None and start < end:
             first, count = start // WIDTH, self._lines_count(log)
@@ -88,18 +88,18 @@ class Logs:
         return False
 
     async def ranks(self, attempt: AttemptId) -> list[int]:
-        log = self._find(attempt)
+        log = self.find(attempt)
         return list(range(log.replicas)) if log is not None else []
 
     async def offset_at(self, attempt: AttemptId, rank: int, at_ms: int) -> int:
-        log = self._find(attempt)
+        log = self.find(attempt)
         if log is None:
             return 0
         before_count = max(0, -(-(at_ms - log.began_at_ms) // LINE_MS))
         return min(before_count * WIDTH, self._size(attempt, rank))
 
     async def touched_at_ms(self, attempt: AttemptId) -> int:
-        log = self._find(attempt)
+        log = self.find(attempt)
         return log.began_at_ms + (self._lines_count(log) - 1) * LINE_MS if log is not None else 0
 
     async def remove(self, workflow: int) -> None:
@@ -111,7 +111,7 @@ def _line(log: AttemptLog, attempt: AttemptId, rank: int, number: int) -> bytes:
     """Generate the log line with the zero-based index `number`."""
     noise = (attempt.workflow * 31 + attempt.item * 17 + rank * 7 + number * 13) % 97 / 97
     if log.is_training:
-        loss = 1.9 + 8 * math.exp(-number / 40) + noise / 20
+        loss = training_loss(attempt, number * 20)
         text, rate = (
             f"step {number * 20}  loss {loss:.4f}  grad norm {0.4 + noise:.3f}",
             f"{38 + 4 * noise:.2f}k tokens/s",

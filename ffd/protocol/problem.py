@@ -136,6 +136,8 @@ def from_grpc(error: GRPCError) -> FfdError:
         return Unavailable(message)
     if error.status is Status.DEADLINE_EXCEEDED:
         return Unanswered("the daemon did not answer in time")
+    if message == "Missing content-type header":  # how grpclib reports an unknown method
+        return Refusal("the daemon does not know this request", code="unsupported", hint="upgrade the daemon")
     for code, (status, _) in CODES.items():
         if status is error.status and code not in ("plugin", "internal"):
             return Refusal(message, code=code)

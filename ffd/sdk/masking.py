@@ -45,7 +45,10 @@ def restore_secrets(value: dict[str, Any] | None) -> dict[str, Any] | None:
 
 
 def _secrets() -> dict[str, str]:
-    values = {name: os.environ.get(name, "").strip() for name in os.environ.get("FFD_SECRET_NAMES", "").split(",")}
+    names = os.environ.get("FFD_SECRET_NAMES")
+    if not names:  # the common case, which every call of `ffd.progress` pays for
+        return {}
+    values = {name: os.environ.get(name, "").strip() for name in names.split(",")}
     return {name: value for name, value in values.items() if len(value) >= MIN_SECRET_CHARS}
 
 

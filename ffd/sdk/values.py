@@ -110,9 +110,10 @@ def check_progress(step: object, total: object, metrics: dict[str, object]) -> P
             code="limit",
             field="MAX_METRICS_COUNT",
         )
-    metrics = mask_names(metrics)
-    numbers = {name: _to_float(value, f"metric {name}") for name, value in metrics.items()}
-    values = {name: number if math.isfinite(number) else str(number) for name, number in numbers.items()}
+    values: dict[str, float | str] = {}
+    for name, value in mask_names(metrics).items():
+        number = value if type(value) is float else _to_float(value, f"metric {name}")
+        values[name] = number if math.isfinite(number) else str(number)
     return Progress(_to_count(step, "step"), None if total is None else _to_count(total, "total"), values)
 
 

@@ -30,8 +30,8 @@ BOLD, DIM, ALERT = "1", "2", "1;31"
 BRAILLE, DOT_BITS = 0x2800, ((0x01, 0x08), (0x02, 0x10), (0x04, 0x20), (0x40, 0x80))  # the bits by row and column
 ASCII_FRAME = str.maketrans("┤│└─┬…", "+|+-+~")
 MIN_ROWS, MIN_COLUMNS = 3, 10  # of the area inside the axes
-ROWS_PER_TICK, COLUMNS_PER_TICK = 2, 14
-NO_METRICS = "no metrics yet; a task reports them with ffd.progress(step, loss=...)"
+ROWS_PER_TICK, COLUMNS_PER_TICK = 3, 14
+NO_METRICS = "no metrics found; a task reports them with ffd.progress(step, loss=...)"
 
 Line = list[tuple[str, str]]  # pieces of text, each with an ANSI style code
 
@@ -188,7 +188,7 @@ class _Scale:
         """Return up to about `count` round values within the range, in the order of preference."""
         lowest, highest = self._range
         least = (highest / 2 - lowest / 2) / count * 2
-        if self.is_log and highest > 4 * lowest:
+        if self.is_log and highest > 10 * lowest:
             powers = range(math.floor(self._low), math.ceil(self._high), math.ceil((self._high - self._low) / count))
             values = [float(f"{base}e{power}") for base in (1, 5, 2)[: 1 if len(powers) > 3 else 3] for power in powers]
         elif 1e-300 < least < 1e300:

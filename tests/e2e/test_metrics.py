@@ -59,6 +59,21 @@ for step in range(step, int(sys.argv[2])):
     ffd.progress(step, loss={543_210: 1e9, 765_432: float("nan")}.get(step, step))
 raise RuntimeError
 """
+# Each rank reports its own number. The second attempt runs until it is stopped.
+GANG = """
+import ffd, time
+me = ffd.current()
+ffd.should_stop()  # handle SIGTERM from now on
+for step in range(3):
+    ffd.progress(10 * me.attempt + step, loss=me.rank)
+ffd.barrier("reported")
+while me.attempt == 2 and not ffd.should_stop():
+    time.sleep(0.01)
+ffd.progress(10 * me.attempt + 3, loss=me.rank)
+ffd.save_checkpoint({})
+ffd.barrier("saved") if me.attempt != 2 else ffd.progress(24, loss=me.rank)
+raise SystemExit(1)
+"""
 
 
 @pytest.fixture
@@ -161,3 +176,25 @@ async def test_a_million_points_survive_a_restart_a_failure_and_archiving_withou
     assert len(reduced["values"]) <= 100 and {1e9, "nan"} <= set(reduced["values"])
     chart = (await site.ffd("metrics", "long.1")).stdout
     assert "1e+09" in chart and "nan at step 765,432" in chart
+
+
+@pytest.mark.slow
+async def test_a_gang_has_one_curve_across_a_stop_and_manual_retries(site: Site) -> None:
+    await site.start()
+    task = {"command": [sys.executable, "-c", GANG], "gang": 2, "resources": {"cpus": 0.1}}
+    await submit(site, {"name": "gang", "tasks": {"t": task}})
+    await site.ffd("wait", "gang", code=1)
+    async with site.daemon.client() as client:
+        await client.retry("1")
+        with anyio.fail_after(60):
+            while (await series(site, "gang"))[0]["values"] != [0] * 7:
+                await anyio.lowlevel.checkpoint()
+        await site.ffd("cancel", "gang")
+        await site.ffd("wait", "gang", code=9)
+    (curve,) = await series(site, "gang")
+    assert (curve["steps"], set(curve["values"])) == ([10, 11, 12, 13, 20, 21, 22, 23, 24], {0})
+
+    (site.directory / "flow.json").write_text(json.dumps({"name": "gang", "tasks": {"t": {**task, "env": {"A": "b"}}}}))
+    await site.ffd("retry", "gang", "--with", str(site.directory / "flow.json"), "--yes")
+    await site.ffd("wait", "gang", code=1)
+    assert (await series(site, "gang"))[0]["steps"] == [30, 31, 32, 33]

@@ -44,11 +44,15 @@ class ShippedSeries(SeriesFiles):
 
     async def version(self, attempt: AttemptId) -> object:
         local = await super().version(attempt)
+        if local and attempt in self._tiers.launched:  # no other daemon has a part, so an outage does not matter
+            return local
         cold = [(log.rank, await self._tiers.cold.segments(log)) for log in await self._cold_parts(attempt)]
         return (local, cold) if local or cold else None
 
     async def _parts(self, attempt: AttemptId) -> list[bytes]:
         (local,) = await super()._parts(attempt)  # read first, because it is deleted only after it has been shipped
+        if local and attempt in self._tiers.launched:
+            return [local]
         header = header_of(local)
         known = {header.part, *header.replaces} if local else set()
         return [local, *[await self._download(log) for log in await self._cold_parts(attempt) if log.rank not in known]]
