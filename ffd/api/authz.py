@@ -187,7 +187,7 @@ class TokenMinter:
     def __init__(self, key: bytes, now_s: Callable[[], float], older: Sequence[bytes] = ()) -> None:
         if min(map(len, (key, *older))) < self.KEY_BYTES:
             raise ValueError(f"each signing key must have at least {self.KEY_BYTES} bytes")
-        self._key = key
+        self._signer = hmac.new(key, digestmod="sha256")  # copying it is faster than setting up the key again
         self._header = _header_of(key)
         self._keys: dict[str, tuple[bytes, ...]] = {
             _header_of(known_key).decode(): (known_key,) for known_key in (key, *older)
@@ -212,7 +212,9 @@ class TokenMinter:
             "attempt": attempt.attempt,
         }
         signed = self._header + b"." + _base64(msgspec.json.encode(claims))
-        return (signed + b"." + _base64(hmac.digest(self._key, signed, "sha256"))).decode()
+        signer = self._signer.copy()
+        signer.update(signed)
+        return (signed + b"." + _base64(signer.digest())).decode()
 
     def verify(self, token: str) -> AttemptId:
         """Verify a task token and return the attempt that it identifies.
