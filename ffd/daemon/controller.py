@@ -28,7 +28,7 @@ from ffd.core.commands import Retry
 from ffd.core.decision import Decision
 from ffd.core.state.apply import State
 from ffd.core.step import step
-from ffd.daemon.clock import Backoff
+from ffd.daemon.clock import Alarm, Backoff
 from ffd.daemon.commits import Commits
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.inbox import Entry, Inbox, resolve_waiter
@@ -53,7 +53,9 @@ def _is_large_retry(entry: Entry) -> bool:
     Such a retry runs in a worker thread so that it does not block the event loop. A task with many instances counts
     only once, because its instances are processed gradually.
     """
-    loaded = entry.given.rows if isinstance(entry.given, Retry) else None
+    if type(entry.given) is not Retry:
+        return False
+    loaded = entry.given.rows
     return isinstance(loaded, State) and any(
         len(live.tasks) > MAX_INLINE_RETRY_TASKS for live in loaded.workflows.values()
     )
@@ -142,6 +144,8 @@ class Controller:
         self._slot_filled = asyncio.Event()
         self._slot_freed = asyncio.Event()
         self._committing = anyio.CancelScope()
+        self._stalls_at_ms: float | None = None  # when the commit in progress counts as stalled
+        self._stall_alarm: Alarm | None = None  # one alarm serves many commits, because setting one is slow
 
     @property
     def outage(self) -> str:
@@ -156,6 +160,8 @@ class Controller:
         for entry in self.suspects:
             resolve_waiter(entry.waiter, reason)
         self._commits.close(reason)
+        if self._stall_alarm is not None:
+            self._stall_alarm.cancel()
 
     def set_commit_deadline(self) -> None:
         """Allow the store write in progress at most `CLOSE_COMMIT_S` more seconds to finish.
@@ -181,7 +187,9 @@ class Controller:
             else:
                 prepared = self.prepare(entries)
             if prepared is not None:
-                await self.hand_over(prepared)
+                self._fill_slot(prepared)
+                await self._inbox.wait_for_input()  # first, so that this task is not woken while it has nothing to do
+                await self._wait_for_free_slot()
             else:
                 self._on_silent_step()
                 await anyio.lowlevel.checkpoint()
@@ -199,8 +207,14 @@ class Controller:
 
         Waiting prevents uncommitted results from piling up when the store is slow.
         """
+        self._fill_slot(prepared)
+        await self._wait_for_free_slot()
+
+    def _fill_slot(self, prepared: Prepared) -> None:
         self._queued = prepared
         self._slot_filled.set()
+
+    async def _wait_for_free_slot(self) -> None:
         while self._queued is not None:
             self._slot_freed.clear()
             await self._slot_freed.wait()
@@ -247,6 +261,10 @@ class Controller:
         Raises Fenced if another daemon has become the leader, CommitRejected if the store cannot take a batch, or
         PluginError if the store has failed permanently.
         """
+        with anyio.CancelScope() as self._committing:  # shielded during each write, so that it can finish
+            await self._commit_queued()
+
+    async def _commit_queued(self) -> None:
         while True:
             prepared = await self._next()
             commit_ms = 0.0
@@ -279,24 +297,23 @@ class Controller:
         """
         clock = self._deps.clock
         started_ms = clock.monotonic_ms()
-        stall_alarm = clock.call_at(started_ms + STALL_MS, self._on_stall)
+        self._stalls_at_ms = started_ms + STALL_MS
+        self._stall_alarm = self._stall_alarm or clock.call_at(self._stalls_at_ms, self._on_stall)
         try:
             while not await self._try_commit(batch):
                 self._metrics.retries.labels("commit").inc()
                 await clock.sleep_ms(self._backoff.next_ms())
                 started_ms = clock.monotonic_ms()
         finally:
-            stall_alarm.cancel()
+            self._stalls_at_ms = None
         return clock.monotonic_ms() - started_ms
 
     async def _try_commit(self, batch: Batch) -> bool:
         """Try once to commit `batch`. If the store is unavailable or full, record the reason and return False."""
+        self._committing.shield = True
         try:
-            with anyio.CancelScope(shield=True) as self._committing:
-                await self._deps.store.commit(batch)
-                return True
-            # The shutdown deadline expired. Clients never see this error.
-            raise Unavailable("the store did not respond in time")
+            await self._deps.store.commit(batch)
+            return True
         except Unavailable as error:
             self._deps.log.warning("the store is unavailable; retrying", reason=error.message)
             self.degraded = f"cannot commit changes: {error.message}"
@@ -304,11 +321,18 @@ class Controller:
             if error.code != "storage_full":
                 raise
             self._degrade(error)
+        finally:
+            self._committing.shield = False
         return False
 
     def _on_stall(self) -> None:
-        """Report a commit that hangs without an error."""
-        if not self.degraded:
+        """Report a commit that hangs without an error. If the alarm was set for an earlier commit, set it again."""
+        self._stall_alarm = None
+        if self._stalls_at_ms is None:
+            return
+        if self._deps.clock.monotonic_ms() < self._stalls_at_ms - 1:  # an alarm can fire slightly early
+            self._stall_alarm = self._deps.clock.call_at(self._stalls_at_ms, self._on_stall)
+        elif not self.degraded:
             self.degraded = f"cannot commit changes: the store has not responded for {STALL_MS / 1000:g} s"
             self._deps.log.warning("the store has not confirmed a commit", waited_ms=STALL_MS)
 

@@ -146,6 +146,11 @@ class Inbox:
 
     # --------------------------------------------------------------------------------------------- consumer
 
+    async def wait_for_input(self) -> None:
+        while not (self._commands or self._reports):
+            self._filled.clear()
+            await self._filled.wait()
+
     async def take(self, most: int, gather: int = 1, is_free: Callable[[], bool] = lambda: True) -> list[Entry]:
         """Wait for commands or reports, then remove and return a batch of them.
 
@@ -157,10 +162,10 @@ class Inbox:
             gather: The number of inputs to wait for while the store is busy. If the store is idle, one is enough.
             is_free: Returns whether the store is idle. Call `wake` when its result may have changed.
         """
-        while not len(self) or (len(self) < gather and not is_free()):
+        commands, reports = self._commands, self._reports
+        while not (count := len(commands) + len(reports)) or (count < gather and not is_free()):
             self._filled.clear()
             await self._filled.wait()
-        commands, reports = self._commands, self._reports
         command_count = min(len(commands), max(most - len(reports), (most + 1) // 2))
         if len(commands) > command_count and len(self._usage.amounts) > 1:
             _interleave_teams(commands)
@@ -175,7 +180,8 @@ class Inbox:
 
     def wake(self) -> None:
         """Wake a blocked `take` call so that it checks again whether the store has become idle."""
-        self._filled.set()
+        if self._commands or self._reports:
+            self._filled.set()
 
     def refuse_commands(self, reason: FfdError | None) -> None:
         """Reject queued and future commands with `reason`, or accept commands again if it is None.

@@ -39,7 +39,7 @@ CATCH_UP_TIMES = 10  # a subscriber that missed more than this many full buffers
 HasEnded = Callable[[], Awaitable[bool]]
 EVENT_LOG_READ_COUNT = 500  # event log entries per read
 EVENTS_PER_YIELD = 200  # yield to the event loop after converting this many events
-PACE_MS = 10.0  # minimum interval between a subscriber's pages; the end of a workflow is sent immediately
+PACE_MS = 25.0  # minimum interval between a subscriber's pages; the end of a workflow is sent immediately
 PAGE_EVENTS_COUNT = 200  # maximum events per page, unless a single commit has more
 
 
@@ -113,7 +113,7 @@ class Subscription:
             self._count = 0
         self._commits.append(commit)
         self._count += len(commit.events)
-        is_end = any(type(event) is ev.WorkflowEnded for _, event in commit.events)
+        is_end = ev.WorkflowEnded in [type(event) for _, event in commit.events]
         if is_end or self._clock.monotonic_ms() >= self._due_ms:
             self._woken.set()
         elif self._alarm is None:
@@ -214,7 +214,7 @@ class Publisher:
             return
         all_events = list(enumerate(batch.events))
         by_workflow: dict[int, list[Numbered]] = {}
-        if any(scope != EVERYTHING for scope in self._subscriptions):
+        if len(self._subscriptions) > 1 or EVERYTHING not in self._subscriptions:
             for numbered in all_events:
                 _, event = numbered
                 by_workflow.setdefault(ev.subject_of(event).workflow, []).append(numbered)

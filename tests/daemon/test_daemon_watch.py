@@ -89,13 +89,13 @@ async def test_first_commit_after_a_pause_is_sent_immediately_and_later_ones_are
         group.start_soon(record_deliveries, subscription, received, clock)
         for number in range(1, 26):
             subscription.push(commit(number, READY))
-            await clock.sleep_ms(1)
+            await clock.sleep_ms(2.6)
         await clock.sleep_ms(100)
         subscription.push(commit(26, READY))
         await clock.sleep_ms(100)
         group.cancel_scope.cancel()
     assert [numbers for _, numbers in received] == [[1], [*range(2, 11)], [*range(11, 21)], [*range(21, 26)], [26]]
-    assert [round(at_ms - start_ms) for at_ms, _ in received] == [0, 10, 20, 30, 125]
+    assert [round(at_ms - start_ms) for at_ms, _ in received] == [0, 25, 50, 75, 165]
 
 
 @run

@@ -76,6 +76,8 @@ class LogTruncator:
         interval_s = MIN_CHECK_INTERVAL_S
         while self._logs:
             await asyncio.sleep(interval_s)
+            if not self._logs:
+                return
             max_growth = await anyio.to_thread.run_sync(check_logs, list(self._logs.values()), self._log_bytes)
             fill_s = interval_s * self._log_bytes / max(max_growth, 1)
             interval_s = min(max(fill_s / CHECKS_PER_FILL, MIN_CHECK_INTERVAL_S), MAX_CHECK_INTERVAL_S)

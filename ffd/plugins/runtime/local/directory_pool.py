@@ -44,9 +44,9 @@ class DirectoryPool:
 
     def make(self, path: str) -> None:
         """Create a directory and its parents if needed, accessible only to this user. May raise OSError."""
-        parent = os.path.dirname(path)
-        if path == self._parent or os.path.isdir(path):
+        if path == self._parent or os.access(f"{path}/", os.F_OK):  # This is a faster `os.path.isdir`.
             return
+        parent = path.rpartition("/")[0] or "/"
         if parent not in (self._parent, self.root):
             self.make(parent)
             self._parent = parent

@@ -171,8 +171,10 @@ class SharedFiles:
 
     def record_exit(self, workflow: int) -> None:
         """Record that a replica has exited, because it may have edited the `files` of an earlier task."""
-        with contextlib.suppress(OSError):  # The file exists only if the workflow has `files`.
-            os.utime(self._last_exit_path(workflow))
+        path = self._last_exit_path(workflow)
+        if os.access(path, os.F_OK):  # The file exists only if the workflow has `files`.
+            with contextlib.suppress(OSError):
+                os.utime(path)
 
     def _last_exit_path(self, workflow: int | str) -> str:
         return f"{self._root}/{workflow}/last-exit"

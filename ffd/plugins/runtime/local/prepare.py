@@ -145,10 +145,9 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     pool = here.folders
     prefix = replica_path(pool.root, order.attempt, rank)
     _check_volumes(order)
-    pool.make(os.path.dirname(prefix))
-    variables = (
-        here.inherited | grace_env(order) | _expand_self_references(order, here.inherited) | order.identity() | env
-    )
+    pool.make(prefix.rpartition("/")[0])
+    declared = _expand_self_references(order, here.inherited)
+    variables = {**here.inherited, **grace_env(order), **declared, **order.identity(), **env}
     if order.secrets:
         variables |= _secret_variables(here, order)
     _add_replica_env(variables, here, order, rank, prefix)
@@ -158,7 +157,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if order.files:
         _provide_files(here, order, prefix, cwd)
     command = _command(order, rank, here, prefix, variables, leader_record)
-    if not command or any("\0" in word for word in command):
+    if not command or "\0" in "".join(command):
         raise Unstartable("the command contains a NUL character" if command else "the task has no command to run")
     # With staging, the program may come from the code or the Python environment, which do not exist yet.
     program = command[0] if order.staging else _find_program(command[0], cwd, variables)
@@ -212,7 +211,7 @@ def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
     no such directory in the launch request, a scratch directory is used instead.
     """
     base = launch.base_dir
-    if not base and not os.path.isabs(launch.workdir):
+    if not base and not launch.workdir.startswith("/"):
         base = f"{prefix}.work"
         pool.make(base)
         if not launch.workdir:
@@ -349,7 +348,7 @@ def _find_program(name: str, cwd: str, env: dict[str, str]) -> str:
     Raises Unstartable if the command does not exist or is not executable.
     """
     if "/" in name:
-        path = os.path.join(cwd, name)
+        path = name if name.startswith("/") else os.path.join(cwd, name)
         if os.path.isfile(path) and os.access(path, os.X_OK):
             return path
         problem = "is not executable" if os.path.exists(path) else "does not exist"
@@ -391,9 +390,9 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     if launch.is_gang:
         pool.make(directory)
         env.update(gang_env.variables(launch, rank, directory))
-    for name, value in env.items():
-        if "\0" in value or "\0" in name:
-            raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")
+    if "\0" in "".join((*env, *env.values())):
+        name = next(name for name, value in env.items() if "\0" in name + value)
+        raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")
 
 
 def _checkpoint_dir(pool: DirectoryPool, launch: Launch) -> str:

@@ -26,6 +26,7 @@ upgraded daemon may connect to an older supervisor, so the file names, JSON keys
 must not change within one PROTOCOL version.
 """
 
+# ruff: noqa: SIM105 - `contextlib.suppress` costs three calls, so the code that runs for every replica avoids it
 from __future__ import annotations
 
 import contextlib
@@ -60,6 +61,11 @@ IN_USE = 3  # The exit code when another supervisor already holds the lock for R
 SPENT = (b"start\n", b"barred\n")  # A record that contains one of these lines must not be started.
 MARK = b"FFD_STOP_FILE="  # The variable that identifies a replica's processes. Must match `processes.MARK`.
 SET_CHILD_SUBREAPER = 36  # The prctl option that makes a process adopt its orphaned descendants.
+# A replica starts with the default action for these signals. posix_spawn queries each signal that is not listed.
+ALL_SIGNALS = tuple(map(int, signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}))
+
+_decode = json.JSONDecoder().raw_decode
+_quote = json.encoder.encode_basestring_ascii
 
 
 class Connection:
@@ -78,18 +84,24 @@ class Connection:
 
         When any queued message is due, the whole queue is sent together.
         """
+        self.queue_json(json.dumps(message), within_ms)
+
+    def queue_json(self, message: str, within_ms: int = 0) -> None:
+        """Queue an encoded message. The two messages that every replica causes are formatted directly, for speed."""
         due_s = time.monotonic() + within_ms / 1000
         self.due_s = min(self.due_s, due_s) if self.send_buffer else due_s
-        self.send_buffer += json.dumps(message).encode() + b"\n"
+        self.send_buffer += f"{message}\n".encode()
 
     def is_due(self) -> bool:
         return bool(self.send_buffer) and (self.is_full or self.due_s <= time.monotonic())
 
     def send(self) -> None:
         """Send as much buffered data as possible without blocking. Raises OSError if the daemon has disconnected."""
-        with contextlib.suppress(BlockingIOError):
+        try:
             while self.send_buffer:
                 del self.send_buffer[: self.link.send(self.send_buffer)]
+        except BlockingIOError:
+            pass
         self.is_full = bool(self.send_buffer)
 
     def receive(self) -> list[dict[str, Any]]:
@@ -98,7 +110,7 @@ class Connection:
         if not data:
             raise EOFError
         *lines, self.receive_buffer = (self.receive_buffer + data).split(b"\n")
-        return [json.loads(line) for line in lines]
+        return [_decode(line.decode())[0] for line in lines]
 
 
 class Supervisor:
@@ -126,6 +138,7 @@ class Supervisor:
             signal.signal(number, lambda *_: None)  # Signals only wake the loop, which runs until all children exit.
         self.ignored = [number for number in signal.valid_signals() if signal.getsignal(number) == signal.SIG_IGN]
         self.adopts = adopt_orphans()
+        self.children_file = open_children_file()
         self.root = os.open(".", os.O_RDONLY | os.O_CLOEXEC)
         self.poll.register(self.wakeup, select.POLLIN)
         self.poll.register(listener, select.POLLIN)
@@ -171,14 +184,11 @@ class Supervisor:
 
         The loop must wake up to send queued messages and to refill the pool of empty files.
         """
-        due_s = [
-            connection.due_s
-            for connection in self.connections.values()
-            if connection.send_buffer and not connection.is_full
-        ]
-        if self.file_pool.needs_refill():
-            due_s.append(self.refill_at_s)
-        return max(0, math.ceil((min(due_s) - time.monotonic()) * 1000)) if due_s else None
+        due_s = self.refill_at_s if self.file_pool.needs_refill() else math.inf
+        for connection in self.connections.values():
+            if connection.send_buffer and not connection.is_full and connection.due_s < due_s:
+                due_s = connection.due_s
+        return max(0, math.ceil((due_s - time.monotonic()) * 1000)) if due_s < math.inf else None
 
     def delay_refill(self, few_ms: int) -> None:
         """Postpone creating spare files, so that this work does not slow down task launches.
@@ -192,12 +202,14 @@ class Supervisor:
         for fd, connection in list(self.connections.items()):
             if not connection.is_due():
                 continue
+            was_full = connection.is_full
             try:
                 connection.send()
             except OSError:
                 self.disconnect(connection)
             else:
-                self.poll.modify(fd, select.POLLIN | (select.POLLOUT if connection.is_full else 0))
+                if connection.is_full != was_full:
+                    self.poll.modify(fd, select.POLLIN | (select.POLLOUT if connection.is_full else 0))
 
     def disconnect(self, connection: Connection) -> None:
         fd = connection.link.fileno()
@@ -238,10 +250,11 @@ class Supervisor:
             if not is_subreaper:
                 self.marks[name] = MARK + os.fsencode(request["env"].get(MARK[:-1].decode(), ""))
             self.delay_refill(LOW_POOL_IDLE_MS)
-            # The recorded PID is only a debugging aid. The response also contains it.
-            with contextlib.suppress(OSError):
+            connection.queue_json(f'{{"name":{_quote(name)},"told":"started","pid":{pid}}}', START_REPORT_DELAY_MS)
+            try:
                 os.write(record, b"pid %d\n" % pid)
-            connection.queue_message(START_REPORT_DELAY_MS, name=name, told="started", pid=pid)
+            except OSError:
+                pass  # The recorded PID is only a debugging aid.
         finally:
             if record >= 0:
                 os.close(record)
@@ -251,9 +264,7 @@ class Supervisor:
         """Start a replica in a new session with posix_spawn, and return its PID.
 
         `record` is the descriptor of the replica's locked record (status) file, which the process inherits. The process
-        has no input and appends stdout and stderr to its log. It inherits no other descriptors.
-
-        All signals start with their default actions: this call resets the ignored signals, and exec resets the rest.
+        has no input and appends stdout and stderr to its log. It inherits no other descriptors and ignores no signals.
         """
         actions = [
             (os.POSIX_SPAWN_DUP2, record, RECORD_FD),
@@ -268,7 +279,7 @@ class Supervisor:
                 request["env"],
                 file_actions=actions,
                 setsid=True,
-                setsigdef=self.ignored,
+                setsigdef=ALL_SIGNALS,
                 setsigmask=(),
             )
         finally:
@@ -336,14 +347,18 @@ class Supervisor:
     # ------------------------------------------------------------------------------------------------------ exits
 
     def reap_children(self) -> None:
-        with contextlib.suppress(BlockingIOError):
+        try:
             os.read(self.wakeup, READ_BYTES)
-        with contextlib.suppress(ChildProcessError):  # Raised when no children remain.
+        except BlockingIOError:
+            pass
+        try:
             while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
                 if ended.si_pid in self.names:
                     self.ended(ended)
                 else:
                     os.waitpid(ended.si_pid, 0)  # Reap an adopted orphan.
+        except ChildProcessError:
+            pass  # No children remain.
         self.kill_orphans()
 
     def ended(self, ended: os.waitid_result) -> None:
@@ -351,8 +366,10 @@ class Supervisor:
 
         Reaping comes last so that the process group ID cannot be reused before the signal is sent.
         """
-        with contextlib.suppress(OSError):
+        try:
             os.killpg(ended.si_pid, signal.SIGKILL)
+        except OSError:
+            pass
         self.delay_refill(0)
         name = self.names.pop(ended.si_pid)
         word = "exit" if ended.si_code == os.CLD_EXITED else "signal"
@@ -370,7 +387,7 @@ class Supervisor:
         """
         if not self.ending:
             return
-        orphans = {pid for pid in children_of(os.getpid()) if pid not in self.names and self.is_left_behind(pid)}
+        orphans = {pid for pid in self.children() if pid not in self.names and self.is_left_behind(pid)}
         for pid in list(orphans):
             try:
                 os.kill(pid, signal.SIGKILL)
@@ -382,8 +399,19 @@ class Supervisor:
             if not ending.rest:
                 del self.ending[name]
                 is_free = ending.is_free or is_unlocked(f"live/{name}")
+                outcome = f'"is_free":{"true" if is_free else "false"},"{ending.word}":{ending.status}'
                 for connection in self.connections.values():
-                    connection.queue_message(name=name, told="ended", is_free=is_free, **{ending.word: ending.status})
+                    connection.queue_json(f'{{"name":{_quote(name)},"told":"ended",{outcome}}}')
+
+    def children(self) -> list[int]:
+        """Return the PIDs of the supervisor's children, or an empty list if the system does not list them."""
+        data = b""
+        try:
+            while part := os.pread(self.children_file, READ_BYTES, len(data)):
+                data += part
+        except OSError:
+            return []
+        return list(map(int, data.split()))
 
     def is_left_behind(self, pid: int) -> bool:
         """Return whether an orphaned process was left by a replica that has exited, so that it is safe to kill.
@@ -435,9 +463,11 @@ class Demand:
 
     def record_request(self) -> None:
         """Count one request for a spare file or directory, and update the pool's target size."""
-        self.burst_count = 1 if self.is_idle() else self.burst_count + 1
-        self.last_request_s = time.monotonic()
-        self.wanted_count = min(max(self.wanted_count, self.burst_count), self.max_count)
+        now_s = time.monotonic()
+        self.burst_count = 1 if now_s - self.last_request_s >= IDLE_MS / 1000 else self.burst_count + 1
+        self.last_request_s = now_s
+        if self.wanted_count < self.burst_count <= self.max_count:
+            self.wanted_count = self.burst_count
 
     def is_idle(self) -> bool:
         """Return whether there were no requests in the last `IDLE_MS` milliseconds."""
@@ -509,8 +539,10 @@ class FilePool:
         Only the first link is deleted, so the file itself remains.
         """
         while self.used:
-            with contextlib.suppress(OSError):  # If this fails, the next supervisor removes the link.
+            try:
                 os.unlink(self.used.pop())
+            except OSError:
+                pass  # The next supervisor removes the link.
 
 
 def claim(path: str, boot_id: str) -> int:
@@ -523,7 +555,7 @@ def claim(path: str, boot_id: str) -> int:
     try:
         fcntl.flock(record, fcntl.LOCK_EX | fcntl.LOCK_NB)
         contents = os.read(record, READ_BYTES)
-        if any(word in contents for word in SPENT):
+        if contents and any(word in contents for word in SPENT):
             raise BlockingIOError
         os.write(record, b"boot %s\nstart\n" % boot_id.encode())
     except BlockingIOError:
@@ -576,6 +608,14 @@ def adopt_orphans() -> bool:
     """Make this process a child subreaper, which adopts orphaned descendants. Return False if unsupported."""
     prctl = getattr(ctypes.CDLL(None), "prctl", None)
     return prctl is not None and prctl(SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+
+
+def open_children_file() -> int:
+    """Open the file that lists the children of this single-threaded process. Return -1 if there is none."""
+    try:
+        return os.open(f"/proc/self/task/{os.getpid()}/children", os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return -1
 
 
 def children_of(pid: int) -> list[int]:

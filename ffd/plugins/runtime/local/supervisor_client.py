@@ -77,6 +77,8 @@ class SupervisorClient(asyncio.Protocol):
 
     async def open(self) -> None:
         """Connect to the supervisor unless already connected. Raises Unavailable if the connection fails."""
+        if self._transport is not None and not self._connect_lock.locked():
+            return
         async with self._connect_lock:
             if self._transport is None:
                 try:

@@ -303,14 +303,16 @@ class Writer:
         return self._last if self._last is not None and self._last.number == number else last_commit(db)
 
     def _put_rows(self, batch: Batch) -> None:
-        rows, specs = batch.rows, event_log.accepted_specs(batch)
+        rows = batch.rows
         for spec in rows.specs.items():  # Specs can be large, so insert them one at a time.
             self._put(schema.PUT_SPECS, [spec])
-        listings = {listing.workflow: listing for listing in batch.listings}
-        self._put(
-            schema.PUT_WORKFLOWS,
-            [(*astuple(listings[workflow]), specs.get(workflow, ""), row) for workflow, row in rows.workflows.items()],
-        )
+        if rows.workflows:
+            specs = event_log.accepted_specs(batch)
+            listings = {listing.workflow: listing for listing in batch.listings}
+            self._put(
+                schema.PUT_WORKFLOWS,
+                [(*astuple(listings[key]), specs.get(key, ""), row) for key, row in rows.workflows.items()],
+            )
         self._put(schema.PUT_TASKS, [(*key, row) for key, row in rows.tasks.items()])
         self._put(schema.PUT_ITEMS, [(*key, row) for key, row in rows.items.items()])
         self._put(schema.PUT_META, [(name, row) for name, row in rows.meta.items() if row != REMOVED])
@@ -320,8 +322,10 @@ class Writer:
 
     def _put(self, put: Put, rows: list[tuple[Any, ...]]) -> None:
         """Insert rows in batches whose sizes are powers of two, so that only a few prepared statements are needed."""
-        start, size = 0, STATEMENT_ROW_COUNT
-        while rows and size * len(rows[0]) > self._max_parameters:
+        if not rows:
+            return
+        start, size = 0, min(STATEMENT_ROW_COUNT, 1 << (len(rows).bit_length() - 1))
+        while size * len(rows[0]) > self._max_parameters:
             size //= 2
         while start < len(rows):
             while size > len(rows) - start:
