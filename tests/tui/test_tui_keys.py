@@ -170,7 +170,9 @@ def test_a_list_stays_sorted(dashboard: Open, client: FakeClient) -> None:
         client.change()
         await driver.until("newer.1")
         assert names() == ["newer.1", *longest]
-        assert "reverse the sort order" in await driver.press("question_mark", "G")
+        await driver.press("question_mark")
+        driver.app.tick()  # measures the list, which is longer than the screen
+        assert "reverse the sort order" in await driver.press("G")
         await driver.press("escape")
         while re.search("[↑↓]", driver.screen()):
             await driver.press("o")
