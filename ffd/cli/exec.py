@@ -6,6 +6,7 @@ import asyncio
 import os
 import select
 import signal
+import sys
 import termios
 import threading
 import tty
@@ -52,16 +53,16 @@ def exec_(session: Session, target: Target, command: tuple[str, ...], rank: int 
     """
     if all_ranks and (not command or rank is not None):
         raise click.UsageError("--all requires a command, and cannot be combined with --rank")
-    has_terminal = not (all_ranks or session.no_input) and os.isatty(0) and os.isatty(1)
-    # Ignore a terminal under --no-input, and in the background, where reading it would suspend this process.
-    has_input = not all_ranks and (not os.isatty(0) or (not session.no_input and _is_in_foreground()))
+    has_input = sys.stdin is not None and not all_ranks
+    if os.isatty(0) and (session.no_input or not _is_in_foreground()):  # Reading would suspend a background job.
+        has_input = False
 
     async def work(client: Client) -> int:
         replica = await replica_of(client, target, rank)
         if all_ranks and replica.rank:
             raise click.UsageError("--all cannot be combined with a rank in REF")
         first = pb.ExecRequest(replica=replica, argv=command, all_ranks=all_ranks, close_input=not has_input)
-        if has_terminal and has_input:
+        if has_input and os.isatty(0) and os.isatty(1):
             first.MergeFrom(pb.ExecRequest(terminal=_terminal_size(), term=os.environ.get("TERM", "")))
         return await _run(client, first)
 

@@ -11,7 +11,6 @@ import socket
 import sys
 import termios
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -67,9 +66,7 @@ def finish(process: Popen[bytes], stdin: bytes = b"") -> tuple[int, bytes, str]:
     return process.returncode, stdout, stderr.decode()
 
 
-def check_exec_and_port_forward(
-    daemon: RealDaemon, project: Path, size_bytes: int, allow: Callable[[], object] | None = None
-) -> None:
+def check_exec_and_port_forward(daemon: RealDaemon, project: Path, allow: Callable[[], object] | None = None) -> None:
     """Run all checks. If there is an `allow` function, the runtime must refuse until it has been called."""
     project.mkdir()
     (project / "server.py").write_text(SERVER)
@@ -82,7 +79,7 @@ def check_exec_and_port_forward(
             assert code == 4 and "pods/exec" in error and "config/kubernetes/exec" in error, error
             allow()
         check_context(cli)
-        check_transfer(cli, size_bytes)
+        check_transfer(cli)
         check_terminal(cli)
         check_lifetimes(cli, daemon, port, run.cancel)
     finally:
@@ -107,13 +104,13 @@ def check_context(cli: Cli) -> None:
     code, stdout, stderr = cli.run("exec", "hung/train", "--rank", "1", "--", "sh", "-c", CONTEXT)
     assert (code, stderr) == (3, f"1 /opt/bin {TASK['env']['TEXT']}\n"), (code, stdout, stderr)
     assert len(stdout.split()) == 3 and len(set(stdout.split())) == 1, stdout
-    code, stdout, stderr = cli.run("exec", "hung", "--all", "--", "sh", "-c", "printf r$FFD_RANK; exit $FFD_RANK")
+    code, stdout, stderr = cli.run("exec", "hung", "--all", "--", "sh", "-c", "cat; printf r$FFD_RANK; exit $FFD_RANK")
     assert (code, sorted(stdout.splitlines()), stderr) == (1, [b"0: r0", b"1: r1"], "rank 1: exit code 1\n")
 
 
-def check_transfer(cli: Cli, size_bytes: int) -> None:
-    """Pass data through `cat`. While nobody reads the output, the input must come to a halt."""
-    data, began_s = random.Random(1).randbytes(size_bytes), time.monotonic()
+def check_transfer(cli: Cli) -> None:
+    """Pass 100 MB through `cat`. While nobody reads the output, the input must come to a halt."""
+    data = random.Random(1).randbytes(100_000_000)
     process = cli.start("exec", "hung", "--", "cat")
     assert process.stdin and process.stdout
     writer = threading.Thread(target=lambda: (process.stdin.write(data), process.stdin.close()))
@@ -124,7 +121,6 @@ def check_transfer(cli: Cli, size_bytes: int) -> None:
     assert process.stdout.read() == data, process.stderr.read()
     with process:
         assert process.wait(WAIT_S) == 0
-    print(f"{size_bytes} bytes in {time.monotonic() - began_s:.1f} s", file=sys.stderr)
 
 
 def check_terminal(cli: Cli) -> None:

@@ -17,7 +17,7 @@ def test_exec_and_port_forward(tmp_path_factory: pytest.TempPathFactory) -> None
     daemon = RealDaemon(directory / "state")
     anyio.run(daemon.start)
     try:
-        check_exec_and_port_forward(daemon, directory / "project", 100_000_000)
+        check_exec_and_port_forward(daemon, directory / "project")
     finally:
         daemon.stop()
     assert not [line for line in daemon.lines if "Traceback" in line]

@@ -89,7 +89,7 @@ def main(directory: Path) -> None:
         try:
             run_workflows(ffd.connect(daemon.address), directory / "project")
             allow = partial(plane.kubectl, "apply", "-k", str(CONFIG / "exec"))
-            check_exec_and_port_forward(daemon, directory / "debugged", 100_000_000, allow)
+            check_exec_and_port_forward(daemon, directory / "debugged", allow)
         finally:
             daemon.stop()
 
