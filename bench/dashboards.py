@@ -1,25 +1,29 @@
 """Measure the extra daemon CPU use caused by 50 open dashboards at 1,000 events per second.
 
-In one scenario, all dashboards show the same list. In the other, each shows a different workflow.
+In three scenarios, all dashboards show the same list, each shows a different workflow, and all show the overview.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, aclosing
+from typing import Any
 
 import anyio
 
 from bench.daemon import Daemon, daemon, document
 from bench.table import show, verdict
 from ffd.client.client import Client
+from ffd.client.live_client import LivePage
+from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage
 from ffd.core.pages import TaskPage, WorkflowPage
 
 WATCHERS = 50
 PARALLEL = 4  # Concurrent one-second tasks per workflow. With 50 workflows, this gives 200 tasks per second.
 EVENTS_COUNT = 5  # Events per task, from admission to completion.
 SECONDS = 15.0
-TASKS_COUNT = 500  # Tasks per workflow, enough to last for all rounds.
+TASKS_COUNT = 700  # Tasks per workflow, enough to last for all rounds.
 
 
 class UpdateRecorder:
@@ -30,7 +34,18 @@ class UpdateRecorder:
 
     async def watch(self, client: Client, handle: str) -> None:
         """Watch the tasks of the workflow `handle`, or the workflow list if `handle` is empty."""
-        pages = client.live(TaskPage, handle) if handle else client.live(WorkflowPage, order="oldest")
+        await self._record(client.live(TaskPage, handle) if handle else client.live(WorkflowPage, order="oldest"))
+
+    async def watch_overview(self, client: Client, handle: str) -> None:
+        """Watch the lists of the overview screen, with the workflow `handle` selected."""
+        async with anyio.create_task_group() as group:
+            group.start_soon(self._record, client.live(OverviewPage))
+            group.start_soon(self._record, client.live(RackPage))
+            group.start_soon(self._record, client.live(PlacementPage, handle))
+            group.start_soon(self._record, client.live(WorkflowPage, states=("running",)))
+            group.start_soon(self._record, client.live(WorkflowPage, states=("failed",)))
+
+    async def _record(self, pages: AsyncIterator[LivePage[Any]]) -> None:
         async with aclosing(pages) as stream:  # type: ignore[type-var]
             async for page in stream:
                 self.ages_ms.append(time.time() * 1000 - page.at_ms)
@@ -40,7 +55,9 @@ async def ended_count(client: Client) -> int:
     return sum(page.counts.get("succeeded", 0) for page in await client.list(limit=WATCHERS))
 
 
-async def cost(server: Daemon, clients: list[Client], handles: list[str]) -> tuple[float, float, UpdateRecorder]:
+async def cost(
+    server: Daemon, clients: list[Client], handles: list[str], is_overview: bool = False
+) -> tuple[float, float, UpdateRecorder]:
     """Measure the daemon's load while `clients` watch it. Pass no clients to measure the baseline.
 
     Returns (CPU use in percent of a core, events per second, recorded updates).
@@ -48,7 +65,7 @@ async def cost(server: Daemon, clients: list[Client], handles: list[str]) -> tup
     updates = UpdateRecorder()
     async with server.client() as client, anyio.create_task_group() as group:
         for watcher, handle in zip(clients, handles, strict=False):
-            group.start_soon(updates.watch, watcher, handle)
+            group.start_soon(updates.watch_overview if is_overview else updates.watch, watcher, handle)
         await anyio.sleep(3)
         updates.ages_ms.clear()
         ended, cpu_s, start = await ended_count(client), server.cpu_s(), time.perf_counter()
@@ -72,6 +89,8 @@ async def measure() -> list[tuple[str, str, str]]:
         between, _, _ = await cost(server, [], [])
         separate, _, separate_updates = await cost(server, clients, handles)
         after, _, _ = await cost(server, [], [])
+        overview, _, overview_updates = await cost(server, clients, handles, is_overview=True)
+        last, _, _ = await cost(server, [], [])
     return [
         (
             "the daemon without dashboards",
@@ -80,6 +99,7 @@ async def measure() -> list[tuple[str, str, str]]:
         ),
         *rows("50 dashboards that show the same list", shared - (before + between) / 2, shared_updates),
         *rows("50 dashboards that show different workflows", separate - (between + after) / 2, separate_updates),
+        *rows("50 dashboards that show the overview", overview - (after + last) / 2, overview_updates),
     ]
 
 

@@ -14,10 +14,12 @@ import anyio
 from ffd.client.client import Client
 from ffd.demo.serve import DemoOptions, cluster
 from ffd.tui.app import Dashboard
+from ffd.tui.screens.workflows import WorkflowRows
 
 PICTURE = Path(__file__).with_name("dashboard.svg")
-SIZE = (176, 36)  # Wide enough to show every panel of the first screen.
+SIZE = (160, 42)
 WARMUP_S = 90  # Wait for live activity to replace the simulated history, whose tasks start in bursts.
+HIGHLIGHT_S = 1  # Wait for the map to highlight the nodes of the selected workflow.
 # Remove web fonts so that viewing the README does not contact a third-party host.
 FONTS = re.compile(r"@font-face \{.*?\}\s*", re.DOTALL)
 
@@ -28,6 +30,9 @@ async def draw() -> str:
             app = Dashboard(client, name=running.address, is_demo=True)
             async with app.run_test(size=SIZE) as pilot:
                 await anyio.sleep(WARMUP_S)
+                table = app.screen.query_one(WorkflowRows).table
+                table.go(max(range(table.count()), key=lambda row: table.rows[row].counts.get("running", 0)))
+                await anyio.sleep(HIGHLIGHT_S)
                 await pilot.pause()
                 return FONTS.sub("", app.export_screenshot(title="ffd demo", simplify=True))
 

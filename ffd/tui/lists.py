@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from ffd.core import pages
 from ffd.core.pages import GpuPage, ItemPage, NodePage, QueuePage, SharePage, TaskPage, WorkflowPage
+from ffd.tui import state_styles
 from ffd.tui.widgets.table import Column
 from ffd.view import formatting, terminal
 
@@ -65,7 +66,7 @@ def _ran_ms(page: ItemPage, now_ms: int) -> int:
 
 
 def _bar(page: SharePage, now_ms: int) -> str:
-    return "█" * round(min(page.share, 1.0) * BAR_COLUMNS)
+    return "■" * round(min(page.share, 1.0) * BAR_COLUMNS)
 
 
 def _node_reason(page: NodePage, now_ms: int) -> str:
@@ -198,7 +199,7 @@ NODES = Listing(
             is_right=True,
             by=lambda page, now: page.memory_used_bytes,
         ),
-        Column("LABELS", lambda page, now: formatting.pairs(page.labels), 12, 40, worth=2),
+        Column("LABELS", lambda page, now: formatting.pairs(page.labels), 12, 60, worth=2),
         Column("WHY", _node_reason, 16, worth=7),
     ),
     "no nodes",
@@ -214,7 +215,7 @@ QUEUE = Listing(
         Column("NEEDS", lambda page, now: page.gang, 14, 30, worth=7),
         Column("PROJECT", lambda page, now: page.project or OTHERS, 12, 24, worth=4),
         Column("STARTS", _expected_start, 10, worth=5, is_right=True, by=lambda page, now: page.expected_at_ms),
-        Column("WHY", lambda page, now: page.reason, 12, worth=6),
+        Column("WHY", lambda page, now: page.reason, 25, worth=8),
     ),
     "no pending tasks",
     "ffd queue",
@@ -245,7 +246,7 @@ SHARES = Listing(
         Column("WEIGHT", lambda page, now: f"{page.weight:g}", 6, worth=6, is_right=True),
         Column("SHARE", lambda page, now: f"{page.share * 100:.2f}%", 8, is_right=True),
         Column("DOMINANT", lambda page, now: page.dominant, 8, 12, worth=4),
-        Column("", _bar, BAR_COLUMNS, worth=3),
+        Column("", _bar, BAR_COLUMNS, worth=3, style=lambda page: state_styles.style("running")),
     ),
     "no tenants",
     "ffd share ls",

@@ -95,6 +95,7 @@ def _lines(groups: Sequence[tuple[str, list[range]]], scale: Scale, width: int, 
     gap = 1 if shorten else 2
     column_width = indent + max((slots[-1].x + scale.cells for _, slots in runs), default=0) + gap
     columns_count = max(1, (width + gap) // column_width)
+    column_width += min(2, max(0, width + gap - columns_count * column_width) // max(1, columns_count - 1))
     lines: list[MapLine] = []
     for index, (label, slots) in enumerate(runs):
         x = index % columns_count * column_width

@@ -18,6 +18,7 @@ from rich.text import Text
 from textual.app import ComposeResult
 from textual.binding import Binding, BindingType
 from textual.containers import Vertical
+from textual.content import Content
 from textual.screen import Screen
 from textual.widget import Widget
 from textual.widgets import Input
@@ -93,6 +94,10 @@ class Frame(Screen[None], inherit_bindings=False):
         """Return the details to show after the breadcrumbs, such as counts and active filters."""
         return []
 
+    def frame_title(self) -> Content:
+        """Return the title of the frame around the content."""
+        return border_title(self.crumb)
+
     def cli_command(self) -> str:
         """Return the CLI command that prints the same information as this screen, or "" if there is none."""
         return ""
@@ -112,7 +117,7 @@ class Frame(Screen[None], inherit_bindings=False):
             yield from self.body()
         else:
             body = Vertical(*self.body(), id="body")
-            body.border_title = border_title(self.crumb)
+            body.border_title = self.frame_title()
             yield body
         yield self._keys
         yield self._prompt

@@ -41,7 +41,7 @@ MAX_PANEL_ROWS = 50  # maximum rows per panel; the dedicated screens show the fu
 NO_ACTIVE_WORKFLOWS = "no active workflows: start one with `ffd submit FILE`"
 OLD_DAEMON = "upgrade the daemon to see trends, causes and tenants on the map"
 FAILURE_ALERT_MS = 24 * 3_600_000  # a failed workflow is an alert for this long
-WORKFLOW_COLUMNS = {"WORKFLOW": 17, "STATE": 12, "AGE": 6, "WHY": 34}  # title -> minimum width
+WORKFLOW_COLUMNS = {"WORKFLOW": 17, "STATE": 12, "WHY": 20}  # title -> minimum width
 
 
 class Overview(Frame):
@@ -184,8 +184,8 @@ class Overview(Frame):
             notes["pending"] = tables.pending_total(page.pending)
             omitted = f"  {page.omitted_tenants_count:,} more in `ffd quota ls`" if page.omitted_tenants_count else ""
             notes["tenants"] = f"{'GPUs' if page.resource == 'gpus' else 'CPUs'}  {tables.BAR_LEGEND}{omitted}"
-            minutes = len(page.trends) * page.trend_step_ms // 60_000
-            notes["trends"] = f"the daemon has {minutes} min of data" if minutes < WINDOW_MINUTES else ""
+            minutes = -(-len(page.trends) * page.trend_step_ms // 60_000)
+            notes["trends"] = f"(only {minutes} min recorded so far)" if minutes < WINDOW_MINUTES else ""
         for name, panel in self._panels.items():
             if panel is not self._map:
                 rows = _rows_in(panel)

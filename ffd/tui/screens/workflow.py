@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from rich.text import Text
 from textual.binding import Binding
+from textual.content import Content
 
 from ffd.core.model import TERMINAL
 from ffd.core.pages import TaskPage, WorkflowPage
@@ -77,6 +78,14 @@ class WorkflowScreen(Frame):
             Part(formatting.counts(page.counts), worth=2),
             *super().facts(),
         ]
+
+    def frame_title(self) -> Content:
+        """List the views as tabs."""
+        tabs = [
+            (f" {number} {side} ", "bold reverse" if side == self.side else "dim")
+            for number, side in enumerate(VIEWS, start=1)
+        ]
+        return Content.assemble(*tabs)
 
     def target(self) -> Target:
         return Target(str(self.workflow.id), self.chosen)

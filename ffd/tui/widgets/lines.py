@@ -105,8 +105,12 @@ class Lines(ScrollView, can_focus=True, inherit_bindings=False):
             return Strip([Segment(placeholder, state_styles.DIM)]).adjust_cell_length(width)
         strip = self._line(y).crop_extend(self.scroll_offset.x, self.scroll_offset.x + width, None)
         if self.has_cursor and y == self.cursor and (self.has_focus or not isinstance(self.screen.focused, Lines)):
-            return Strip([Segment(strip.text, state_styles.SELECTED)], width)
+            return self.as_selected(strip)
         return strip.apply_style(state_styles.DIM) if self.is_dimmed else strip
+
+    def as_selected(self, strip: Strip) -> Strip:
+        """Restyle the line that has the cursor."""
+        return Strip([Segment(strip.text, state_styles.SELECTED)], strip.cell_length)
 
     def _line(self, y: int) -> Strip:
         source, cached = self.source(y), self._drawn.get(y)

@@ -65,6 +65,11 @@ class Timeline(Table):
         cells = Strip(self.cells(page)).adjust_cell_length(self.available_width() + 2)
         return Strip([*cells, *self._bar(page)])
 
+    def as_selected(self, strip: Strip) -> Strip:
+        """Leave the time bar as it is, because reverse video would swap its filled and empty parts."""
+        split = self.available_width() + 1
+        return Strip.join([super().as_selected(strip.crop(0, split)), strip.crop(split)])
+
     def _bar(self, page: TaskPage) -> list[Segment]:
         if not page.opened_at_ms:
             return []
