@@ -1,7 +1,7 @@
 """The clock and runtime for the demo's virtual nodes.
 
 The clock fires timers in batches, once per tick, so that one scheduling cycle handles the whole batch. For example, 100
-task exits per second need only 10 cycles.
+task exits per second need only 5 cycles.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from ffd.daemon.clock import Clock
 from ffd.plugins.ports import Credentials
 from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 
-TICK_MS = 100
+TICK_MS = 200
 
 
 class Call:
@@ -60,6 +60,8 @@ class TickClock:
 
 class Runtime(VirtualRuntime):
     """A virtual runtime that delays each launch by `start_ms` to simulate startup time."""
+
+    demand = None  # type: ignore[assignment]  # The demo has no autoscaler, so the daemon need not compute the demand.
 
     def __init__(self, cluster: VirtualCluster, start_ms: float) -> None:
         super().__init__(cluster)

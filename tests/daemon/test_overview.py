@@ -48,10 +48,11 @@ async def test_pending_work_is_grouped_by_cause_without_cancelled_tasks():
         await submit(daemon, gpus(1), project="small")
         waiting = [await submit(daemon, gpus(4), project="x") for _ in range(4)]
         await engine.ask(Cancel(by="ops", workflow=waiting[3].workflow))
-        for command in (Suspend(by="ops", workflow=waiting[2].workflow), quota("small", 2, 0)):
-            await engine.ask(command)
+        await engine.ask(Suspend(by="ops", workflow=waiting[2].workflow))
+        await submit(daemon, gpus(3, approve=("user:ops",)), project="x")
         await anyio.sleep(1)
         assert await causes(daemon) == {
+            "waiting for approval": (1, 3),
             "not enough free GPUs": (2, 8),
             "the workflow is suspended": (1, 4),
             "the gpus quota of small is used up": (1, 1),
