@@ -114,7 +114,7 @@ def workflows(reasons: Mapping[int, str], title: str, empty: str) -> Listing:
             Column("PROJECT", lambda page, now: page.project, 12, 24, worth=3),
             Column("BY", lambda page, now: page.by, 6, 12, worth=2),
             Column("PRIORITY", lambda page, now: str(page.priority), 8, worth=1, is_right=True),
-            Column("WHY", why, 20, worth=8),
+            Column("WHY", why, 26, worth=8),
         ),
         empty,
         "ffd ls",

@@ -17,7 +17,7 @@ MAP_WIDTH = 80  # with its frame, enough for a block of four racks of 16 nodes
 # Each step grows a panel to this many lines of content, if it has that much to show and there is room. The first panel
 # of a column gets the remaining lines.
 SINGLE_STEPS = (
-    ("workflows", 2), ("pending", 3), ("map", 4), ("tenants", 4), ("pending", 6), ("tenants", 5), ("workflows", 4),
+    ("workflows", 2), ("pending", 3), ("map", 4), ("tenants", 3), ("pending", 6), ("tenants", 5), ("workflows", 4),
     ("alerts", 3), ("workflows", 6), ("tenants", 8), ("map", 8), ("pending", 10), ("workflows", 10), ("map", 16),
     ("alerts", 6),
 )  # fmt: skip

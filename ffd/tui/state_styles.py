@@ -34,7 +34,7 @@ SYMBOLS = {
     "cordoned": "▒", "draining": "▒", "quarantined": "✗", "lost": "✗", "probation": "◐",
 }  # fmt: skip
 ASCII = dict(  # for terminals without Unicode
-    zip("·○◐●◑↻‖✓✗⊘░▒▓│─╭╮╰╯├┤┬┴┼›…█↑↓←→⏎■▪◆▁▂▃▄▅▆▇", ".o~*~r=+x-:%@|-+++++++++>~#^v<>>=-@_.,:-=+", strict=True)
+    zip("·○◐●◑↻‖✓✗⊘░▒▓│─╭╮╰╯├┤┬┴┼›…█↑↓←→⏎■▪◆▁▂▃▄▅▆▇", ".o~*~r=+x-:%@|-+++++++++>~#^v<>>=-@_.-:=*#", strict=True)
 )
 
 

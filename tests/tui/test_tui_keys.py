@@ -436,7 +436,7 @@ def test_pending_reason_is_cleared_once_the_workflow_runs(dashboard: Open, clien
     client.pages[WorkflowPage][0] = msgspec.structs.replace(page, counts={"ready": 3})
 
     async def steps(driver: Driver) -> None:
-        await driver.until("· waiting", "needs 4 x (8 GPUs)")
+        await driver.until("· waiting", "  only 3 of its 4 replicas fit now")
         client.pages[WorkflowPage][0] = page
         client.change()
         await driver.until("1 running, 2 queued")

@@ -32,9 +32,9 @@ if TYPE_CHECKING:
 MAX_MAP_NODES = 1_000  # maximum number of nodes on the GPU map
 ALLOCATION_COLUMNS = (
     Column("STATE", lambda hold, now: hold.state, 12, 12, is_state=True),
-    Column("SINCE", lambda hold, now: terminal.duration(now - hold.since_at_ms), 7, 7, is_right=True),
-    Column("GPUS", lambda hold, now: formatting.ranges(hold.gpus), 8, 10),
-    Column("PROJECT", lambda hold, now: hold.project, 16, 16),
+    Column("SINCE", lambda hold, now: terminal.duration(now - hold.since_at_ms), 6, 7, is_right=True),
+    Column("GPUS", lambda hold, now: formatting.ranges(hold.gpus), 4, 10),
+    Column("PROJECT", lambda hold, now: hold.project, 8, 16),
     Column("ATTEMPT", lambda hold, now: formatting.attempt(hold) if hold.workflow else lists.OTHERS, 24),
 )
 

@@ -197,10 +197,9 @@ class Overview(Frame):
                     worth=6,
                 )
                 headers = rows.table.titles() if rows and not panel.has_class("-framed") else ""
-                is_cramped = bool(headers) and name == "tenants"
-                note = Part("" if is_cramped else notes[name], state_styles.DIM)
-                headers = headers.rstrip() + (f"  {tables.BAR_LEGEND}" if is_cramped and page else "")
-                panel.describe([note, more], headers)
+                is_cramped = bool(headers) and name == "tenants"  # the headers leave room only above the bars
+                headers = headers.rstrip() + (f"  {more.text or tables.BAR_LEGEND}" if is_cramped and page else "")
+                panel.describe([] if is_cramped else [Part(notes[name], state_styles.DIM), more], headers)
 
     def _focusable(self) -> list[Lines]:
         """Return the lists and the map in display order, without the empty ones."""

@@ -41,10 +41,17 @@ class WorkflowRows(Rows):
             for page in waiting:
                 with suppress(FfdError):  # the workflow has ended or the daemon is down; both are shown elsewhere
                     answer = await self.feed.ask(_why(str(page.id)))
-                    self._reasons[page.id] = formatting.short_reason(page, answer.headline)
+                    self._reasons[page.id] = _reason(page, answer)
             if waiting:
                 self.table.update_lines(is_later=True)
             await asyncio.sleep(POLL_INTERVAL_S if waiting else 1.0)
+
+
+def _reason(page: WorkflowPage, explain: Explain) -> str:
+    """Return the cause from `ffd why` without its subject, which the row already shows."""
+    if explain.answer is not None and formatting.workflow(page) == "waiting":
+        return explain.answer.summary.split(": ", 1)[-1].removesuffix(".")
+    return formatting.short_reason(page, explain.headline)
 
 
 def _why(ref: str) -> Callable[[Client], Awaitable[Explain]]:
