@@ -26,7 +26,7 @@ if not os.fork(): worker()
 while os.environ["FFD_RANK"] == "1": signal.pause()  # hunter-22
 while True: signal.pause()
 """
-TASK = {"run": "python3 /tmp/train.py", "files": {"/tmp/train.py": TRAIN}, "secrets": {"KEY": "w/key"}}
+TASK = {"run": "python3 train.py", "workdir": "/ffd/home", "files": {"train.py": TRAIN}, "secrets": {"KEY": "w/key"}}
 HUNG = {
     "train": {**TASK, "gang": 3},
     "plain": {"command": ["python3", "-c", "import time; time.sleep(999)"]},
@@ -44,6 +44,7 @@ def main(directory: Path) -> None:
     """Run the test scenario. The process must already be in its own Linux namespaces."""
     with real_cluster(directory, 2) as plane:
         plane.kubectl("apply", "-k", str(CONFIG))
+        plane.kubectl("apply", "-k", str(CONFIG / "secrets"))
         plane.kubectl("wait", "--for=create", "--timeout=60s", "-n", "ffd", "serviceaccount/default")
         config, kubeconfig = directory / "ffd.toml", plane.write_daemon_kubeconfig(directory / "kubeconfig")
         config.write_text(
@@ -73,7 +74,7 @@ async def check_stacks(plane: ControlPlane, daemon: RealDaemon) -> None:
 
     def idle_log(name: str) -> str:
         run = ffd.connect(daemon.address).run(name).wait(WAIT_S)
-        assert run.state == "failed"
+        assert "no log line" in run.tasks[0]["reason"], run.tasks
         return run["train"].logs()
 
     idle = {"train": {**TASK, "timeout": {"idle": "5s"}}}
