@@ -556,6 +556,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "HOLDERS_MOST_COUNT": "MAX_ACTIVE_ATTEMPTS",
         "IN_BRIEF": "BRIEF_REASONS",
         "LANES_MOST_COUNT": "MAX_LANES",
+        "PLURALS": "ffd.core.explain.cluster_check:PLURALS",
         "in_brief": "brief_reason",
     },
     "ffd.core.explain.shortfall": {

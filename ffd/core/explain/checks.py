@@ -4,8 +4,8 @@ The checks run on demand and call the same functions as the scheduler (design ru
 and their cost does not grow with the number of pending items. `Visibility` hides the details of projects that the user
 may not see.
 
-See `admission_checks` for the checks that do not depend on capacity, `shortfall` for the description of missing
-resources, and `what_if` for suggested changes.
+See `admission_checks` and `cluster_check` for the checks that do not depend on free capacity, `shortfall` for the
+description of missing resources, and `what_if` for suggested changes.
 """
 
 from __future__ import annotations
@@ -17,6 +17,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ffd.core.explain.admission_checks import enabled, parallel, quota, suspended
+from ffd.core.explain.cluster_check import cluster_check
+from ffd.core.explain.findings import Findings
 from ffd.core.explain.shortfall import (
     Nearest,
     holder_pages,
@@ -51,13 +53,7 @@ from ffd.core.scheduler.backfill import (
     reserved_quota_block,
 )
 from ffd.core.scheduler.end_times import FOREVER_MS
-from ffd.core.scheduler.feasibility import (
-    closed_hosts,
-    infeasible_reason,
-    infeasible_reason_on_open_nodes,
-    needs_new_nodes,
-    unfit_counts,
-)
+from ffd.core.scheduler.feasibility import needs_new_nodes
 from ffd.core.scheduler.fit_index import Models
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, rounded_duration_text, time_until_text
@@ -90,6 +86,7 @@ class CheckResults(NamedTuple):
         reservation: The item's reservation, or a forecast of the reservation that it would get.
         start_at_ms: The start time that the checks mention, or 0.
         is_lower_bound: Whether `start_at_ms` is only the earliest possible start.
+        findings: The facts behind the checks' texts, from which the answer of `ffd why` is built.
     """
 
     checks: tuple[Check, ...]
@@ -99,6 +96,7 @@ class CheckResults(NamedTuple):
     reservation: Reservation | None
     start_at_ms: int = 0
     is_lower_bound: bool = False
+    findings: Findings = Findings()
 
     def check(self, name: str) -> Check | None:
         return next((check for check in self.checks if check.name == name), None)
@@ -145,7 +143,6 @@ def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
     )
 
 
-PLURALS = {"is": "are", "has": "have", "offers": "offer", "ends": "end"}  # verbs used by `unfit_counts`
 QUEUE_ENTRY_CHECKS = ("workflow", "max_parallel", "tenant")  # an item must pass these checks to enter the ready queue
 BRIEF_REASONS = {
     "space": "not enough free resources",
@@ -180,6 +177,7 @@ class _Examination:
         self.start = UNKNOWN_START
         self.can_preempt_later = False
         self.holders: tuple[HolderPage, ...] = ()
+        self.findings = Findings()
 
     def run(self) -> CheckResults:
         state, subject = self.state, self.subject
@@ -188,15 +186,26 @@ class _Examination:
         self.ahead = ahead = (
             ahead_of(state, self.lane, subject, self.visibility) if is_queued and not self.is_brief else None
         )
-        checks += [self._order(ahead), self._cluster(), self._capacity()]
+        checks += [
+            self._order(ahead),
+            cluster_check(state, subject, self.findings, is_brief=self.is_brief),
+            self._capacity(),
+        ]
         if is_queued and all(check.verdict != "fail" for check in checks) and not needs_new_nodes(state, subject.task):
             reservation, preemption = self._reservation(), self._preemption()
             checks += [self._with_start(reservation), preemption]
         if not state.ready_queue.journal.is_open and not self.is_brief:
             state.ready_queue.drop_empty()  # remove the temporary lane created for an item that is not queued
-        start_at_ms, is_lower_bound, _ = self.start
+        reason, start = self._reason(checks), self.start
         return CheckResults(
-            tuple(checks), self._reason(checks), ahead, self.holders, self.reservation, start_at_ms, is_lower_bound
+            tuple(checks),
+            reason,
+            ahead,
+            self.holders,
+            self.reservation,
+            start.at_ms,
+            start.is_lower_bound,
+            self.findings,
         )
 
     def _reason(self, checks: list[Check]) -> str:
@@ -217,6 +226,7 @@ class _Examination:
 
     def _quota(self) -> Check:
         check, self.block = quota(self.state.tenancy, self.subject, self.sizes[-1])
+        self.findings.quota_block = self.block
         if self.block is not None and not self.is_brief:
             self.holders = self._quota_holders(self.block)
         return check
@@ -243,38 +253,6 @@ class _Examination:
         is_next = not ahead.before_count
         return Check(name="order", verdict="pass" if is_next else "wait", detail=ahead_text(ahead), facts=ahead.facts())
 
-    def _cluster(self) -> Check:
-        """Check whether the gang would fit if nothing else were running on the cluster."""
-        state, subject = self.state, self.subject
-        if needs_new_nodes(state, subject.task):
-            return Check(name="cluster", verdict="wait", detail="needs nodes that the autoscaler must add")
-        infeasible = infeasible_reason(state, subject.task)
-        if self.is_brief and not infeasible and not (state.capacity.closed or state.capacity.unhealthy):
-            return Check(name="cluster", verdict="pass", detail="")
-        unfit = unfit_counts(state, subject.ask)
-        count = len(state.capacity.nodes)
-        facts = {"node_count": count, "unfit": unfit}
-        if infeasible:
-            return Check(name="cluster", verdict="fail", detail=f"will never run here: {infeasible}", facts=facts)
-        unfit_text = ", ".join(f"{number} {why if number == 1 else _pluralize(why)}" for why, number in unfit.items())
-        open_shortfall = infeasible_reason_on_open_nodes(state, subject.task)
-        if open_shortfall:
-            closed_nodes = some(closed_hosts(state, subject.ask))
-            is_marked = state.capacity.unhealthy or any(
-                state.health.mark(name).is_closed for name in state.capacity.closed
-            )
-            which = "nodes that are not accepting work" if is_marked else "nodes that expire too soon"
-            detail = f"needs {which} ({closed_nodes})"
-            if not self.is_brief:
-                detail += f"; the other nodes are not enough ({open_shortfall})"
-                detail += f"; of {counted(count, 'node')}, {unfit_text}"
-            return Check(name="cluster", verdict="wait", detail=detail, facts=facts)
-        usable = count - sum(unfit.values())
-        detail = f"{usable} of {counted(count, 'node')} could host a replica" + (
-            f"; {unfit_text}" if unfit_text else ""
-        )
-        return Check(name="cluster", verdict="pass", detail=detail, facts=facts)
-
     def _models(self, size: int) -> Models:
         return allowed_models(self.state.tenancy, self.tenant, self.subject.ask, size)
 
@@ -295,12 +273,14 @@ class _Examination:
         if self.is_brief:
             return Check(name="space", verdict="wait", detail="")
         self.near = nearest(state, subject, self.domains, self._models(self.sizes[-1]))
-        detail = self.near.detail + self._elastic_text()
+        avoided = []
         suspect = suspect_to_avoid(state, self.live, subject.task, subject.number, self.now_ms)
         if suspect is not None:
-            detail += f"; {suspect_text(suspect)}"
+            avoided.append(suspect_text(suspect))
         if state.capacity.withheld and subject.ask.gpu_count:
-            detail += f"; quarantined GPUs on {some(sorted(state.capacity.withheld))} accept no work"
+            avoided.append(f"quarantined GPUs on {some(sorted(state.capacity.withheld))} accept no work")
+        self.findings.note("space", *self.near.notes, *avoided)
+        detail = "; ".join((self.near.detail + self._elastic_text(), *avoided))
         if not self.holders:
             self.holders = holders_on(state, self.near.nodes, self.visibility, self.now_ms)
         return Check(name="space", verdict="wait", detail=detail, facts=self.near.facts)
@@ -310,7 +290,8 @@ class _Examination:
         gang, since_ms = self.subject.task.gang, self.live.waits_since_ms(self.subject.name, self.subject.number)
         if not gang.min_replicas or self.subject.is_small or since_ms is None:
             return ""
-        when = time_until_text(since_ms + gang.wait_ms, self.now_ms)
+        self.findings.shrinks_at_ms = since_ms + gang.wait_ms
+        when = time_until_text(self.findings.shrinks_at_ms, self.now_ms)
         return f"; {when} it will accept as few as {counted(gang.min_replicas, 'replica')}"
 
     # ----------------------------------------------------------------------------------------- reservation, preemption
@@ -330,6 +311,7 @@ class _Examination:
             self.reservation = self._forecast() if self.block is None else None
             nodes = list(dict.fromkeys(place.node for place in hold.reservation.places))
             detail = f"it has waited so long that the scheduler is holding {some(nodes) or 'quota'} for it"
+            self.findings.note("reservation", detail)
             return Check(name="reservation", verdict="pass", detail=detail, facts={"nodes": nodes[:100]})
         existing = self.state.reservations.get(self.shape)
         owner = reserved_for(self.state, existing, self.shape) if existing is not None else None
@@ -343,6 +325,7 @@ class _Examination:
             self.holders = holders_for(self.state, existing, self.visibility, self.now_ms) or self.holders
             nodes = list(dict.fromkeys(place.node for place in existing.places))
             detail = f"has a reservation on {some(nodes)}"
+            self.findings.note("reservation", f"it {detail}")
             return Check(name="reservation", verdict="pass", detail=detail, facts={"nodes": nodes[:100]})
         if self.block is not None:
             return Check(name="reservation", verdict="pass", detail="no reservation while it is waiting for quota")
@@ -387,6 +370,7 @@ class _Examination:
             is_first=is_first,
             is_own=self.is_own,
         )
+        self.findings.start = self.start
         facts = {**check.facts, "start_at_ms": self.start.at_ms}
         return replace(check, detail=f"{check.detail}; {self.start.text}", facts=facts)
 
@@ -460,26 +444,30 @@ class _Examination:
             block = block or held_quota_block(state, holds, self.tenant, requested, ends_at_ms)
             if block is None:
                 return Check(name="reservation", verdict="pass", detail="would not delay any reservation")
-            detail = f"held back: the {block.resource} quota that it needs is set aside for another gang"
-            return Check(name="reservation", verdict="wait", detail=detail)
+            return self._held(f"the {block.resource} quota that it needs is set aside for another gang")
         first = delayed[0]
         gang = self.visibility.entry(state, first.entry)
         if first.start_at_ms < FOREVER_MS and first not in starving:
             gang += f" (due to start {time_until_text(first.start_at_ms, self.now_ms)})"
         if first in starving:
-            detail = f"held back: {gang} has waited so long that the scheduler is holding the nodes for it"
+            why = f"{gang} has waited so long that the scheduler is holding the nodes for it"
         elif first.victims:
-            detail = f"held back: the free resources are needed by {gang}, for which other gangs are being preempted"
+            why = f"the free resources are needed by {gang}, for which other gangs are being preempted"
         elif not duration_ms:
-            detail = f"held back: it has no duration estimate, so starting it now could delay {gang}"
+            self.findings.lacks_duration = True
+            why = f"it has no duration estimate, so starting it now could delay {gang}"
         elif FOREVER_MS in (first.start_at_ms, ends_at_ms):
-            detail = f"held back: starting it now could delay {gang}, whose start time is unknown"
+            why = f"starting it now could delay {gang}, whose start time is unknown"
         elif ends_at_ms <= first.start_at_ms:
-            detail = f"held back: {gang} has already been delayed, so no other gang may use its reserved nodes"
+            why = f"{gang} has already been delayed, so no other gang may use its reserved nodes"
         else:
             delay = rounded_duration_text(ends_at_ms - first.start_at_ms)
-            detail = f"held back: starting it now would delay {gang} by {delay}"
-        return Check(name="reservation", verdict="wait", detail=detail, facts={"delayed_count": len(delayed)})
+            why = f"starting it now would delay {gang} by {delay}"
+        return self._held(why, delayed_count=len(delayed))
+
+    def _held(self, why: str, **facts: int) -> Check:
+        self.findings.note("reservation", why)
+        return Check(name="reservation", verdict="wait", detail=f"held back: {why}", facts=facts)
 
     def _is_before(self, reservation: Reservation, candidate: Candidate) -> bool:
         """Return whether the pending gang `candidate` must avoid delaying this reservation.
@@ -520,7 +508,9 @@ class _Examination:
         gang, project, rule = self.state.ready_queue.preempted_for[key]
         sight = self.visibility
         gang = gang + sight.project_suffix(project) if sight.project(project) else "another tenant's gang"
-        return f"; it was last preempted for {gang} ({RULE_NAMES[rule]})"
+        text = f"it was last preempted for {gang} ({RULE_NAMES[rule]})"
+        self.findings.note("preemption", text)
+        return f"; {text}"
 
     def _why_no_preemption(self) -> str:
         state, policy, block = self.state, self.state.policy, self.block
@@ -536,15 +526,20 @@ class _Examination:
             return f"not yet: enough resources should become free within {duration_text(policy.patience_ms)}"
         candidate = candidate_of(state, self.lane, self.entry)
         is_dirty = state.ready_queue.is_dirty
-        plan, text = plan_preemption(state, candidate, self.domains, block, self.now_ms), WILL_PREEMPT
-        if plan.found is None and plan.yields_to is None and next_unprotected_ms(state, self.now_ms):
-            later_ms = self.now_ms + policy.min_runtime_ms
-            plan, text = plan_preemption(state, candidate, self.domains, block, later_ms), VICTIMS_TOO_YOUNG
+        plan = plan_preemption(state, candidate, self.domains, block, self.now_ms)
+        is_too_early = plan == (None, None) and bool(next_unprotected_ms(state, self.now_ms))
+        if is_too_early:
+            plan = plan_preemption(state, candidate, self.domains, block, self.now_ms + policy.min_runtime_ms)
         state.ready_queue.is_dirty = is_dirty  # an explanation must not trigger a scheduling cycle
         self.can_preempt_later = plan != (None, None)
         if plan.yields_to is not None:
-            return f"held back: preempting would delay {self.visibility.entry(state, plan.yields_to.entry)}"
-        return text if plan.found is not None else NO_VICTIMS
+            text = f"held back: preempting would delay {self.visibility.entry(state, plan.yields_to.entry)}"
+            self.findings.note("preemption", text)
+            return text
+        if plan.found is None:
+            return NO_VICTIMS
+        self.findings.preempts = "after-min-runtime" if is_too_early else "in-its-turn"
+        return VICTIMS_TOO_YOUNG if is_too_early else WILL_PREEMPT
 
     def _why_no_victims(self) -> str:
         is_lent = any(lends(level, self.shape.asked) for level in self.tenant.chain())
@@ -567,12 +562,6 @@ class _Examination:
                     state, self.shape, self.tenant, self.domains, self.block, self.now_ms, deadline_ms
                 )
             )
-
-
-def _pluralize(phrase: str) -> str:
-    """Pluralize the leading verb of a phrase, e.g. `has the taint spot` becomes `have the taint spot`."""
-    verb, _, rest = phrase.partition(" ")
-    return f"{PLURALS.get(verb, verb)} {rest}"
 
 
 def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
