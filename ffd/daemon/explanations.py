@@ -5,22 +5,33 @@ Activity comes from the leader's memory and from the log store, so reporting it 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 
 import anyio
 from msgspec.structs import replace
 
-from ffd.core.explain.activity import last_log_text, last_progress_text, silence_text, stack_action
-from ffd.core.explain.answers import cannot_start_answer, storage_answer, with_details
-from ffd.core.explain.sentences import sentence
+from ffd.core.explain.activity import (
+    SILENT_MS,
+    last_log_text,
+    last_progress_text,
+    silence_ms,
+    silence_text,
+    stack_action,
+)
+from ffd.core.explain.answers import active_answer, cannot_start_answer, storage_answer, with_details
+from ffd.core.explain.sentences import sentence, shell_ref
 from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED, ActivityPage, AnswerPage, Check, Explain, ItemPage
 from ffd.core.scheduler.pending_item import label
+from ffd.core.text import counted
+from ffd.core.workflow.live import LiveWorkflow
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.errors import FfdError
 from ffd.plugins.ports import LogStore
 
 ACTIVITY_WAIT_S = 2.0  # a slow log store must not hold up the rest of a response
+SILENT_ITEMS_SHOWN_COUNT = 3
 
 
 async def complete(
@@ -38,8 +49,8 @@ async def complete(
             answer=answer if page.state in TERMINAL else storage_answer(degraded),
         )
     headline = page.headline
-    if answer.state == "running" and answer.task:
-        answer = await _with_activity(term, logs, answer, workflow, now_ms)
+    if live := term.state.workflows.get(workflow):
+        answer = await _with_activity(term, logs, answer, live, list(_running(live, task, item)), now_ms)
     for attempt, reason in term.obstacles(workflow).items():
         live = term.state.workflows.get(workflow)
         if live is None or task not in ("", attempt.task) or item not in (-1, attempt.item):
@@ -57,25 +68,63 @@ async def complete(
     return replace(page, headline=headline, answer=answer)
 
 
+def _running(live: LiveWorkflow, task: str, item: int) -> Iterator[AttemptId]:
+    """Yield the running attempts of a workflow (`task` is ""), a task (`item` is -1) or an item."""
+    for name, live_task in live.tasks.items():
+        if task in ("", name) and live_task.row.state not in TERMINAL:
+            for number, one in enumerate(live_task.items):
+                if one.state == "running" and item in (-1, number):
+                    yield AttemptId(live.row.id, name, number, one.number)
+
+
 async def _with_activity(
-    term: LeaderTerm, logs: LogStore, answer: AnswerPage, workflow: int, now_ms: int
+    term: LeaderTerm, logs: LogStore, answer: AnswerPage, live: LiveWorkflow, running: list[AttemptId], now_ms: int
 ) -> AnswerPage:
+    """Add the ages of a running item's last log line and progress report, and name the `running` items that are silent.
+
+    An answer about a running item changes its subject to the item that has been silent longest, if there is one. Any
+    other answer, such as one about an item that waits for `max_parallel`, keeps its subject.
+    """
+    own = next((one for one in running if (one.task, one.item) == (answer.task, answer.item)), None)
+    is_running = own is not None and answer.state == "running"
+    own_details = active_answer(term.state, live, answer.task, answer.item, now_ms).details if is_running else ()
+    # An attempt that has started or reported progress recently is not silent, so its log need not be looked up.
+    suspects = [one for one in running if one != own and _is_silent(_activity(term, one, 0), now_ms)]
+    found = await _activities(term, logs, [own, *suspects] if own else suspects)
+    found = {one: activity for one, activity in found.items() if _activity(term, one, 0)}  # it may have ended since
+    silent = sorted(
+        (one for one in found if _is_silent(found[one], now_ms)), key=lambda one: -silence_ms(found[one], now_ms)
+    )
+    if is_running and silent:
+        own = silent.pop(0)
+        others = (line for line in answer.details if line not in own_details)
+        answer = with_details(active_answer(term.state, live, own.task, own.item, now_ms), *others)
+    if is_running and own in found:
+        answer = _with_ages(answer, label(live, answer.task, answer.item), found[own], now_ms)
+    shown = {label(live, one.task, one.item): found[one] for one in silent[:SILENT_ITEMS_SHOWN_COUNT]}
+    lines = [f"{ref} is running, but has been {silence_text(activity, now_ms)}" for ref, activity in shown.items()]
+    if more := len(silent) - len(shown):
+        lines.append(f"also silent: {counted(more, 'more item')}")
+    if unchecked := sum(one not in found and _activity(term, one, 0) is not None for one in suspects):
+        lines.append(f"{counted(unchecked, 'running item')} not checked for silence: the log store is slow or down")
+    if shown and not is_running:
+        ref = next(iter(shown))
+        answer = replace(answer, actions=(*answer.actions, f"look at the silent item: ffd why {shell_ref(ref)}"))
+    return with_details(answer, *lines)
+
+
+def _is_silent(activity: ActivityPage | None, now_ms: int) -> bool:
+    return activity is not None and silence_ms(activity, now_ms) >= SILENT_MS
+
+
+def _with_ages(answer: AnswerPage, ref: str, activity: ActivityPage, now_ms: int) -> AnswerPage:
     """Add the age of a running item's last log line and progress report. Lead with a long silence."""
-    live = term.state.workflows.get(workflow)
-    items = live.tasks[answer.task].items if live is not None and answer.task in live.tasks else []
-    if live is None or answer.item >= len(items):
-        return answer
-    attempt = AttemptId(workflow, answer.task, answer.item, items[answer.item].number)
-    activity = (await _activities(term, logs, [attempt])).get(attempt)
-    if activity is None:
-        return answer
     ages = (
         f"last log line: {last_log_text(activity, now_ms)}",
         f"last progress report: {last_progress_text(activity, now_ms)}",
     )
     answer = replace(answer, details=(*ages, *answer.details))
     if silence := silence_text(activity, now_ms):
-        ref = label(live, answer.task, answer.item)
         summary, name = sentence(ref, f"is running, but has been {silence}")
         answer = replace(with_details(answer, *name), summary=summary, actions=(stack_action(ref), *answer.actions))
     return answer
@@ -95,15 +144,20 @@ async def _activities(term: LeaderTerm, logs: LogStore, attempts: list[AttemptId
     found = {}
     with anyio.move_on_after(ACTIVITY_WAIT_S), suppress(FfdError, OSError):
         for attempt in attempts:
-            logged_at_ms = await logs.touched_at_ms(attempt)
-            current = term.state.current(attempt)
-            if current is None:
-                continue
-            running_at_ms = current[3].running_at_ms
-            found[attempt] = ActivityPage(
-                logged_at_ms=logged_at_ms,
-                progress_at_ms=term.ephemeral.progress_at_ms(attempt),
-                observed_since_at_ms=max(running_at_ms, term.started_at_ms),
-                is_partial=running_at_ms < term.started_at_ms,
-            )
+            if activity := _activity(term, attempt, await logs.touched_at_ms(attempt)):
+                found[attempt] = activity
     return found
+
+
+def _activity(term: LeaderTerm, attempt: AttemptId, logged_at_ms: int) -> ActivityPage | None:
+    """Combine the time of an attempt's last log line with what the leader knows. Return None if it is not running."""
+    current = term.state.current(attempt)
+    if current is None or current[2].state != "running":
+        return None
+    running_at_ms = current[3].running_at_ms
+    return ActivityPage(
+        logged_at_ms=logged_at_ms,
+        progress_at_ms=term.ephemeral.progress_at_ms(attempt),
+        observed_since_at_ms=max(running_at_ms, term.started_at_ms),
+        is_partial=running_at_ms < term.started_at_ms,
+    )

@@ -49,6 +49,63 @@ async def test_ages_are_shown_without_commits_and_a_long_silence_leads() -> None
 
 
 @run
+async def test_one_silent_trial_among_many_is_found() -> None:
+    world = World()
+    async with world.daemon() as daemon:
+        engine = daemon.engine
+        accepted = await submit(daemon, *(lasting(name, "1h") for name in "abcdefg"), lasting("after", "1s", "a"))
+        workflow, handle = accepted.workflow, accepted.handle
+
+        async def log(names: str) -> None:
+            for name in names:
+                await world.logs.write(AttemptId(workflow, name, 0, 1), 0, b"a line\n", world.clock.wall_ms())
+
+        await anyio.sleep(60)
+        await log("f")
+        await anyio.sleep(600)
+        await log("abcdeg")
+        answer = (await engine.why(workflow)).answer
+        assert answer.summary == f"{handle}/f is running, but has been silent for 10m00s."
+        assert answer.actions == (f"see where it is: ffd stack {handle}/f", f"follow its log: ffd logs -f {handle}/f")
+        assert answer.details == ("last log line: 10m00s ago", "last progress report: none", "after is waiting for a")
+        assert "silent" not in str((await engine.why(workflow, "a")).answer)
+
+        await anyio.sleep(300)
+        await engine.progress(AttemptId(workflow, "a", 0, 1), 0, {"step": 1})
+        answer = (await engine.why(workflow)).answer
+        assert answer.summary == f"{handle}/f is running, but has been silent for 15m00s."
+        assert answer.details[3:] == (
+            *(f"{handle}/{name} is running, but has been silent for 5m00s" for name in "bcd"),
+            "also silent: 2 more items",
+        )
+
+
+@run
+async def test_a_silent_item_that_holds_up_a_fan_out_is_named() -> None:
+    world = World()
+    async with world.daemon() as daemon:
+        accepted = await submit(daemon, lasting("a", "1h", foreach=(1, 2, 3), max_parallel=2))
+        workflow, ref = accepted.workflow, f"{accepted.handle}/a"
+        await anyio.sleep(600)
+        await daemon.engine.progress(AttemptId(workflow, "a", 0, 1), 0, {"step": 1})
+        for task in ("", "a"):
+            answer = (await daemon.engine.why(workflow, task)).answer
+            assert answer.summary.startswith(f"{ref}[2] is queued")
+            assert answer.actions[-1] == f"look at the silent item: ffd why '{ref}[1]'"
+            assert [line.partition(" for ")[0] for line in answer.details if "silent" in line] == [
+                f"{ref}[1] is running, but has been silent"
+            ]
+        assert "silent" not in str((await daemon.engine.why(workflow, "a", 0)).answer)
+
+        async def broken(attempt: AttemptId) -> int:
+            raise Unavailable("the log store is down")
+
+        world.logs.touched_at_ms = broken
+        details = (await daemon.engine.why(workflow)).answer.details
+        assert details[-1] == "1 running item not checked for silence: the log store is slow or down"
+
+
+@run
 async def test_a_broken_log_store_is_not_reported_as_silence() -> None:
     delays_s = [0, 3_600]  # it hangs once, and then fails
 

@@ -19,9 +19,13 @@ def last_progress_text(activity: ActivityPage, now_ms: int) -> str:
     return "none since the daemon started" if activity.is_partial else "none"
 
 
+def silence_ms(activity: ActivityPage, now_ms: int) -> int:
+    return now_ms - max(activity.logged_at_ms, activity.progress_at_ms, activity.observed_since_at_ms)
+
+
 def silence_text(activity: ActivityPage, now_ms: int) -> str:
     """Return e.g. `silent for 12m05s` if the attempt has been silent for long, or else ""."""
-    silent_ms = now_ms - max(activity.logged_at_ms, activity.progress_at_ms, activity.observed_since_at_ms)
+    silent_ms = silence_ms(activity, now_ms)
     at_least = "at least " if activity.is_partial and not activity.progress_at_ms else ""
     return f"silent for {at_least}{short_duration(silent_ms)}" if silent_ms >= SILENT_MS else ""
 
