@@ -51,12 +51,19 @@ def _column(name: str, values: Values, is_wide: bool) -> Column:
         if name not in values(page):
             return ""
         value = values(page)[name]
-        if not is_wide and values is _outputs and isinstance(value, float) and abs(value) < 1e6:
-            value = float(f"{value:.6g}")
+        if not is_wide and values is _outputs:
+            value = _rounded(value)
         cell = terminal.cell(_text(value) or '""')
         return cell if is_wide else _shorten(cell)
 
     return Column(terminal.cell(name), text)
+
+
+def _rounded(value: Any) -> Any:
+    """Round a number, or the numbers in the list of a fan-out, to six significant digits."""
+    if isinstance(value, list):
+        return [part if isinstance(part, list) else _rounded(part) for part in value]
+    return float(f"{value:.6g}") if isinstance(value, float) and abs(value) < 1e6 else value
 
 
 def _shorten(cell: str) -> str:

@@ -42,6 +42,10 @@ def test_the_table_shows_the_params_that_differ_and_rounds_only_outputs() -> Non
     assert table(pages[:1])[0].split() == ["lr", "n", "t.loss"]
 
 
+def test_the_outputs_of_a_fan_out_are_rounded_too() -> None:
+    assert table([run(1, {}, {"t.acc": [1 / 3, 2 / 3, 7]})])[1] == "[0.333333,0.666667,7]"
+
+
 def test_a_long_value_keeps_both_ends() -> None:
     assert table([run(1, {"data": "s3://bucket/" + "x" * 50 + "/v2.parquet"})])[1] == "s3://bucket…x/v2.parquet"
 

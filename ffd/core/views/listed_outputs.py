@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import accumulate
 from typing import Any
 
 import msgspec
@@ -25,8 +26,17 @@ def listed_outputs(live: LiveWorkflow) -> tuple[dict[str, Any], int]:
             omitted_count += len(task.items[0].outputs or ())
             continue
         for output, value in output_values(live, name).items():
-            if len(outputs) < MAX_LISTED_OUTPUTS and len(msgspec.json.encode(value)) <= MAX_LISTED_OUTPUT_BYTES:
+            if len(outputs) < MAX_LISTED_OUTPUTS and _is_small(value):
                 outputs[f"{name}.{output}"] = value
             else:
                 omitted_count += 1
     return outputs, omitted_count
+
+
+def _is_small(value: Any) -> bool:
+    """Return whether a value is small enough to list, without encoding all the large values of a fan-out."""
+    if isinstance(value, list):
+        sizes = accumulate(len(msgspec.json.encode(part)) for part in value)
+        if any(size > MAX_LISTED_OUTPUT_BYTES for size in sizes):
+            return False
+    return len(msgspec.json.encode(value)) <= MAX_LISTED_OUTPUT_BYTES
