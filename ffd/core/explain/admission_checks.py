@@ -39,18 +39,21 @@ def parallel(it: PendingItem) -> Check:
         limits = ((f"{task_limit} for the task", task_limit), (f"{workflow_limit} for the workflow", workflow_limit))
         bound = " and ".join(text for text, is_set in limits if is_set)
         return Check(name="max_parallel", verdict="pass", detail=f"within the limit of {bound}", facts=facts)
-    is_task_full = live.is_full(name)
-    scope, limit = ("task", task_limit) if is_task_full else ("workflow", workflow_limit)
-    detail = (
-        f"the {scope} is at its max_parallel limit of {limit}: {_slot_holders_text(live, name if is_task_full else '')}"
-    )
-    return Check(name="max_parallel", verdict="wait", detail=detail, facts=facts)
+    limit, holders = parallel_limit(it)
+    return Check(name="max_parallel", verdict="wait", detail=f"{limit}: {'; '.join(holders)}", facts=facts)
 
 
-def _slot_holders_text(live: LiveWorkflow, task: str) -> str:
+def parallel_limit(it: PendingItem) -> tuple[str, list[str]]:
+    """Describe the `max_parallel` limit that holds back the item, and the items that count toward it."""
+    if it.live.is_full(it.name):
+        return f"the task is at its max_parallel limit of {it.task.max_parallel}", _slot_holders(it.live, it.name)
+    return f"the workflow is at its max_parallel limit of {it.live.dag.spec.max_parallel}", _slot_holders(it.live, "")
+
+
+def _slot_holders(live: LiveWorkflow, task: str) -> list[str]:
     """Describe the task instances that count toward a `max_parallel` limit.
 
-    An example is `a[0], a[3] are running; b is waiting for resources`. If `task` is "", all tasks are included.
+    Examples are `a[0], a[3] are running` and `b is waiting for resources`. If `task` is "", all tasks are included.
     """
     names = live.dag.names
     slots = sorted(slot for slot in live.slot_holders if not task or names[slot[0]] == task)
@@ -60,9 +63,7 @@ def _slot_holders_text(live: LiveWorkflow, task: str) -> str:
         label = names[order] + (f"[{number}]" if live_task.vertex.spec.is_fanout else "")
         by_pending.setdefault(live_task.items[number].state == "ready", []).append(label)
     verbs = {False: ("is running", "are running"), True: ("is waiting for resources", "are waiting for resources")}
-    return "; ".join(
-        f"{some(by_pending[key])} {verbs[key][len(by_pending[key]) > 1]}" for key in verbs if key in by_pending
-    )
+    return [f"{some(by_pending[key])} {verbs[key][len(by_pending[key]) > 1]}" for key in verbs if key in by_pending]
 
 
 def enabled(tenant: Tenant) -> Check:
@@ -88,7 +89,7 @@ def quota(tenancy: TenantTree, it: PendingItem, size: int) -> tuple[Check, Quota
         return Check(name="quota", verdict="fail", detail=detail, facts=facts), None
     block = check_gang(tenancy, tenant, ask, size)
     if block is not None:
-        return Check(name="quota", verdict="wait", detail=_block_text(block, tenant), facts=facts), block
+        return Check(name="quota", verdict="wait", detail="; ".join(quota_notes(block, tenant)), facts=facts), block
     usage = [f"{row['tenant']} uses {row['used_text']} of its quota of {row['bound_text']}" for row in levels]
     words = some(usage, most=4) or "no quota applies"
     return Check(name="quota", verdict="pass", detail=words, facts=facts), None
@@ -132,26 +133,26 @@ def _borrow_limit_text(resource: str, amount: int | None) -> str:
     return "more" if amount is None else f"{amount_text(resource, amount)} more"
 
 
-def _block_text(block: QuotaBlock, tenant: Tenant) -> str:
+def quota_notes(block: QuotaBlock, tenant: Tenant) -> list[str]:
     """Describe the quota that blocks a gang, including any borrowed or lent amounts.
 
-    The text also says whether the limit is the tenant's own, or an ancestor's quota that several tenants share.
+    The last line says whether the limit is the tenant's own, or an ancestor's quota that several tenants share.
     """
-    text = block.text()
+    notes = [block.text()]
     level = next(node for node in tenant.chain() if node.path == block.tenant)
     borrowed = (
         level.borrowed(block.resource)
         if level.row.quotas[block.resource].nominal < level.usage.get(block.resource, 0)
         else 0
     )
-    if borrowed:
-        text += f"; the usage includes {amount_text(block.resource, borrowed)} borrowed from other tenants"
+    if borrowed and block.tenant:  # the root has nobody to borrow from: its quota was lowered
+        notes.append(f"the usage includes {amount_text(block.resource, borrowed)} borrowed from other tenants")
     if not block.is_pool:
-        return f"{text}; this is the tenant's own limit"
+        return [*notes, "this is the tenant's own limit"]
     own = tenant.row.quotas.get(block.resource)
     lent = own is not None and tenant.usage.get(block.resource, 0) + block.ask <= own.nominal
     if own is not None and lent:
         used = amount_text(block.resource, tenant.usage.get(block.resource, 0))
         nominal = amount_text(block.resource, own.nominal)
-        text += f"; {tenant.label} uses {used} of its nominal quota of {nominal} and has lent the rest"
-    return f"{text}; this quota is shared by all tenants under {block.tenant or 'the root'}"
+        notes.append(f"{tenant.label} uses {used} of its nominal quota of {nominal} and has lent the rest")
+    return [*notes, f"this quota is shared by all tenants under {block.tenant or 'the root'}"]

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal
 
+from ffd.core.explain.start_forecast import Start
 from ffd.core.quota.admission import QuotaBlock
 
 
@@ -21,7 +22,7 @@ class Findings:
         missing_nodes: The kind of nodes that the item must wait for, e.g. `nodes that expire too soon`.
         shrinks_at_ms: When an elastic gang that does not fit begins to accept its minimum size, or 0.
         lacks_duration: Whether the item is held back only because its own duration is unknown.
-        waits_for_unknown_end: Whether the start time is unknown because a running task's duration is.
+        start: The forecast from the item's reservation, if any. It has no time if a running task has no estimate.
         preempts: When the item can preempt other gangs, or "" if it cannot.
     """
 
@@ -30,7 +31,7 @@ class Findings:
     missing_nodes: str = ""
     shrinks_at_ms: int = 0
     lacks_duration: bool = False
-    waits_for_unknown_end: bool = False
+    start: Start | None = None
     preempts: Literal["", "in-its-turn", "after-min-runtime"] = ""
 
     def note(self, check: str, *lines: str) -> None:

@@ -38,11 +38,13 @@ class Nearest(NamedTuple):
         detail: A human-readable description of the shortfall.
         facts: The same information in machine-readable form.
         nodes: The indices of those nodes.
+        notes: The parts of `detail` other than the request and the number of replicas that fit.
     """
 
     detail: str
     facts: dict[str, object]
     nodes: Ints
+    notes: tuple[str, ...] = ()
 
 
 def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Models) -> Nearest:
@@ -71,20 +73,25 @@ def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Mode
         else ", but no node has enough free resources"
     )
     parts = [f"needs {gang_text(it, size)}{fits}"]
+    notes: list[str] = []
     if where and fit_anywhere > fit:
         parts.append(f"{fit_anywhere} would fit across the cluster, but not within one {gang.topology} domain")
         facts["fit_anywhere_count"] = fit_anywhere
+    spread = parts[1:]
     if fit < size:
-        parts += _missing(state, vectors, size, size - fit, nodes, facts)
+        if size > 1:
+            gpus = f" ({(size - fit) * ask.held_gpu_millis / 1000:g} GPUs)" if ask.gpu_count else ""
+            parts.append(f"short by {counted(size - fit, 'replica')}{gpus}")
+        notes += _idle_gpus(state, vectors, size - fit, nodes, facts)
     closest = _closest(state, vectors, nodes)
     if closest is not None:
-        parts.append(f"closest fit: {closest.node.name} {shortage_text(closest, ask)}")
+        notes.append(f"closest fit: {closest.node.name} {shortage_text(closest, ask)}")
         facts["closest"] = closest.node.name
     closed = closed_hosts(state, ask)
     if closed:
-        parts.append(f"nodes not accepting work: {some(closed)}")
+        notes.append(f"nodes not accepting work: {some(closed)}")
         facts["closed_count"] = len(closed)
-    return Nearest("; ".join(parts), facts, nodes)
+    return Nearest("; ".join((*parts, *notes)), facts, nodes, (*spread, *notes))
 
 
 def gang_text(it: PendingItem, size: int) -> str:
@@ -116,19 +123,15 @@ def _best_domain(vectors: FitVectors, topology: str, domains: frozenset[str], ho
     return text, hosts[level.ids[hosts] == best]
 
 
-def _missing(
-    state: State, vectors: FitVectors, size: int, replicas: int, nodes: Ints, facts: dict[str, object]
+def _idle_gpus(
+    state: State, vectors: FitVectors, replicas: int, nodes: Ints, facts: dict[str, object]
 ) -> Iterator[str]:
-    """Yield phrases for `ffd why` that describe what a gang lacks, e.g. `short by 2 replicas (8 GPUs)`.
+    """Yield a phrase that counts the free GPUs on those of `nodes` that cannot fit a whole replica, if there are any.
 
-    The gang has `size` replicas, and `replicas` of them do not fit on `nodes`. A second phrase counts any free GPUs on
-    nodes that cannot fit a whole replica. The same numbers are added to `facts` for machine-readable output.
+    `replicas` is the number of replicas that do not fit. The numbers are added to `facts` for machine-readable output.
     """
     ask = vectors.ask
     facts["missing_replicas"] = replicas
-    if size > 1:
-        gpus = f" ({replicas * ask.held_gpu_millis / 1000:g} GPUs)" if ask.gpu_count else ""
-        yield f"short by {counted(replicas, 'replica')}{gpus}"
     if not ask.gpu_count:
         return
     facts["missing_gpu_millis"] = replicas * ask.held_gpu_millis
