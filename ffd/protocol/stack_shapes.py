@@ -15,7 +15,7 @@ StackKind = Literal["main", "child", "thread"]
 class StackFrame(Page, frozen=True, kw_only=True):
     """One function call in a stack."""
 
-    file: str  # relative to the task's directory or to `site-packages`, if it is inside one of them
+    file: str  # relative to the task's directory, the standard library or `site-packages`, if it is inside one
     line: Number
     function: str
     source: str = ""  # the text of the line as it is now, if the file is readable

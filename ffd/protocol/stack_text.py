@@ -22,7 +22,7 @@ from ffd.protocol.stack_shapes import StackFrame, StackGroup, StackMember, Stack
 
 GROUPS_COUNT = 10  # groups of each kind in the short form
 INNER_FRAMES_COUNT = 4  # frames of a child process or another thread in the short form
-DETAILED_COUNT = 3  # a group up to this size lists its nodes and PIDs
+DETAILED_COUNT = 2  # a group up to this size lists its nodes and PIDs
 NOUNS = {"thread": ("other thread", "other threads"), "child": ("child process", "child processes")}
 
 
@@ -59,13 +59,14 @@ def _heading(group: StackGroup, report: StackReport) -> str:
     elif len(members) > len({(member.replica, member.rank) for member in members}):
         heading = f"{len(members)} processes of {heading}"
     if len(members) <= DETAILED_COUNT:
-        heading += f" ({'; '.join(dict.fromkeys(_location(member, report) for member in members))})"
+        names_replica = any(member.rank not in (member.replica, -1) for member in members)
+        heading += f" ({'; '.join(dict.fromkeys(_location(member, report, names_replica) for member in members))})"
     return heading
 
 
-def _location(member: StackMember, report: StackReport) -> str:
+def _location(member: StackMember, report: StackReport, names_replica: bool) -> str:
     node = report.nodes[member.replica]
-    place = node if member.rank in (member.replica, -1) else f"replica {member.replica} on {node}"
+    place = f"replica {member.replica} on {node}" if names_replica else node
     return f"{place}, pid {member.pid}" if member.pid else place
 
 

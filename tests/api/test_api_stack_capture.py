@@ -109,6 +109,7 @@ all_reduce()
         ("main", "hold_gil", [1]),
         ("thread", "feeder", [0, 2]),
     ]
+    assert groups[-1].frames[0].file == "threading.py"
     assert [(frame.file, frame.line, frame.source[:10]) for frame in groups[0].frames] == [
         ("main.py", 18, "hold_gil()"),
         ("main.py", 14, "ready(); l"),

@@ -33,6 +33,7 @@ DUMP_FILE = re.compile(r".*/ffd-stacks-[0-9a-f]+ \(deleted\)")
 HEADER = "Stack (most recent call first):"
 FRAME = re.compile(r'^  File "(.*)", line (\d+|\?\?\?) in (.*)$', re.MULTILINE)
 ESCAPE = re.compile(r"\\(x[0-9a-f]{2}|u[0-9a-f]{4}|U00(?:0[0-9a-f]|10)[0-9a-f]{4})")
+LIBRARY_DIR = re.compile(r".*/((site|dist)-packages|lib(64)?/python3\.\d+t?)/")
 SIGURG_BIT = 1 << (signal.SIGURG - 1)
 TGKILL = {"x86_64": 234, "aarch64": 131, "riscv64": 131, "ppc64le": 250, "s390x": 241}  # System call numbers.
 RANK_VARIABLES = ("RANK", "OMPI_COMM_WORLD_RANK", "PMI_RANK")
@@ -42,7 +43,7 @@ POLL_S = 0.0005
 SOURCES_S = 0.5  # Source files may be on a file system that hangs.
 SOURCE_FILE_BYTES, SOURCE_CHARS = 4 << 20, 200
 
-NOT_REGISTERED = "the program has not imported ffd; add `import ffd` at its top"
+NOT_REGISTERED = "the program has not imported ffd; add `import ffd` at its top (`ffd sdk --copy` provides the module)"
 SIGNAL_TAKEN = "the program uses the signal SIGURG for something else"
 OUT_OF_TIME = "the time limit was reached"
 STATE_PROBLEMS = {
@@ -301,9 +302,8 @@ def read_sources(files: set[str]) -> dict[str, list[str]]:
 
 def short_path(file: str) -> str:
     """Remove the directory of a library or of the task from a path. Local replicas have different copies of `code`."""
-    _, packages, inside = file.rpartition("-packages/")
-    if packages:
-        return inside
+    if library := LIBRARY_DIR.match(file):
+        return file[library.end() :]
     private = re.sub(r"\.stop$", ".work", os.environ.get("FFD_STOP_FILE", ""))
     for directory in filter(None, (private, private and os.path.realpath(private), _link("/proc/self/cwd"))):
         if file.startswith(f"{directory}/"):
