@@ -17,6 +17,7 @@ BENCHES = (
     "dashboards",  # Daemon CPU use for 50 open dashboards at 1,000 events per second.
     "tui",  # Dashboard startup time, and update and key press latency with 100,000 rows.
     "demo",  # Startup time and CPU use of `ffd demo`.
+    "executable",  # Start of `ffd ls` from the single executable, against a pip installation.
     "idle",  # CPU and memory use of an idle daemon.
     "oidc",  # Cost of a call with a single sign-on token, relative to a static token.
     "flood",  # API latency while a task logs 200 MB/s.
