@@ -7,7 +7,7 @@ import sys
 
 import click
 
-from ffd import __version__
+from ffd import __version__, installation
 from ffd.cli import output
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.core.storage_format import FORMAT
@@ -20,7 +20,7 @@ COMPLETION_ENV_VAR = "_FFD_COMPLETE"
 @click.command()
 @output.object_option
 def version(form: str) -> None:
-    """Print the version of this client and of its storage format.
+    """Print the version of this client, its storage format, and whether its core is compiled.
 
     To see the daemon's version, run `ffd daemon status`.
     """
@@ -29,8 +29,11 @@ def version(form: str) -> None:
         "storage_format": FORMAT,
         "python": platform.python_version(),
         "platform": sys.platform,
+        "compiled": installation.is_core_compiled(),
+        "bundle_dir": installation.bundle_dir(),
     }
-    output.emit_object(page, form, lambda: f"ffd {__version__} (storage format {FORMAT})\n", __version__)
+    core = "compiled core" if page["compiled"] else "plain Python core"
+    output.emit_object(page, form, lambda: f"ffd {__version__} (storage format {FORMAT}), {core}\n", __version__)
 
 
 @click.command(cls=ClientCommand)

@@ -15,6 +15,7 @@ import click
 from ffd.cli.session import Session, run_async
 from ffd.cli.tui import tui
 from ffd.errors import PluginError
+from ffd.installation import module_command
 from ffd.protocol.address import state_address
 from ffd.view import terminal
 
@@ -103,7 +104,7 @@ def _run_dashboard(ctx: click.Context, directory: Path, options: DemoOptions) ->
     address = state_address(str(directory))
     intro = INTRO.format(nodes=options.nodes_count, speed=options.speed)
     terminal.say(f"{intro}\n  export FFD_ADDRESS={address}\n{EXAMPLE_COMMANDS}\nStarting ...")
-    command = [sys.executable, "-m", "ffd.demo", str(directory), msgspec.json.encode(options).decode()]
+    command = [*module_command("ffd.demo"), str(directory), msgspec.json.encode(options).decode()]
     with (
         tempfile.TemporaryFile("w+") as errors,
         subprocess.Popen(

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import click
 
+from ffd import installation
 from ffd.cli import embedded, exit_codes, output
 from ffd.cli.daemon import settings_of
 from ffd.cli.doctor_blobs import check_blobs
@@ -215,7 +216,14 @@ def _check_python(config: Config) -> Finding:
     version = platform.python_version()
     if sys.version_info < MIN_PYTHON:
         return Finding("python", FAIL, version, "install Python 3.11 or newer")
-    return Finding("python", OK, version)
+    bundle = installation.bundle_dir()
+    return Finding("python", OK, f"{version}, bundled in {bundle}" if bundle else version)
+
+
+def _check_core(config: Config) -> Finding:
+    if installation.is_core_compiled():
+        return Finding("core", OK, "compiled")
+    return Finding("core", OK, "plain Python; `./dev wheel` builds a faster, compiled core")
 
 
 def _check_pidfd(config: Config) -> Finding:
@@ -429,6 +437,7 @@ async def _fetch_status(session: Session, config: Config) -> DaemonPage:
 
 CHECKS: tuple[Callable[[Config], Finding], ...] = (
     _check_python,
+    _check_core,
     _check_pidfd,
     _check_bash,
     _check_state_dir,

@@ -16,9 +16,10 @@ from msgspec.structs import replace
 
 from ffd.core.document import Fault, Given
 from ffd.core.spec import Spec, Task, share_parts
+from ffd.installation import module_command
 from ffd.source import compile_source
 
-COMMAND = (sys.executable, "-P", "-m", "ffd.source.compile_worker")
+COMMAND = module_command("ffd.source.compile_worker")
 NICE = 10
 TASKS_PER_CHUNK = 500  # Tasks per chunk. Decoding a chunk holds the GIL.
 

@@ -15,6 +15,7 @@ from cli_network import Ffd, Network
 from ffd import __version__
 from ffd.cli.daemon import settings_of
 from ffd.cli.session import Session
+from ffd.core import step
 from ffd.core.pages import DaemonPage
 from ffd.errors import Refusal
 from ffd.plugins.auth.tokens import TokenAuth
@@ -137,7 +138,11 @@ def test_doctor_counts_gpus_and_survives_a_broken_tool(ffd: Ffd, home: Path, mon
 
 
 def test_version(ffd: Ffd) -> None:
-    assert ffd("version").stdout == f"ffd {__version__} (storage format 5)\n"
+    is_compiled = not step.__file__.endswith(".py")
+    core = "compiled core" if is_compiled else "plain Python core"
+    assert ffd("version").stdout == f"ffd {__version__} (storage format 5), {core}\n"
+    [check] = [entry for entry in json.loads(ffd("doctor", "-o", "json").stdout) if entry["check"] == "core"]
+    assert (check["detail"] == "compiled") == is_compiled
     assert json.loads(ffd("version", "-o", "json").stdout)["version"] == __version__
 
 

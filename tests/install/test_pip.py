@@ -1,0 +1,34 @@
+"""Installing with pip, from the compiled wheel and from a git URL. `./dev test-binary` runs these tests."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif("FFD_BINARY" not in os.environ, reason="run ./dev test-binary")]
+
+
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_a_new_environment_runs_the_example(tmp_path: Path, source: str) -> None:
+    """The git URL installs the last commit, without uncommitted changes."""
+    if source == "wheel":
+        [package] = ROOT.glob("build/binary/wheel/*.whl")
+        python, core = ROOT / "build/binary/toolchain/env/bin/python", "compiled core"
+    else:
+        python, package, core = sys.executable, f"git+{ROOT.as_uri()}", "plain Python core"
+    subprocess.run([python, "-m", "venv", tmp_path], check=True)
+    subprocess.run([tmp_path / "bin/pip", "install", "--quiet", "--no-compile", package], check=True)
+
+    def ffd(*arguments: str | Path) -> str:
+        env = {"HOME": str(tmp_path), "PATH": os.defpath}
+        return subprocess.check_output([tmp_path / "bin/ffd", *arguments], cwd=tmp_path, env=env, text=True)
+
+    assert ffd("version").endswith(f", {core}\n")
+    ffd("run", ROOT / "config/examples/pipeline.yaml")
+    assert "succeeded" in ffd("get", "pipeline")

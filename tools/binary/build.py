@@ -1,0 +1,261 @@
+"""Build `dist/ffd`, one executable file that contains Python, ffd with its compiled core, and all extras.
+
+    conda-forge's CPython + wheels ──► runtime ──┐
+                                                 ├──► bundle ──► makeself, with header.sh ──► dist/ffd
+    conda-forge's gcc ──► wheel with the core ───┘
+
+Run this script with `./dev binary`. It needs micromamba, and makeself or apt-get. Each step is cached in
+`build/binary`. See docs/decisions/0024-one-executable.md.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import inspect
+import json
+import os
+import platform
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from uv import find_uv_bin
+
+from ffd import __version__
+
+HERE = Path(__file__).parent
+REPOSITORY = HERE.parents[1]
+CACHE = REPOSITORY / "build/binary"
+OUTPUT = REPOSITORY / "dist/ffd"
+
+PYTHON = "3.11"
+GLIBC = "2.28"  # The oldest supported glibc. The build fails if any file needs a newer one.
+STDLIB = f"lib/python{PYTHON}"
+CONDA_PLATFORM = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+GLIBC_LIBRARY = re.compile(r"(lib(c|m|dl|pthread|rt|util|resolv)|ld-linux[\w-]*)\.so\.\d+")
+UNUSED_STDLIB = (
+    "config-*", "curses", "ensurepip", "idlelib", "lib2to3", "site-packages", "test", "tkinter", "turtle*",
+    "_curses*", "_test*", "_tkinter*", "nis.*", "readline.*", "__pycache__",
+)  # fmt: skip
+
+
+def main() -> None:
+    if sys.platform != "linux" or platform.machine() not in CONDA_PLATFORM:
+        sys.exit(f"dev: the executable can be built only on Linux, for {' or '.join(CONDA_PLATFORM)}")
+    if not shutil.which("micromamba"):
+        sys.exit("dev: micromamba is needed to download Python and a compiler; see https://mamba.readthedocs.io")
+    os.umask(0o022)
+    makeself = find_makeself(CACHE)
+    project = [REPOSITORY / "pyproject.toml", REPOSITORY / "constraints.txt"]
+    sources = [path for path in (REPOSITORY / "ffd").rglob("*") if path.is_file() and path.suffix != ".pyc"]
+
+    toolchain = cached("toolchain", [], install_toolchain)
+    wheel = cached("wheel", [*project, *sources, HERE.parent / "mypyc_fields.h"], compile_wheel, toolchain)
+    runtime = cached("runtime", [*project, Path(__file__), HERE / "ssl_defaults.py"], install_runtime, toolchain)
+    bundle = cached("bundle", [wheel / "stamp", runtime / "stamp"], assemble, toolchain, runtime, wheel)
+    packed = cached("packed", [bundle / "stamp", HERE / "header.sh"], pack, makeself, bundle / "root")
+
+    OUTPUT.parent.mkdir(exist_ok=True)
+    Path(shutil.copy(packed / "ffd", OUTPUT.with_suffix(".new"))).replace(OUTPUT)
+    say(
+        f"ffd {__version__}: {OUTPUT.stat().st_size / 1e6:.0f} MB, for {platform.machine()} with glibc {GLIBC} or newer"
+    )
+    print(OUTPUT.relative_to(REPOSITORY))
+
+
+def cached(name: str, inputs: Iterable[Path], build: Callable[..., None], *arguments: Path) -> Path:
+    """Return the directory of a build step. Call `build(directory, *arguments)` if it or an input has changed."""
+    digest = hashlib.sha256(f"{CACHE} {PYTHON} {GLIBC} {inspect.getsource(build)}".encode())
+    for path in sorted(inputs):
+        digest.update(bytes(path) + hashlib.sha256(path.read_bytes()).digest())
+    directory = CACHE / name
+    stamp = directory / "stamp"
+    if not stamp.exists() or stamp.read_text() != digest.hexdigest():
+        say(f"building {directory.relative_to(REPOSITORY)}")
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(parents=True)
+        build(directory, *arguments)
+        stamp.write_text(digest.hexdigest())
+    return directory
+
+
+# ------------------------------------------------------------------------------------------------------------ steps
+
+
+def install_toolchain(directory: Path) -> None:
+    """Install a compiler that links against GLIBC, whichever glibc this machine has."""
+    conda = CONDA_PLATFORM[platform.machine()]
+    conda_install(directory / "env", f"python={PYTHON}", f"gcc_impl_{conda}=13", f"sysroot_{conda}={GLIBC}")
+    for specs in directory.glob("env/lib/gcc/*/*/specs"):  # See `check_binaries`.
+        specs.write_text(specs.read_text().replace(f"-rpath {directory}/env/lib", ""))
+
+
+def compile_wheel(directory: Path, toolchain: Path) -> None:
+    source = directory / "source"  # The build writes its output next to the sources.
+    shutil.copytree(REPOSITORY / "ffd", source / "ffd", ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "README.md"):
+        shutil.copy(REPOSITORY / name, source)
+    shutil.copy(HERE.parent / "mypyc_fields.h", source)
+    gcc = tool(toolchain, "gcc")
+    env = os.environ | {
+        "HATCH_BUILD_HOOK_ENABLE_MYPYC": "1",
+        "CC": gcc,
+        "CFLAGS": "-DNDEBUG -fwrapv -include mypyc_fields.h",
+        "LDSHARED": f"{gcc} -shared -s",  # Python's default would add the toolchain's directory to the library path.
+    }
+    python = toolchain / "env/bin/python"
+    run(find_uv_bin(), "build", "--quiet", "--wheel", "--python", python, "--out-dir", directory, source, env=env)
+    shutil.rmtree(source)
+
+
+def install_runtime(directory: Path, toolchain: Path) -> None:
+    """Install Python and ffd's dependencies in `directory/root`, without the parts that ffd never uses."""
+    env, root = directory / "env", directory / "root"
+    # conda packages have their installation prefix compiled in. It must not be a path that any user could create on
+    # the target machine, because OpenSSL reads its configuration from there. With /usr, Python also finds the
+    # machine's time zones. Python finds its own files relative to the executable.
+    conda_install(env, "--relocate-prefix", "/usr", "--always-copy", "--no-pyc", f"python={PYTHON}", "libstdcxx")
+    shutil.copytree(env / STDLIB, root / STDLIB, ignore=shutil.ignore_patterns(*UNUSED_STDLIB))
+    (root / "bin").mkdir()
+    shutil.copy(env / "bin/python3", root / "bin/python3")
+    shutil.copy(env / "ssl/cacert.pem", root / STDLIB)
+    with open(root / STDLIB / "ssl.py", "a") as ssl_module:
+        ssl_module.write("\n\n" + (HERE / "ssl_defaults.py").read_text())
+    for record in (env / "conda-meta").glob("*.json"):
+        licenses = Path(json.loads(record.read_text())["extracted_package_dir"], "info/licenses")
+        if licenses.is_dir():
+            shutil.copytree(licenses, root / "share/licenses" / record.stem)
+    from_conda = elf_files(root)
+
+    extras = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    options = [f"--extra={name}" for name in extras if name != "dev"]
+    pip_install(root, *options, "-r", REPOSITORY / "pyproject.toml", "-c", REPOSITORY / "constraints.txt")
+    for script in (root / "bin").iterdir():
+        if script.name not in ("python3", "uv"):
+            script.unlink()
+
+    from_conda += copy_libraries(root, env / "lib", toolchain)
+    run(tool(toolchain, "strip"), "--strip-debug", *from_conda)
+    compile_bytecode(root, root / STDLIB)
+    shutil.rmtree(env)
+
+
+def assemble(directory: Path, toolchain: Path, runtime: Path, wheel: Path) -> None:
+    root = directory / "root"
+    shutil.copytree(runtime / "root", root, copy_function=os.link)
+    pip_install(root, "--no-deps", *wheel.glob("*.whl"))
+    for path in (root / "bin/ffd", *root.glob(f"{STDLIB}/site-packages/*.dist-info/direct_url.json")):
+        path.unlink()  # These files name the build directory.
+    compile_bytecode(root, root / STDLIB / "site-packages/ffd")
+    (root / "ffd-bundle").touch()  # See `ffd.installation`.
+    check_binaries(root, toolchain)
+
+
+def pack(directory: Path, makeself: Path, root: Path) -> None:
+    """Write `directory/ffd`, which unpacks `root` and runs its `bin/python3`."""
+    options = ["--quiet", "--gzip", "--complevel", "6", "--sha256", "--nomd5", "--header", HERE / "header.sh"]
+    tar = ["--tar-format", "gnu", "--tar-extra", "--owner=0 --group=0 --numeric-owner"]
+    env = os.environ | {"FFD_MACHINE": platform.machine(), "FFD_GLIBC": GLIBC}
+    run(makeself, *options, *tar, root, directory / "ffd", __version__, "bin/python3", env=env)
+
+
+# -------------------------------------------------------------------------------------------------- shared libraries
+
+
+def copy_libraries(root: Path, source: Path, toolchain: Path) -> list[Path]:
+    """Copy the libraries that the files in `root` need from `source`, except for glibc's, and return the copies.
+
+    The interpreter's RPATH is `$ORIGIN/../lib`, so it finds them without LD_LIBRARY_PATH.
+    """
+    pending, copies = elf_files(root), []
+    present = {path.name for path in pending}
+    while pending:
+        path = pending.pop()
+        for name in re.findall(r"\(NEEDED\).*\[(.+)\]", run(tool(toolchain, "readelf"), "--dynamic", path)):
+            if name in present or GLIBC_LIBRARY.fullmatch(name):
+                continue
+            if not (source / name).exists():
+                sys.exit(f"dev: {path} needs {name}; add its conda package in install_runtime")
+            present.add(name)
+            copies.append(Path(shutil.copy(source / name, root / "lib")))
+            pending.append(copies[-1])
+    return copies
+
+
+def check_binaries(root: Path, toolchain: Path) -> None:
+    """Exit if a file uses a symbol that GLIBC lacks, or searches for libraries at an absolute path.
+
+    On the target machine, such a path may belong to another user.
+    """
+    limit = int(GLIBC.removeprefix("2."))
+    for path in elf_files(root):
+        headers = run(tool(toolchain, "readelf"), "--dynamic", "--version-info", path)
+        if search_path := re.search(r"\(R(UN)?PATH\).*[\[:](/[^\]:]*)", headers):
+            sys.exit(f"dev: {path} searches for libraries in {search_path[2]}")
+        versions = re.findall(r"Name: GLIBC_2\.(\d+)", headers)
+        if (needed := max(map(int, versions), default=0)) > limit:
+            sys.exit(f"dev: {path} needs glibc 2.{needed}, but the executable must run on glibc {GLIBC}")
+
+
+def elf_files(root: Path) -> list[Path]:
+    candidates = [*root.glob("bin/*"), *root.rglob("*.so"), *root.rglob("*.so.*")]
+    return [path for path in candidates if path.is_file() and path.read_bytes().startswith(b"\x7fELF")]
+
+
+# ------------------------------------------------------------------------------------------------------------ tools
+
+
+def find_makeself(cache: Path) -> Path:
+    """Return the path of makeself. If it is not installed, unpack Debian's package in `cache`."""
+    if installed := shutil.which("makeself") or shutil.which("makeself.sh"):
+        return Path(installed)
+    directory = cache / "makeself"
+    program = directory / "usr/bin/makeself"
+    if not program.exists():
+        directory.mkdir(parents=True, exist_ok=True)
+        download = ["apt-get", "download", "-qq", "makeself"]
+        if not shutil.which("apt-get") or subprocess.run(download, cwd=directory, capture_output=True).returncode:
+            sys.exit("dev: makeself is needed; install it with your package manager")
+        run("dpkg", "--extract", max(directory.glob("*.deb")), directory)
+    return program
+
+
+def conda_install(prefix: Path, *arguments: str) -> None:
+    channel = ["--override-channels", "--channel", "conda-forge"]
+    run("micromamba", "create", "--yes", "--quiet", *channel, "--prefix", prefix, *arguments)
+
+
+def pip_install(root: Path, *arguments: str | Path) -> None:
+    target = f"{platform.machine()}-manylinux_{GLIBC.replace('.', '_')}"
+    options = ["--python", root / "bin/python3", "--python-platform", target, "--only-binary=:all:", "--link-mode=copy"]
+    run(find_uv_bin(), "pip", "install", "--quiet", *options, *arguments)
+
+
+def compile_bytecode(root: Path, directory: Path) -> None:
+    """Write bytecode that Python uses without comparing it to the source, whose timestamp may change on unpacking."""
+    options = ["-q", "-f", "--invalidation-mode", "unchecked-hash", "-s", root]
+    run(root / "bin/python3", "-I", "-B", "-m", "compileall", *options, directory)
+
+
+def tool(toolchain: Path, name: str) -> str:
+    return str(toolchain / f"env/bin/{platform.machine()}-conda-linux-gnu-{name}")
+
+
+def run(*command: str | Path, env: dict[str, str] | None = None) -> str:
+    """Run a command and return its output. Exit if it fails."""
+    result = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True, check=False)
+    if result.returncode:
+        sys.exit(f"{result.stdout}dev: {Path(command[0]).name} failed with exit code {result.returncode}")
+    return result.stdout
+
+
+def say(text: str) -> None:
+    print(f"dev: {text}", file=sys.stderr, flush=True)
+
+
+if __name__ == "__main__":
+    main()
