@@ -7,21 +7,24 @@ action, and no line repeats another.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import get_args
+from typing import Any, get_args
 
 import pytest
 from golden.test_explain import DIRECTORY, NAMES, SEPARATOR, World
 from hypothesis import given, settings
+from msgspec.structs import replace
 from why_worlds import Recipe, recipes
 
 from ffd.cli.why import text
 from ffd.core.commands import Cancel
 from ffd.core.explain.answers import CAUSE_TEXTS, ended_answer
+from ffd.core.explain.checks import CheckResults, examine
 from ffd.core.explain.queued_answer import BLOCKERS
 from ffd.core.explain.sentences import clauses, sentence
 from ffd.core.model import Cause, CauseKind
-from ffd.core.pages import Explain
+from ffd.core.pages import AnswerPage, Explain
 from ffd.core.state.apply import State
+from ffd.core.views import why
 from ffd.core.views.why import explain
 from ffd.testing.cluster import Cluster
 from ffd.view import terminal
@@ -131,3 +134,54 @@ def test_a_long_name_is_shortened_before_the_cause() -> None:
 def test_clauses_keep_parentheses_and_the_shortages_of_one_node_together() -> None:
     node = "n1 has 0 GPUs free, 8 needed; has 1 cpu free, 2 needed"
     assert clauses(f"a (b; c); {node}; d") == ["a (b; c)", node, "d"]
+
+
+def test_no_answer_depends_on_the_wording_of_a_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    def reworded(*args: Any) -> CheckResults:
+        results = examine(*args)
+        return results._replace(checks=tuple(replace(check, detail="reworded") for check in results.checks))
+
+    def answers(world: World) -> list[AnswerPage | None]:
+        return [page.answer for page in explanations(world.cluster, list(world.handles.values()))]
+
+    monkeypatch.setattr(why, "suggest_changes", lambda *args: ())  # the dry runs are slow, and quote no check
+    for name in NAMES:
+        world = World((DIRECTORY / f"{name}.yaml").read_text().partition(SEPARATOR)[0])
+        expected = answers(world)
+        with monkeypatch.context() as patch:
+            patch.setattr(why, "examine", reworded)
+            assert answers(world) == expected, name
+
+
+def test_tasks_that_can_never_run_for_different_reasons_do_not_share_one() -> None:
+    world = World("""
+nodes: [{count: 1, gpus: 8}]
+ask: []
+do:
+  - submit:
+      name: odd
+      tasks:
+        a: {run: work, resources: {gpus: 9}}
+        b: {run: work, resources: {gpus: 9}}
+        c: {run: work, resources: {cpus: 9000}}
+""")
+    answer = next(explanations(world.cluster, list(world.handles.values()))).answer
+    assert answer.details == (
+        "it requests 9 GPUs",
+        "every node has too few GPUs",
+        "also queued: b, for the same reason",
+        "also queued: c, because it can never run on the current nodes",
+    )
+
+
+def test_the_root_does_not_borrow_when_its_quota_is_lowered() -> None:
+    world = World("""
+nodes: [{count: 2, gpus: 8}]
+run: {a: {run: 1h}}
+ask: []
+do:
+  - submit: {name: w, tasks: {a: {run: work, foreach: [1, 2, 3], resources: {gpus: 8}}}}
+""")
+    world.quota({"/": {"gpus": 8, "borrow": 0}})
+    answer = next(explanations(world.cluster, list(world.handles.values()))).answer
+    assert "uses 16 of its quota of 8 gpus" in answer.details[0] and "borrowed" not in str(answer)

@@ -1,8 +1,8 @@
 """Turn the scheduling checks of a queued item into the answer of `ffd why` (see `pages.AnswerPage`).
 
-The blocking check supplies the cause, and the rest of its text becomes details:
+The blocking check selects the cause, and its `Findings` supply the details. Nothing here parses a check's text.
 
-    check    needs 2 x (8 GPUs): 1 of 2 replicas fit now; short by 1 replica (8 GPUs); closest fit: n1 has ...
+    check    space: wait, with the facts replicas=2 and fit_count=1
     summary  one.1/a is queued: only 1 of its 2 replicas fits now.
     details  each replica needs 8 GPUs
              closest fit: n1 has ...
@@ -14,17 +14,19 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from ffd.core.explain import admission_checks
-from ffd.core.explain.checks import VICTIMS_TOO_YOUNG, WILL_PREEMPT, CheckResults
-from ffd.core.explain.sentences import clauses, sentence
+from ffd.core.explain.checks import CheckResults
+from ffd.core.explain.findings import Findings
+from ffd.core.explain.sentences import sentence
+from ffd.core.explain.shortfall import gang_text
 from ffd.core.explain.what_if import HYPOTHETICAL_NODE_PREFIX
 from ffd.core.pages import AnswerPage, Check, HolderPage, WhatIfPage
-from ffd.core.quota.admission import disabled_by
+from ffd.core.quota.admission import disabled_by, permanent_quota_block
 from ffd.core.scheduler.pending_item import PendingItem, Visibility, label, request_text, time_until_text
+from ffd.core.scheduler.queue_position import ahead_text
 from ffd.core.state.apply import State
 from ffd.core.text import counted, some
 
 NEEDS_ACTION = "It will not start by itself."
-MAY_SHRINK = "It may start"
 SEE_QUEUE = "see the other pending work: ffd queue"
 RESOURCE_NAMES = {"gpus": "GPU", "cpus": "CPU"}
 BASES = {"declared": "its timeout", "learnt": "from earlier runs", "stopping": "being stopped", "": "estimated"}
@@ -39,8 +41,10 @@ CHANGE_TEXTS = {
     "nodes": "add nodes",
     "uncordon": "return a node to service",
 }
-# The facts in the reservation check that neither the start time nor the list of holders states.
-RESERVATION_FACTS = ("has a reservation", "it has waited so long", "postponed because", "at most ")
+PREEMPTION_TEXTS = {
+    "in-its-turn": "No start estimate: it will preempt other gangs when its turn comes.",
+    "after-min-runtime": "No start estimate: it can preempt others after their minimum run time.",
+}
 
 
 class Blocker(NamedTuple):
@@ -59,65 +63,63 @@ class Blocker(NamedTuple):
     details: list[str]
 
 
-def _suspended(state: State, it: PendingItem, check: Check) -> Blocker:
+def _suspended(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
     return Blocker(("its workflow is suspended",), NEEDS_ACTION, f"resume it: ffd resume {it.live.row.handle}", [])
 
 
-def _max_parallel(state: State, it: PendingItem, check: Check) -> Blocker:
-    limit, _, holders = check.detail.partition(": ")
+def _max_parallel(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    limit, holders = admission_checks.parallel_limit(it)
     return Blocker(
         (limit, "a max_parallel limit is reached"),
         "No start estimate: it must wait for another item to end.",
         "for later runs, raise max_parallel in the workflow file",
-        clauses(holders),
+        holders,
     )
 
 
-def _tenant(state: State, it: PendingItem, check: Check) -> Blocker:
+def _tenant(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
     name = (disabled_by(it.live.tenant) or it.live.tenant).label
     action = f"ask an administrator to run: ffd tenant set {name} --enable"
     return Blocker((f"tenant {name} is disabled", "its tenant is disabled"), NEEDS_ACTION, action, [])
 
 
-def _quota(state: State, it: PendingItem, check: Check) -> Blocker:
+def _quota(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
     action = "ask for more quota, or request less (see `ffd quota ls`)"
-    _, block = admission_checks.quota(state.tenancy, it, it.sizes()[-1])
+    block = findings.quota_block
     if block is None:
-        numbers = check.detail.partition(" (")[2].removesuffix(")")
-        return Blocker(("it requests more than its whole quota",), NEEDS_ACTION, action, [numbers])
+        permanent = permanent_quota_block(state.tenancy, it.live.tenant, it.ask, it.sizes()[-1])
+        assert permanent is not None
+        return Blocker(("it requests more than its whole quota",), NEEDS_ACTION, action, [permanent.text()])
     resource = RESOURCE_NAMES.get(block.resource, block.resource)
     return Blocker(
         (f"not enough {resource} quota is left", "not enough quota is left"),
         "No start estimate: running tasks must release quota first.",
         action,
-        clauses(check.detail),
+        admission_checks.quota_notes(block, it.live.tenant),
     )
 
 
-def _order(state: State, it: PendingItem, check: Check) -> Blocker:
+def _order(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
     return Blocker(("other work goes first",), "No start estimate: it depends on the work ahead.", SEE_QUEUE, [])
 
 
-def _cluster(state: State, it: PendingItem, check: Check) -> Blocker:
+def _cluster(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    details = findings.notes_of("cluster")
     if check.verdict == "fail":
         return Blocker(
             ("it can never run on the current nodes",),
             NEEDS_ACTION,
             "submit it with a request that the nodes can hold (see `ffd nodes`)",
-            clauses(check.detail.partition(": ")[2]),
+            [f"it requests {gang_text(it, it.sizes()[-1])}", *details],
         )
-    cause, _, rest = check.detail.partition(" (")
-    nodes, _, others = rest.partition("); the other nodes are not enough (")
-    shortfall, _, counts = others.partition("); of ")
-    details = [nodes, f"on the other nodes, {shortfall}", f"of {counts}"] if others else []
     when = "No start estimate: more nodes must become available first."
-    return Blocker((f"it {cause}",), when, "check the nodes: ffd nodes", details)
+    return Blocker((f"it needs {findings.missing_nodes}",), when, "check the nodes: ffd nodes", details)
 
 
-def _space(state: State, it: PendingItem, check: Check) -> Blocker:
+def _space(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
     size, fit, where = check.facts["replicas"], check.facts["fit_count"], check.facts["where"]
     request = request_text(it.ask)
-    details = [text for text in clauses(check.detail)[1:] if not text.startswith("short by ")]
+    details = findings.notes_of("space")
     if size == 1:
         cause = f"no usable node has {request} free"
     else:
@@ -127,30 +129,25 @@ def _space(state: State, it: PendingItem, check: Check) -> Blocker:
             cause = "no placement meets its constraints"
         details.insert(0, f"each replica needs {request}")
     when = "No start estimate: it is not known when enough resources become free."
-    min_replicas = it.task.gang.min_replicas
-    shrinks = next((text for text in details if " it will accept as few as " in text), "")
-    if shrinks and fit >= min_replicas:
-        when = f"{MAY_SHRINK} {shrinks.partition(' it will')[0]} with fewer replicas."
-        details[details.index(shrinks)] = f"it accepts as few as {counted(min_replicas, 'replica')}"
     return Blocker((cause, "not enough resources are free"), when, SEE_QUEUE, details)
 
 
-def _reservation(state: State, it: PendingItem, check: Check) -> Blocker:
-    action = "a short timeout.run may let it run before that gang" if "no duration" in check.detail else SEE_QUEUE
+def _reservation(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    action = "a short timeout.run may let it run before that gang" if findings.lacks_duration else SEE_QUEUE
     return Blocker(
         ("what it needs is reserved for another gang",),
         "No start estimate: the gang with the reservation goes first.",
         action,
-        clauses(check.detail.removeprefix("held back: ")),
+        findings.notes_of("reservation"),
     )
 
 
-def _preemption(state: State, it: PendingItem, check: Check) -> Blocker:
+def _preemption(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
     when = "It starts as soon as they have stopped."
     return Blocker(("other gangs are being preempted for it",), when, "nothing: it starts by itself", [])
 
 
-BLOCKERS: dict[str, Callable[[State, PendingItem, Check], Blocker]] = {
+BLOCKERS: dict[str, Callable[[State, PendingItem, Check, Findings], Blocker]] = {
     "workflow": _suspended,
     "max_parallel": _max_parallel,
     "tenant": _tenant,
@@ -168,7 +165,7 @@ UNBLOCKED = Blocker(
 
 def blocker_of(state: State, it: PendingItem, results: CheckResults) -> Blocker:
     check = results.check(results.reason)
-    return BLOCKERS[check.name](state, it, check) if check else UNBLOCKED
+    return BLOCKERS[check.name](state, it, check, results.findings) if check else UNBLOCKED
 
 
 def queued_answer(
@@ -192,6 +189,10 @@ def queued_answer(
     details = [*name, *blocker.details]
     if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
         details.insert(0, f"it needs {request_text(it.ask)}")
+    if results.reason == "space" and results.findings.shrinks_at_ms:
+        fewest = f"as few as {counted(it.task.gang.min_replicas, 'replica')}"
+        time = time_until_text(results.findings.shrinks_at_ms, now_ms)
+        details.append(f"it accepts {fewest}" if _fits_smaller(it, results) else f"{time} it will accept {fewest}")
     if not any(check.verdict == "fail" and check.name == results.reason for check in results.checks):
         details += _other_checks(state, it, results)
     actions = [_suggestion(page) if is_suggested else _outcome(page, results, now_ms) for page in what_ifs]
@@ -202,42 +203,49 @@ def queued_answer(
         item=it.number,
         state="ready",
         summary=summary,
-        when=_when(results, blocker, now_ms),
+        when=_when(it, results, blocker, now_ms),
         actions=tuple(actions),
         details=tuple(dict.fromkeys((*details, *notes))),
     )
 
 
-def _when(results: CheckResults, blocker: Blocker, now_ms: int) -> str:
+def _fits_smaller(it: PendingItem, results: CheckResults) -> bool:
+    """Return whether the item is an elastic gang that waits for its full size, although its minimum size fits now."""
+    space = results.check("space")
+    if space is None or results.reason != "space" or not results.findings.shrinks_at_ms:
+        return False
+    return bool(space.facts["fit_count"] >= it.task.gang.min_replicas)
+
+
+def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int) -> str:
     if results.start_at_ms:
         time = time_until_text(results.start_at_ms, now_ms)
         if results.reason == "preemption":
             return f"It should start {time} at the latest."
         return f"It can start {time} at the earliest." if results.is_lower_bound else f"It should start {time}."
-    if blocker.when.startswith(MAY_SHRINK):
-        return blocker.when
-    details = {check.name: check.detail for check in results.checks}
-    if details.get("preemption", "").startswith(WILL_PREEMPT):
-        return "No start estimate: it will preempt other gangs when its turn comes."
-    if details.get("preemption", "").startswith(VICTIMS_TOO_YOUNG):
-        return "No start estimate: it can preempt others after their minimum run time."
-    if results.reason == "space" and "(no duration estimate for " in details.get("reservation", ""):
+    findings = results.findings
+    if _fits_smaller(it, results):
+        return f"It may start {time_until_text(findings.shrinks_at_ms, now_ms)} with fewer replicas."
+    if findings.preempts and results.reason != "preemption":
+        return PREEMPTION_TEXTS[findings.preempts]
+    if results.reason == "space" and findings.start is not None:
         return "No start estimate: a task in its way has no timeout and no earlier runs."
     return blocker.when
 
 
 def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Iterator[str]:
     """Yield the queue position, and one line for each further obstacle."""
+    findings = results.findings
     for check in results.checks:
         if check.name == "order" and results.ahead is not None:
-            yield check.detail if results.ahead.before_count else "it is next in line"
+            yield ahead_text(results.ahead) if results.ahead.before_count else "it is next in line"
         elif check.name == "reservation" and check.verdict == "pass" and results.reason != "preemption":
-            facts = (text for text in clauses(check.detail) if text.startswith(RESERVATION_FACTS))
-            yield from (f"it {text}" if text.startswith("has ") else text for text in facts)
+            yield from findings.notes_of("reservation")
+            yield from findings.start.notes if findings.start else ()
         elif check.name == "preemption" and check.verdict == "pass":
-            yield from (text for text in clauses(check.detail) if text.startswith(("it was last", "held back")))
+            yield from findings.notes_of("preemption")
         elif check.verdict != "pass" and results.reason not in (check.name, "preemption", "cluster"):
-            yield f"in addition, {BLOCKERS[check.name](state, it, check).causes[0]}"
+            yield f"in addition, {BLOCKERS[check.name](state, it, check, results.findings).causes[0]}"
 
 
 def _suggestion(page: WhatIfPage) -> str:

@@ -22,11 +22,15 @@ from ffd.core.text import counted, some
 
 
 class Start(NamedTuple):
-    """A statement about when a gang starts. `at_ms` is 0 if the time is unknown."""
+    """A statement about when a gang starts. `at_ms` is 0 if the time is unknown.
+
+    `notes` holds the parts of `text` that say something other than the time and the tasks that must end first.
+    """
 
     at_ms: int
     is_lower_bound: bool
     text: str
+    notes: tuple[str, ...] = ()
 
 
 UNKNOWN_START = Start(0, False, "start time unknown")
@@ -54,9 +58,9 @@ def start_forecast(
     if at_ms >= FOREVER_MS:
         unknown = [sight.attempt(state, attempt) for attempt in running if not basis_of(state, attempt)]
         left = max(0, state.policy.overtakes_count - (state.ready_queue.admitted_count - reservation.made_at_count))
-        overtakes = f"; at most {counted(left, 'more gang')} may overtake it" if left and is_own else ""
+        overtakes = (f"at most {counted(left, 'more gang')} may overtake it",) if left and is_own else ()
         reason = f"no duration estimate for {some(unknown) or 'the running tasks'}"
-        return Start(0, False, f"{UNKNOWN_START.text} ({reason}){overtakes}")
+        return Start(0, False, "; ".join((f"{UNKNOWN_START.text} ({reason})", *overtakes)), overtakes)
     shrinks_at_ms = _shrinks_at_ms(it)
     if shrinks_at_ms < at_ms:
         return Start(shrinks_at_ms, True, f"{_not_before(shrinks_at_ms, now_ms)}, when it accepts fewer replicas")
@@ -65,11 +69,12 @@ def start_forecast(
     sources = ["past" if source == "learnt" else source for attempt in running if (source := basis_of(state, attempt))]
     if sources:
         ends += f" (based on {' and '.join(dict.fromkeys(sources))} durations)"
-    if reservation.late_nodes:
-        ends += f"; postponed because a task on {some([*reservation.late_nodes])} ran longer than expected"
+    late = some([*reservation.late_nodes])
+    notes = (f"postponed because a task on {late} ran longer than expected",) if late else ()
+    ends = "; ".join((ends, *notes))
     if is_first and not _can_lose_its_place(state, it):
-        return Start(at_ms, False, f"expected to start {time_until_text(at_ms, now_ms)}, when {ends}")
-    return Start(at_ms, True, f"{_not_before(at_ms, now_ms)}, when {ends}; later if other gangs start first")
+        return Start(at_ms, False, f"expected to start {time_until_text(at_ms, now_ms)}, when {ends}", notes)
+    return Start(at_ms, True, f"{_not_before(at_ms, now_ms)}, when {ends}; later if other gangs start first", notes)
 
 
 def _not_before(at_ms: int, now_ms: int) -> str:

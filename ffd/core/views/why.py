@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from ffd.core.event_text import any_of
 from ffd.core.explain import answers
 from ffd.core.explain.checks import CheckResults, examine
-from ffd.core.explain.queued_answer import blocker_of, holder_line, nodes_text, queued_answer
+from ffd.core.explain.queued_answer import Blocker, blocker_of, holder_line, nodes_text, queued_answer
 from ffd.core.explain.what_if import parse_changes, suggest_changes, try_changes
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import AnswerPage, Check, Explain, HolderPage, WaitPage, WhatIfPage
@@ -110,7 +110,7 @@ def _explain_workflow(state: State, live: LiveWorkflow, visibility: Visibility, 
             answer=answers.ended_answer(live, "", -1, now_ms, despite),
         )
     counts = {name: task.counts() for name, task in live.tasks.items()}
-    causes: dict[WaitPage, str] = {}
+    causes: dict[WaitPage, Blocker] = {}
     groups = tuple(_groups(state, live, counts, visibility, now_ms, causes))
     for item_state in ("unapproved", "ready", "backoff", "running", "launching", "stopping", "waiting"):
         name = next((name for name, by_state in counts.items() if item_state in by_state), "")
@@ -127,7 +127,7 @@ def _explain_workflow(state: State, live: LiveWorkflow, visibility: Visibility, 
 
 
 def _with_other_tasks(
-    answer: AnswerPage, reason: str, groups: tuple[WaitPage, ...], causes: dict[WaitPage, str]
+    answer: AnswerPage, reason: str, groups: tuple[WaitPage, ...], causes: dict[WaitPage, Blocker]
 ) -> AnswerPage:
     """Add the workflow's other waiting tasks to an answer, with one line for each cause.
 
@@ -135,10 +135,12 @@ def _with_other_tasks(
     """
     by_cause: dict[str, list[str]] = {}
     lines = []
+    answered = next((g for g in groups if g.task == answer.task and g.reason == (reason or answer.state)), None)
+    own = causes.get(answered) if answered else None
     for group in groups:
-        is_answered = group.task == answer.task and group.reason == (reason or answer.state)
+        is_answered = group is answered
         if group in causes:
-            cause = "the same reason" if is_answered or answer.summary.endswith(f" {causes[group]}.") else causes[group]
+            cause = "the same reason" if causes[group] == own else causes[group].causes[0]
             count = group.item_count - is_answered
             if count:
                 items = counted(count, "more item" if is_answered else "item")
@@ -185,7 +187,7 @@ def _groups(
     counts: dict[str, dict[str, int]],
     visibility: Visibility,
     now_ms: int,
-    causes: dict[WaitPage, str],
+    causes: dict[WaitPage, Blocker],
 ) -> Iterator[WaitPage]:
     """Yield summaries of the workflow's waiting tasks, grouped by the reason for the wait.
 
@@ -228,7 +230,7 @@ def _groups(
 
 def _ready_groups(
     state: State, live: LiveWorkflow, name: str, ready_count: int, visibility: Visibility, now_ms: int
-) -> Iterator[tuple[WaitPage, str]]:
+) -> Iterator[tuple[WaitPage, Blocker]]:
     """Summarize why a task's ready instances (items) have not started.
 
     Yield up to two summaries: one for the queued items, and one for the items that `max_parallel` holds back. Only the
@@ -247,7 +249,7 @@ def _ready_groups(
         check = results.check(results.reason)
         detail = check.detail if check else "about to start"
         group = WaitPage(task=name, item_count=count, reason=results.reason or "ready", detail=detail)
-        yield group, blocker_of(state, pending, results).causes[0]
+        yield group, blocker_of(state, pending, results)
 
 
 def _first_ready(live: LiveWorkflow) -> str:

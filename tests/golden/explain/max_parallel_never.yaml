@@ -13,6 +13,7 @@ expected:
     - submit it with a request that the nodes can hold (see `ffd nodes`)
 
   Details:
+    - it requests 1 A100
     - every node has H100
 
     CHECK         RESULT  DETAIL

@@ -15,6 +15,7 @@ expected:
     - add nodes (nodes=+4x8:H100): it would start now, on n1
 
   Details:
+    - it requests 5 x (8 GPUs)
     - the gang needs 5 replicas at once, and the eligible nodes can hold 2 in total
 
     CHECK         RESULT  DETAIL
@@ -34,6 +35,7 @@ expected:
     - use another GPU model (gpu_type=H100): it would start now, on n1
 
   Details:
+    - it requests 8 B200
     - every node has H100
 
     CHECK         RESULT  DETAIL
@@ -53,6 +55,7 @@ expected:
     - submit a smaller gang (gang.replicas=2): it would start now, on n1, n2
 
   Details:
+    - it requests 20000 x (8 GPUs)
     - the gang needs 20000 replicas at once, and the eligible nodes can hold 2 in total
 
     CHECK         RESULT  DETAIL
