@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import anyio
+import anyio.lowlevel
 from msgspec.structs import replace
 
 from ffd.core.explain.activity import (
@@ -32,6 +33,7 @@ from ffd.plugins.ports import LogStore
 
 ACTIVITY_WAIT_S = 2.0  # a slow log store must not hold up the rest of a response
 SILENT_ITEMS_SHOWN_COUNT = 3
+SCAN_BATCH_COUNT = 200  # attempts checked for silence before other work gets a turn
 
 
 async def complete(
@@ -88,13 +90,11 @@ async def _with_activity(
     own = next((one for one in running if (one.task, one.item) == (answer.task, answer.item)), None)
     is_running = own is not None and answer.state == "running"
     own_details = active_answer(term.state, live, answer.task, answer.item, now_ms).details if is_running else ()
-    # An attempt that has started or reported progress recently is not silent, so its log need not be looked up.
-    suspects = [one for one in running if one != own and _is_silent(_activity(term, one, 0), now_ms)]
-    found = await _activities(term, logs, [own, *suspects] if own else suspects)
-    found = {one: activity for one, activity in found.items() if _activity(term, one, 0)}  # it may have ended since
-    silent = sorted(
-        (one for one in found if _is_silent(found[one], now_ms)), key=lambda one: -silence_ms(found[one], now_ms)
-    )
+    found, unchecked_count = await _scan(term, logs, own, [one for one in running if one != own], now_ms)
+    ages_ms = {one: silence_ms(activity, now_ms) for one, activity in found.items()}
+    silent = sorted((one for one in found if ages_ms[one] >= SILENT_MS), key=ages_ms.__getitem__, reverse=True)
+    while silent and _activity(term, silent[0], 0) is None:  # it ended during the scan
+        del silent[0]
     if is_running and silent:
         own = silent.pop(0)
         others = (line for line in answer.details if line not in own_details)
@@ -105,16 +105,32 @@ async def _with_activity(
     lines = [f"{ref} is running, but has been {silence_text(activity, now_ms)}" for ref, activity in shown.items()]
     if more := len(silent) - len(shown):
         lines.append(f"also silent: {counted(more, 'more item')}")
-    if unchecked := sum(one not in found and _activity(term, one, 0) is not None for one in suspects):
-        lines.append(f"{counted(unchecked, 'running item')} not checked for silence: the log store is slow or down")
+    if unchecked_count:
+        lines.append(
+            f"{counted(unchecked_count, 'running item')} not checked for silence: the log store is slow or down"
+        )
     if shown and not is_running:
         ref = next(iter(shown))
         answer = replace(answer, actions=(*answer.actions, f"look at the silent item: ffd why {shell_ref(ref)}"))
     return with_details(answer, *lines)
 
 
-def _is_silent(activity: ActivityPage | None, now_ms: int) -> bool:
-    return activity is not None and silence_ms(activity, now_ms) >= SILENT_MS
+async def _scan(
+    term: LeaderTerm, logs: LogStore, own: AttemptId | None, others: list[AttemptId], now_ms: int
+) -> tuple[dict[AttemptId, ActivityPage], int]:
+    """Look up the activity of `own`, and of those `others` that may be silent. Also count the others not reached."""
+    found, unchecked_count = {}, len(others)
+    with anyio.move_on_after(ACTIVITY_WAIT_S), suppress(FfdError, OSError):
+        if own and (activity := _activity(term, own, await logs.touched_at_ms(own))):
+            found[own] = activity
+        for attempt in others:
+            activity = _activity(term, attempt, 0)
+            if activity and silence_ms(activity, now_ms) >= SILENT_MS:  # no recent start or progress report
+                found[attempt] = replace(activity, logged_at_ms=await logs.touched_at_ms(attempt))
+            unchecked_count -= 1
+            if unchecked_count % SCAN_BATCH_COUNT == 0:
+                await anyio.lowlevel.checkpoint()
+    return found, unchecked_count
 
 
 def _with_ages(answer: AnswerPage, ref: str, activity: ActivityPage, now_ms: int) -> AnswerPage:
