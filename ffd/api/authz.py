@@ -58,6 +58,7 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "approve": "read",  # the workflow file further restricts who can approve
     "exec": "exec",
     "port_forward": "exec",
+    "renew_session": "exec",
     "set_schedule": "write",
     "schedules": "read",
     "get_schedule": "read",
@@ -117,6 +118,7 @@ UNAUDITED = {
     "audit",
     "roles",
     "snapshot",
+    "renew_session",  # the session has its own entry
     "write_blob",  # a blob has no effect until a submission refers to it
 }
 ALSO_FOR_TASKS = frozenset({"read_blob", "write_blob"})  # a task may do these in its own project

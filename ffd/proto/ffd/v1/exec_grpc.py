@@ -22,6 +22,10 @@ class ExecBase(abc.ABC):
     async def PortForward(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.exec_pb2.PortForwardRequest, ffd.proto.ffd.v1.exec_pb2.PortForwardResponse]') -> None:
         pass
 
+    @abc.abstractmethod
+    async def Renew(self, stream: 'grpclib.server.Stream[ffd.proto.ffd.v1.exec_pb2.RenewRequest, ffd.proto.ffd.v1.exec_pb2.RenewResponse]') -> None:
+        pass
+
     def __mapping__(self) -> typing.Dict[str, grpclib.const.Handler]:
         return {
             '/ffd.v1.Exec/Run': grpclib.const.Handler(
@@ -35,6 +39,12 @@ class ExecBase(abc.ABC):
                 grpclib.const.Cardinality.STREAM_STREAM,
                 ffd.proto.ffd.v1.exec_pb2.PortForwardRequest,
                 ffd.proto.ffd.v1.exec_pb2.PortForwardResponse,
+            ),
+            '/ffd.v1.Exec/Renew': grpclib.const.Handler(
+                self.Renew,
+                grpclib.const.Cardinality.UNARY_UNARY,
+                ffd.proto.ffd.v1.exec_pb2.RenewRequest,
+                ffd.proto.ffd.v1.exec_pb2.RenewResponse,
             ),
         }
 
@@ -53,4 +63,10 @@ class ExecStub:
             '/ffd.v1.Exec/PortForward',
             ffd.proto.ffd.v1.exec_pb2.PortForwardRequest,
             ffd.proto.ffd.v1.exec_pb2.PortForwardResponse,
+        )
+        self.Renew = grpclib.client.UnaryUnaryMethod(
+            channel,
+            '/ffd.v1.Exec/Renew',
+            ffd.proto.ffd.v1.exec_pb2.RenewRequest,
+            ffd.proto.ffd.v1.exec_pb2.RenewResponse,
         )

@@ -30,7 +30,7 @@ class TerminalSize(_message.Message):
     def __init__(self, rows: _Optional[int] = ..., columns: _Optional[int] = ...) -> None: ...
 
 class ExecRequest(_message.Message):
-    __slots__ = ("replica", "argv", "all_ranks", "term", "terminal", "stdin", "close_input")
+    __slots__ = ("replica", "argv", "all_ranks", "term", "terminal", "stdin", "close_input", "session")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     ARGV_FIELD_NUMBER: _ClassVar[int]
     ALL_RANKS_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,7 @@ class ExecRequest(_message.Message):
     TERMINAL_FIELD_NUMBER: _ClassVar[int]
     STDIN_FIELD_NUMBER: _ClassVar[int]
     CLOSE_INPUT_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
     replica: ReplicaRef
     argv: _containers.RepeatedScalarFieldContainer[str]
     all_ranks: bool
@@ -45,7 +46,8 @@ class ExecRequest(_message.Message):
     terminal: TerminalSize
     stdin: bytes
     close_input: bool
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., argv: _Optional[_Iterable[str]] = ..., all_ranks: bool = ..., term: _Optional[str] = ..., terminal: _Optional[_Union[TerminalSize, _Mapping]] = ..., stdin: _Optional[bytes] = ..., close_input: bool = ...) -> None: ...
+    session: str
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., argv: _Optional[_Iterable[str]] = ..., all_ranks: bool = ..., term: _Optional[str] = ..., terminal: _Optional[_Union[TerminalSize, _Mapping]] = ..., stdin: _Optional[bytes] = ..., close_input: bool = ..., session: _Optional[str] = ...) -> None: ...
 
 class ExecResponse(_message.Message):
     __slots__ = ("rank", "stdout", "stderr", "exit_code", "error")
@@ -62,18 +64,20 @@ class ExecResponse(_message.Message):
     def __init__(self, rank: _Optional[int] = ..., stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., error: _Optional[str] = ...) -> None: ...
 
 class PortForwardRequest(_message.Message):
-    __slots__ = ("replica", "port", "check_only", "data", "close_input")
+    __slots__ = ("replica", "port", "check_only", "data", "close_input", "session")
     REPLICA_FIELD_NUMBER: _ClassVar[int]
     PORT_FIELD_NUMBER: _ClassVar[int]
     CHECK_ONLY_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     CLOSE_INPUT_FIELD_NUMBER: _ClassVar[int]
+    SESSION_FIELD_NUMBER: _ClassVar[int]
     replica: ReplicaRef
     port: int
     check_only: bool
     data: bytes
     close_input: bool
-    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., port: _Optional[int] = ..., check_only: bool = ..., data: _Optional[bytes] = ..., close_input: bool = ...) -> None: ...
+    session: str
+    def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., port: _Optional[int] = ..., check_only: bool = ..., data: _Optional[bytes] = ..., close_input: bool = ..., session: _Optional[str] = ...) -> None: ...
 
 class PortForwardResponse(_message.Message):
     __slots__ = ("replica", "name", "data")
@@ -84,3 +88,13 @@ class PortForwardResponse(_message.Message):
     name: str
     data: bytes
     def __init__(self, replica: _Optional[_Union[ReplicaRef, _Mapping]] = ..., name: _Optional[str] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class RenewRequest(_message.Message):
+    __slots__ = ("session",)
+    SESSION_FIELD_NUMBER: _ClassVar[int]
+    session: str
+    def __init__(self, session: _Optional[str] = ...) -> None: ...
+
+class RenewResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
