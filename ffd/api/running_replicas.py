@@ -63,19 +63,24 @@ async def find_running(
     if item < 0:
         item = await _only_running_item(access, workflow, task_page, name) if task_page.fanout else 0
     items = await access.engine.items(workflow, task, item - 1, 1)
+    if not items and not _has_running_items(task_page):  # A task has no items while it waits for others.
+        raise _not_running(name, task_page.state)
     if not items:
         raise Refusal(f"{name} has no item {item}", code="not_found", field="item")
     name += f"[{item}]" if task_page.fanout else ""
     current = AttemptId(workflow, task, item, items[0].attempt)
     nodes = access.engine.replica_nodes(current)
     if items[0].state not in RUNNING or not nodes:
-        state = "ended" if items[0].state in RUNNING else items[0].state
-        hint = f"run `ffd why {shlex.quote(name)}`"
-        raise Refusal(f"{name} is not running (its state is {state})", code="conflict", hint=hint)
+        raise _not_running(name, "ended" if items[0].state in RUNNING else items[0].state)
     if attempt not in (0, current.attempt):
         hint = f"the current attempt is {current.attempt}"
         raise Refusal(f"attempt {attempt} of {name} is not running", code="conflict", field="attempt", hint=hint)
     return RunningAttempt(current, page.project, page.handle, name, nodes)
+
+
+def _not_running(name: str, state: str) -> Refusal:
+    hint = f"run `ffd why {shlex.quote(name)}`"
+    return Refusal(f"{name} is not running (its state is {state})", code="conflict", hint=hint)
 
 
 def _has_running_items(task: TaskPage) -> bool:

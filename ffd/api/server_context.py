@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from weakref import WeakKeyDictionary
 
 import anyio
@@ -15,6 +15,7 @@ from ffd.api import roles
 from ffd.api.access import Access
 from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
 from ffd.api.engine import Engine
+from ffd.api.exec_sessions import ExecSession, ExecSessions
 from ffd.api.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
 from ffd.api.members import Members
@@ -60,6 +61,7 @@ class ServerContext:
         self.connections = TeamConnections(limits.connections_count)
         self.submitter = Submitter(limits, capabilities, self.rates, auth=gate.auth)
         self.traffic = RequestTracker(limits)
+        self.exec_sessions = ExecSessions()
         self.refusals = RefusalLog(engine)
         self.uploads, self.downloads = TeamSlots(UPLOADS_COUNT), TeamSlots(DOWNLOADS_COUNT)
         self.members = Members(gate.auth)
@@ -153,10 +155,9 @@ class ServerContext:
                 return replace(principal, name=(await self.engine.workflow(attempt.workflow)).by or principal.name)
         return principal
 
-    @asynccontextmanager
-    async def stream(
+    def stream(
         self, access: Access, verb: str, authorization: str, transport: asyncio.BaseTransport | None
-    ) -> AsyncIterator[None]:
+    ) -> AbstractAsyncContextManager[None]:
         """Track an open stream and periodically recheck its caller's credentials.
 
         If the caller has lost access, the stream fails with the error that a new call would get. If the caller's
@@ -169,7 +170,37 @@ class ServerContext:
                 await anyio.sleep(min(REAUTH_INTERVAL_S, max(0, _seconds_left(access.principal))))
                 await self._check_unchanged(access.principal, verb, authorization, transport)
 
-        with self.traffic.stream(access.team):
+        return self._stream_with(access.team, reauthorize)
+
+    def exec_stream(self, session: ExecSession) -> AbstractAsyncContextManager[None]:
+        """Track a stream that its client cannot resume, such as a shell.
+
+        Unlike `stream`, it continues with a renewed token, and after any change of roles that leaves its permission.
+        """
+
+        async def reauthorize() -> None:
+            while True:
+                await anyio.sleep(min(REAUTH_INTERVAL_S, max(0, _seconds_left(session.access.principal))))
+                access = session.access
+                try:
+                    if _seconds_left(access.principal) <= 0:
+                        hint = "use `ffd login` or FFD_TOKEN_FILE, so that ffd can renew the token"
+                        message = "your credentials expired while the session was open"
+                        raise Refusal(message, code="unauthenticated", hint=hint)
+                    session.check(
+                        await self.access(access.verb, session.authorization, session.transport, is_new=False)
+                    )
+                except Refusal:
+                    if session.access is access:  # Otherwise, a renewal has just passed the same checks.
+                        raise
+
+        return self._stream_with(session.access.team, reauthorize)
+
+    @asynccontextmanager
+    async def _stream_with(
+        self, team: str, reauthorize: Callable[[], Coroutine[None, None, None]]
+    ) -> AsyncIterator[None]:
+        with self.traffic.stream(team):
             try:
                 async with anyio.create_task_group() as group:
                     group.start_soon(reauthorize)

@@ -66,7 +66,10 @@ def exec_(session: Session, target: Target, command: tuple[str, ...], rank: int 
             first.MergeFrom(pb.ExecRequest(terminal=_terminal_size(), term=os.environ.get("TERM", "")))
         return await _run(client, first)
 
-    return session.call(work)
+    try:
+        return session.call(work)
+    except BrokenPipeError:  # The command was cut short, so it must not appear to have succeeded.
+        return 128 + signal.SIGPIPE
 
 
 async def replica_of(client: Client, target: Target, rank: int | None) -> pb.ReplicaRef:

@@ -9,7 +9,7 @@ import asyncio
 import math
 import ssl
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import asynccontextmanager, closing, contextmanager
 from typing import Any
 
 import anyio
@@ -153,8 +153,10 @@ class Connection:
         async def send_rest() -> None:
             if rest is not None and (not waits_for_response or await has_response.wait()):
                 async for request in rest:
-                    with suppress(StreamTerminatedError, H2Error):  # the receiving side reports it
+                    try:
                         await stream.send_message(request)
+                    except (StreamTerminatedError, H2Error):  # the receiving side reports it
+                        return
 
         token, has_response = await self.tokens.token_async(), asyncio.Event()
         local_error: BaseException | None = None

@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress
+from typing import Any
+
+import anyio
 
 from ffd.client.connection import Connection
-from ffd.errors import Refusal, Unavailable
+from ffd.errors import FfdError, Refusal, Unavailable, only_error
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.proto.ffd.v1 import workflows_pb2
 from ffd.proto.ffd.v1.exec_grpc import ExecStub
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
+
+TOKEN_POLL_S = 1.0  # how often an open session looks for a new token
+RENEW_RETRY_S = 4.0  # the additional pause after a failed renewal
 
 
 class ExecCalls:
@@ -31,7 +38,7 @@ class ExecCalls:
             request = workflows_pb2.GetRequest(ref=first.replica.ref, project=self._project)
             await self._connection.call(WorkflowsStub, "Get", request)
         try:
-            await self._connection.exchange(ExecStub, "Run", first, rest, receive)
+            await self._run_session("Run", first, rest, receive)
         except Unavailable as error:
             hint = "the command was not repeated; if it had started, it was killed and may have done part of its work"
             raise Unavailable(error.message, hint=hint) from None
@@ -53,10 +60,38 @@ class ExecCalls:
 
         while True:
             try:
-                return await self._connection.exchange(
-                    ExecStub, "PortForward", first, rest, on_response, waits_for_response=True
-                )
+                return await self._run_session("PortForward", first, rest, on_response, waits_for_response=True)
             except Unavailable as error:
                 if is_connected:
                     raise
                 await budget.wait(error)
+
+    async def _run_session(
+        self,
+        method: str,
+        first: pb.ExecRequest | pb.PortForwardRequest,
+        rest: AsyncIterable[Any] | None,
+        receive: Callable[[Any], Awaitable[None]],
+        *,
+        waits_for_response: bool = False,
+    ) -> None:
+        """Make a bidirectional call, and give the daemon each new token for as long as the call is open."""
+        connection, first.session = self._connection, secrets.token_hex(16)
+
+        async def renew(presented: str) -> None:
+            while True:
+                await anyio.sleep(TOKEN_POLL_S)
+                try:
+                    if (token := await connection.tokens.token_async()) not in ("", presented):
+                        await connection.call(ExecStub, "Renew", pb.RenewRequest(session=first.session))
+                        presented = token
+                except (FfdError, OSError):  # The old token is still valid, or else the daemon ends the call.
+                    await anyio.sleep(RENEW_RETRY_S)
+
+        try:
+            async with anyio.create_task_group() as group:
+                group.start_soon(renew, await connection.tokens.token_async())
+                await connection.exchange(ExecStub, method, first, rest, receive, waits_for_response=waits_for_response)
+                group.cancel_scope.cancel()
+        except BaseExceptionGroup as errors:
+            raise only_error(errors) from None

@@ -24,7 +24,7 @@ USER = Principal("ana", projects=("team",), permissions=("exec",))
 
 @asynccontextmanager
 async def with_tasks(directory: Path, **options: object) -> AsyncIterator[Served]:
-    """Serve `llm.1` with the running task `train`, the fan-out `eval` whose item 1 runs, and the failed task `old`."""
+    """Serve `llm.1` with the running task `train`, the fan-out `eval` whose item 1 runs, and two other tasks."""
     async with served(directory, **options) as daemon:
         engine = daemon.engine
         workflow = engine.add("llm", "team").id
@@ -33,6 +33,8 @@ async def with_tasks(directory: Path, **options: object) -> AsyncIterator[Served
         engine.add_task(workflow, "old")
         for task, item, state in (("eval", 0, "succeeded"), ("eval", 2, "ready"), ("old", 0, "failed")):
             engine.item_pages[workflow, task][item] = replace(engine.item_pages[workflow, task][item], state=state)
+        engine.add_task(workflow, "later", 0)
+        engine.task_pages[workflow][3] = replace(engine.task_pages[workflow][3], state="waiting")
         engine.task_pages[workflow][2] = replace(engine.task_pages[workflow][2], state="failed")
         yield daemon
 
@@ -56,6 +58,7 @@ async def test_a_reference_must_name_one_running_replica(tmp_path: Path) -> None
         ({"task": "old"}, "llm.1/old is not running (its state is failed)", "ffd why llm.1/old"),
         ({"task": "eval", "item": 2}, "llm.1/eval[2] is not running (its state is ready)", "ffd why 'llm.1/eval[2]'"),
         ({"task": "eval", "item": 3}, "llm.1/eval has no item 3", ""),
+        ({"task": "later"}, "llm.1/later is not running (its state is waiting)", "ffd why llm.1/later"),
         ({"rank": 2}, "llm.1/train has no rank 2", "0 to 1"),
         ({"attempt": 9}, "attempt 9 of llm.1/train is not running", "the current attempt"),
     ]

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import click
 import pytest
 
-from ffd.cli.exec import _Printer
+from ffd.cli.exec import _Printer, exec_
 from ffd.cli.port_forward import port_forward
 from ffd.proto.ffd.v1.exec_pb2 import ExecResponse
 
@@ -24,6 +26,14 @@ def test_the_local_port_defaults_to_the_remote_one() -> None:
     for text in ("0", "80:", "65536", "65536:1", "host:80", "1:2:3", "-1", ""):
         with pytest.raises(click.BadParameter, match="expected a port"):
             ports(text)
+
+
+def test_a_command_whose_reader_has_gone_does_not_succeed() -> None:
+    def call(work: object) -> int:
+        raise BrokenPipeError
+
+    session = SimpleNamespace(call=call, no_input=True)
+    assert exec_.callback.__wrapped__(session, None, ("yes",), None, False) == 141
 
 
 @pytest.mark.anyio

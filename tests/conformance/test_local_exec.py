@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+import resource
 import socket
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 
 import anyio
@@ -27,6 +30,15 @@ server = socket.create_server(("127.0.0.1", 0))
 print(server.getsockname()[1], flush=True)
 link = server.accept()[0]
 link.sendall(link.makefile("rb").read().upper())
+"""
+FOREIGN_SERVER = """
+import signal, socket
+server = socket.socket()
+server.setsockopt(socket.IPPROTO_IP, 15, 1)  # IP_FREEBIND
+server.bind(("203.0.113.9", 0))  # reserved for documentation
+server.listen()
+print(server.getsockname()[1], flush=True)
+signal.pause()
 """
 
 
@@ -134,3 +146,40 @@ async def test_a_connection_reaches_only_a_port_of_its_own_replica(tmp_path: Pat
             await connection.write(b"hello")
             await connection.close_input()
             assert [await connection.read(), await connection.read()] == [b"HELLO", b""]
+
+
+async def test_a_listener_on_another_machines_address_is_not_connected_to(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def forbid(link: socket.socket, address: object) -> None:
+        pytest.fail(f"tried to connect to {address}")
+
+    server = Command((sys.executable, "-S", "-c", FOREIGN_SERVER))
+    async with running(tmp_path) as runtime, runtime.exec(A, 0, server) as process:
+        port = int((await process.read()).stdout)
+        with monkeypatch.context() as patch, pytest.raises(Refusal, match="not listening"):
+            patch.setattr(type(asyncio.get_running_loop()), "sock_connect", staticmethod(forbid))
+            await runtime.connect(A, 0, port).__aenter__()
+
+
+async def test_a_server_that_has_lost_its_variables_can_be_reached(tmp_path: Path) -> None:
+    server = Command(("sh", "-c", 'env -i "$@"; true', "sh", sys.executable, "-S", "-c", ECHO_SERVER))
+    async with running(tmp_path) as runtime, runtime.exec(A, 0, server) as process:
+        port = int((await process.read()).stdout)
+        async with runtime.connect(A, 0, port) as connection:
+            await connection.write(b"hello")
+            await connection.close_input()
+            assert await connection.read() == b"HELLO"
+
+
+async def test_a_daemon_with_over_1024_open_files_can_run_a_command(tmp_path: Path) -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    async with running(tmp_path) as runtime:
+        with ExitStack() as files:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2048), hard))
+            files.callback(resource.setrlimit, resource.RLIMIT_NOFILE, (soft, hard))
+            while (fd := os.open(os.devnull, os.O_RDONLY)) < 1024:
+                files.callback(os.close, fd)
+            files.callback(os.close, fd)
+            async with runtime.exec(A, 0, shell("echo hello")) as process:
+                assert await finish(process) == Output(b"hello\n", b"", 0)

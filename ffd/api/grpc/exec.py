@@ -14,7 +14,8 @@ from typing import Any
 import anyio
 
 from ffd.api.access import Access
-from ffd.api.grpc.server import Send, bidirectional
+from ffd.api.exec_sessions import ExecSession
+from ffd.api.grpc.server import Send, bidirectional, unary
 from ffd.api.running_replicas import RunningAttempt, find_running
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, only_error
@@ -33,8 +34,10 @@ class Exec(exec_grpc.ExecBase):
         self.serving = serving
 
     @bidirectional("exec")
-    async def Run(self, access: Access, first: pb.ExecRequest, rest: AsyncIterator[pb.ExecRequest], send: Send) -> None:
-        running, command = await _find(access, first.replica), _command_of(first)
+    async def Run(
+        self, session: ExecSession, first: pb.ExecRequest, rest: AsyncIterator[pb.ExecRequest], send: Send
+    ) -> None:
+        access, running, command = session.access, await _find(session, first.replica), _command_of(first)
         runtime = access.engine.exec_runtime()
         # Arguments are left out of the audit log, because they may contain secrets.
         program = os.path.basename(first.argv[0]).partition("=")[0].partition(" ")[0] if first.argv else "(shell)"
@@ -94,9 +97,9 @@ class Exec(exec_grpc.ExecBase):
 
     @bidirectional("port_forward")
     async def PortForward(
-        self, access: Access, first: pb.PortForwardRequest, rest: AsyncIterator[pb.PortForwardRequest], send: Send
+        self, session: ExecSession, first: pb.PortForwardRequest, rest: AsyncIterator[pb.PortForwardRequest], send: Send
     ) -> None:
-        running, rank = await _find(access, first.replica), first.replica.rank
+        access, running, rank = session.access, await _find(session, first.replica), first.replica.rank
         if not 0 < first.port <= 0xFFFF:
             raise Refusal(f"port must be between 1 and 65535, got {first.port}", field="port")
         runtime, attempt = access.engine.port_forward_runtime(), running.attempt
@@ -120,6 +123,12 @@ class Exec(exec_grpc.ExecBase):
             while data := await connection.read():
                 await send(pb.PortForwardResponse(data=data))
 
+    @unary("renew_session", with_authorization=True)
+    async def Renew(self, access: Access, call: tuple[str, pb.RenewRequest]) -> pb.RenewResponse:
+        authorization, request = call
+        self.serving.exec_sessions.renew(access, authorization, request.session)
+        return pb.RenewResponse()
+
 
 @asynccontextmanager
 async def _alongside(work: Callable[..., Coroutine[Any, Any, None]], argument: object) -> AsyncIterator[None]:
@@ -133,10 +142,11 @@ async def _alongside(work: Callable[..., Coroutine[Any, Any, None]], argument: o
         raise only_error(errors) from None
 
 
-async def _find(access: Access, replica: pb.ReplicaRef) -> RunningAttempt:
+async def _find(session: ExecSession, replica: pb.ReplicaRef) -> RunningAttempt:
     item = replica.item if replica.HasField("item") else -1
-    running = await find_running(access, replica.ref, replica.project, replica.task, item, replica.attempt)
+    running = await find_running(session.access, replica.ref, replica.project, replica.task, item, replica.attempt)
     running.check_rank(replica.rank)
+    session.project = running.project
     return running
 
 

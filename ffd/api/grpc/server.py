@@ -33,6 +33,7 @@ from h2.settings import SettingCodes
 from ffd.api import protocol_sniffer
 from ffd.api.access import Access
 from ffd.api.anonymous_connections import AnonymousConnections
+from ffd.api.exec_sessions import ExecSession
 from ffd.api.limits import ApiLimits, limit_exceeded, single_authorization
 from ffd.api.listen import BoundSocket
 from ffd.api.protocol_sniffer import ProtocolSniffer
@@ -64,7 +65,7 @@ _PREFIX = struct.Struct(">?I")  # gRPC message prefix: compression flag and leng
 
 
 def unary(
-    verb: str, *, many: bool = False, waits: bool = False
+    verb: str, *, many: bool = False, waits: bool = False, with_authorization: bool = False
 ) -> Callable[[Callable[[Any, Access, Any], Awaitable[Any]]], Handler]:
     """Decorate a gRPC handler that returns a single response.
 
@@ -74,6 +75,7 @@ def unary(
         verb: The operation name, which determines the required permission.
         many: If true, the handler receives an async iterator of requests (client streaming).
         waits: If true, the call has no default timeout and is interrupted when the server shuts down.
+        with_authorization: If true, the handler receives a pair of the Authorization header and the request.
     """
 
     def decorate(method: Callable[[Any, Access, Any], Awaitable[Any]]) -> Handler:
@@ -81,13 +83,14 @@ def unary(
         async def handler(self: Any, stream: Stream) -> None:
             serving: ServerContext = self.serving
             with _errors_as_status(stream), serving.traffic.call():
-                access = await serving.access(verb, _authorization(stream), _transport(stream))
+                authorization = _authorization(stream)
+                access = await serving.access(verb, authorization, _transport(stream))
                 with serving.traffic.waiting() if waits else _time_limit(stream, serving.limits):
                     request = (
                         _requests(stream, serving.limits) if many else await _single_request(stream, serving.limits)
                     )
                     await access.recheck()
-                    reply = await method(self, access, request)
+                    reply = await method(self, access, (authorization, request) if with_authorization else request)
                 await stream.send_message(_message(reply))
                 # Send the trailers while the call is still tracked. During shutdown, the server closes its connections
                 # as soon as no calls remain.
@@ -125,17 +128,24 @@ def streaming(verb: str) -> Callable[[Callable[[Any, Access, Any, Send], Awaitab
 
 def bidirectional(
     verb: str,
-) -> Callable[[Callable[[Any, Access, Any, AsyncIterator[Any], Send], Awaitable[None]]], Handler]:
-    """Decorate a handler like `streaming` does. It receives the first request, and an iterator over the others."""
+) -> Callable[[Callable[[Any, ExecSession, Any, AsyncIterator[Any], Send], Awaitable[None]]], Handler]:
+    """Decorate the handler of a session (see `exec_sessions`), which receives the first request and then the others."""
 
-    def decorate(method: Callable[[Any, Access, Any, AsyncIterator[Any], Send], Awaitable[None]]) -> Handler:
+    def decorate(method: Callable[[Any, ExecSession, Any, AsyncIterator[Any], Send], Awaitable[None]]) -> Handler:
         @wraps(method)
         async def handler(self: Any, stream: Stream) -> None:
-            async def with_requests(self: Any, access: Access, first: Any, send: Send) -> None:
-                _detect_dead_peer(_transport(stream))
-                await method(self, access, first, _requests(stream, access.limits), send)
-
-            await streaming(verb)(with_requests)(self, stream)
+            serving: ServerContext = self.serving
+            with _errors_as_status(stream), serving.traffic.call():
+                authorization, transport = _authorization(stream), _transport(stream)
+                session = ExecSession(await serving.access(verb, authorization, transport), authorization, transport)
+                with _time_limit(stream, serving.limits, ignores_deadline=True):
+                    first = await _single_request(stream, serving.limits)
+                await session.access.recheck()
+                _detect_dead_peer(transport)
+                async with serving.exec_stream(session):
+                    with serving.exec_sessions.register(session, first.session):
+                        await stream.send_initial_metadata()
+                        await method(self, session, first, _requests(stream, serving.limits), stream.send_message)
 
         return handler
 

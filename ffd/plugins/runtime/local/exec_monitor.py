@@ -47,7 +47,7 @@ def main(control: socket.socket) -> dict[str, Any]:
         return {"error": "ended"}
     context = program_context(request["pid"], os.fsencode(request["mark"]))
     if context is None:
-        return {"error": "ended" if select.select([replica], [], [], 0)[0] else "unreadable"}
+        return {"error": "ended" if readable([replica], 0) else "unreadable"}
     libc.prctl(SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     wakeup, wakeup_end = os.pipe()
     os.set_blocking(wakeup_end, False)
@@ -106,7 +106,7 @@ def become_command(request: dict[str, Any], env: dict[bytes, bytes], directory: 
 
 def wait(command: int, replica: int, control: socket.socket, wakeup: int) -> dict[str, Any]:
     while True:
-        ready, _, _ = select.select([replica, control.fileno(), wakeup], [], [])
+        ready = readable([replica, control.fileno(), wakeup])
         if replica in ready:
             return {"error": "ended"}
         if control.fileno() in ready or signal.SIGTERM in os.read(wakeup, 4096):
@@ -115,6 +115,14 @@ def wait(command: int, replica: int, control: socket.socket, wakeup: int) -> dic
             if child[0] == command:
                 code = os.waitstatus_to_exitcode(child[1])
                 return {"exit_code": code if code >= 0 else 128 - code}
+
+
+def readable(fds: list[int], timeout_ms: int | None = None) -> list[int]:
+    """Wait for descriptors. The control socket keeps its number from the daemon, which can be too high for `select`."""
+    poll = select.poll()
+    for fd in fds:
+        poll.register(fd, select.POLLIN)
+    return [fd for fd, _ in poll.poll(timeout_ms)]
 
 
 def kill_descendants() -> None:

@@ -45,6 +45,7 @@ async def connect_to_replica(mark: str, port: int) -> AsyncIterator[LocalConnect
         link.setblocking(False)
         link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:
+            link.bind((host, 0))  # With IP_FREEBIND, a task can listen on another machine's address. This fails there.
             await asyncio.get_running_loop().sock_connect(link, (host, port))
         except OSError:
             raise not_listening(port) from None
@@ -90,8 +91,19 @@ def _listeners(port: int) -> dict[str, str]:
 
 
 def _open_files(mark: str) -> set[str]:
-    names = set()
-    for pid in marked_pids(mark):
+    """Return the open files of a replica's processes and their descendants.
+
+    A server that sets its process title overwrites its marker, so it can be found only through its parent.
+    """
+    names, pids = set(), marked_pids(mark)
+    seen = set(pids)
+    for pid in pids:  # The list grows during the loop.
+        with suppress(OSError):
+            for thread in os.listdir(f"/proc/{pid}/task"):
+                with suppress(OSError), open(f"/proc/{pid}/task/{thread}/children", "rb") as file:
+                    children = set(map(int, file.read().split())) - seen
+                    seen |= children
+                    pids += children
         with suppress(OSError):
             for fd in os.listdir(f"/proc/{pid}/fd"):
                 with suppress(OSError):
