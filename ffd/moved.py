@@ -162,6 +162,7 @@ MOVED = {
     "ffd.plugins.runtime.kubernetes.pod": "ffd.plugins.runtime.kubernetes.pod_spec",
     "ffd.plugins.runtime.kubernetes.pods": "ffd.plugins.runtime.kubernetes.pod_client",
     "ffd.plugins.runtime.kubernetes.refusal": "ffd.plugins.runtime.kubernetes.api_errors",
+    "ffd.plugins.runtime.kubernetes.sdk_loader": "ffd.plugins.runtime.sdk_loader",
     "ffd.plugins.runtime.machine": "ffd.plugins.runtime.local.machine",
     "ffd.plugins.runtime.prepare": "ffd.plugins.runtime.local.prepare",
     "ffd.plugins.runtime.processes": "ffd.plugins.runtime.local.processes",

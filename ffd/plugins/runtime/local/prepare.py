@@ -151,6 +151,8 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if order.secrets:
         variables |= _secret_variables(here, order)
     _add_replica_env(variables, here, order, rank, prefix)
+    if here.sdk.has_loader:
+        here.sdk.extend_python_path(pool.root, variables)
     cwd = _working_directory(pool, order, prefix)
     if order.checkpoint_path and _is_scratch(cwd, prefix):
         variables["FFD_CHECKPOINT_DIR"] = _persist_checkpoint_path(pool, order, prefix, cwd)
