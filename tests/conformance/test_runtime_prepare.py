@@ -577,6 +577,18 @@ def test_an_incomplete_sdk_copy_is_repaired(tmp_path: Path) -> None:
     assert module.read_bytes() == Path(PACKAGE, "errors.py").read_bytes()
 
 
+@pytest.mark.parametrize("is_installed", [False, True])
+def test_the_single_executable_offers_the_sdk_to_every_task(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_installed: bool
+) -> None:
+    monkeypatch.setattr("ffd.plugins.runtime.local.sdk_copy.bundle_dir", lambda: "/bundle")
+    program = "import ffd, os; ffd.set_output; print(ffd.__path__[0], os.environ['PYTHONPATH'])"
+    argv = (sys.executable, "-P" if is_installed else "-PS", "-c", program)
+    [log] = run_successfully(tmp_path, launch_of(A, argv=argv, env={"PYTHONPATH": "/mine"}))
+    [copy] = tmp_path.glob("state/runs/sdk-*")
+    assert log.split() == [PACKAGE if is_installed else f"{copy}/ffd", f"/mine:{copy}/loader"]
+
+
 def test_the_legacy_sdk_link_changes_only_when_its_target_is_uninstalled(tmp_path: Path) -> None:
     old, link = tmp_path / "old", tmp_path / "sdk/ffd"
     old.mkdir()

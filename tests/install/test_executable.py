@@ -250,6 +250,7 @@ def test_the_machines_ca_certificates_are_trusted(bare: Machine, tmp_path: Path,
 
 
 def test_tasks_get_the_same_environment_as_from_a_pip_installation(host: Machine) -> None:
+    """The only difference is the SDK's import shim at the end of PYTHONPATH."""
     (host.directory / "lib").mkdir()
     host.env |= {"PYTHONPATH": f"{host.directory}/lib", "LD_LIBRARY_PATH": "/opt/cuda/lib"}
     tasks = {
@@ -270,6 +271,8 @@ def test_tasks_get_the_same_environment_as_from_a_pip_installation(host: Machine
         (host.directory / f"lib/{module}.py").write_text("raise SystemExit('imported from PYTHONPATH')")
     bundle = host.bundle()
     for task, env in environments(host.ffd).items():
+        env["PYTHONPATH"], _, loader = env["PYTHONPATH"].rpartition(":")
+        assert Path(loader).match(f"{host.directory}/.local/state/ffd/runs/sdk-*/loader")
         assert env.keys() == expected[task].keys() and env["LD_LIBRARY_PATH"] == "/opt/cuda/lib"
         assert all(value == expected[task][name] for name, value in env.items() if not name.startswith("FFD_"))
         assert not [name for name, value in env.items() if bundle in value]
@@ -290,7 +293,8 @@ def test_python_workflows_and_environments(host: Machine) -> None:
     assert f"True {sys.base_prefix}\n" in host("logs", "flow/where")
 
 
-def test_tasks_survive_the_daemons_death_and_the_replacement_of_the_file(host: Machine) -> None:
+@pytest.mark.parametrize("task", [{"call": "program:main"}, {"run": "python3 -c 'import program; program.main()'"}])
+def test_tasks_survive_the_daemons_death_and_the_replacement_of_the_file(host: Machine, task: dict[str, str]) -> None:
     (host.directory / "program.py").write_text(
         "import os, sys, ffd\n\n"
         "def main():\n"
@@ -302,7 +306,7 @@ def test_tasks_survive_the_daemons_death_and_the_replacement_of_the_file(host: M
     )
     for name in ("started", "gate"):
         os.mkfifo(host.directory / name)
-    name = host.write("long", {"call": {"call": "program:main", "outputs": {"prefix": "string"}}})
+    name = host.write("long", {"task": {**task, "outputs": {"prefix": "string"}}})
     with host.serving('"loaded"', "daemon", "run") as daemon:
         host("submit", name)
         (host.directory / "started").read_text()
@@ -318,6 +322,6 @@ def test_tasks_survive_the_daemons_death_and_the_replacement_of_the_file(host: M
     with host.serving('"loaded"', "daemon", "run"):
         (host.directory / "gate").write_text("")
         host("wait", "long")
-        assert f"finished 1 {host.directory}/venv\n" in host("logs", "long/call")
-        assert f"{host.directory}/venv" in host("describe", "long/call", "-o", "json")
+        assert f"finished 1 {host.directory}/venv\n" in host("logs", "long/task")
+        assert f"{host.directory}/venv" in host("describe", "long/task", "-o", "json")
         host("run", host.write("later", {"task": {"run": "true"}}))

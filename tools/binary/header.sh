@@ -57,8 +57,9 @@ unpack() (
     tail -n "+$((_ffd_lines + 1))" <"$0" >"$work/archive" || fail "cannot unpack $0 into $_ffd_root" "$elsewhere"
     [ "$(cksum <"$work/archive")" = "$_ffd_cksum" ] ||
         fail "$0 is damaged, or was replaced while it started" "try again, or copy the file again"
-    { mkdir "$work/$_ffd_name" && tar -xzof - -C "$work/$_ffd_name" <"$work/archive" && rm "$work/archive"; } ||
-        fail "cannot unpack $0 into $_ffd_root" "$elsewhere"
+    errors=$({ mkdir "$work/$_ffd_name" && tar -xzof - -C "$work/$_ffd_name" <"$work/archive"; } 2>&1) ||
+        fail "cannot unpack $0 into $_ffd_root: $(printf '%s\n' "$errors" | tail -n 2)" "$elsewhere"
+    rm "$work/archive"
     "$work/$_ffd_name/$_ffd_program" -I -S -c "
 import os, sys
 sys.exit(int(os.confstr('CS_GNU_LIBC_VERSION').split('.')[1]) < ${_ffd_glibc#2.})" </dev/null ||

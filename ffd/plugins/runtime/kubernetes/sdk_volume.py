@@ -25,7 +25,7 @@ SDK_DIR, SDK_LABEL = "/ffd/sdk", "ffd/sdk"
 @cache
 def sdk_map() -> dict[str, Any]:
     """Return the manifest of the SDK ConfigMap. The result is cached, so callers must not modify it."""
-    loader, packed = Path(__file__).with_name("sdk_loader.py").read_text(), io.BytesIO()
+    loader, packed = (Path(__file__).parents[1] / "sdk_loader.py").read_text(), io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
         for name, content in sdk_files().items():
             # ZipInfo has a fixed default date, which keeps the digest reproducible.

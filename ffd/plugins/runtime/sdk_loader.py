@@ -1,8 +1,11 @@
-"""The import shim that `import ffd` loads in a pod. It is mounted as /ffd/sdk/ffd.py, next to sdk.zip.
+"""The import shim that `import ffd` loads from a task's PYTHONPATH. Runtimes provide a copy of this file as ffd.py:
 
-PYTHONPATH takes precedence over installed packages, but an ffd installed in the image is preferred because it may
-include the CLI. This module therefore removes its own directory from `sys.path` and replaces itself with the installed
-package, or with the SDK in sdk.zip if ffd is not installed.
+    in a pod:                     /ffd/sdk/ffd.py, with the SDK in /ffd/sdk/sdk.zip
+    under the single executable:  COPY/loader/ffd.py, with the SDK in COPY/ffd
+
+PYTHONPATH takes precedence over installed packages, but an installed ffd is preferred because it may include the CLI.
+This module therefore removes its own directory from `sys.path` and replaces itself with the installed package, or with
+the SDK if ffd is not installed.
 """
 
 import importlib.util
@@ -17,7 +20,8 @@ if __name__ == "ffd":
     del sys.modules["ffd"]
     _installed = importlib.util.find_spec("ffd")
     if _installed is None or _installed.origin is None:  # Ignore namespace packages, such as the /ffd directory.
-        sys.path.append(os.path.join(_here, "sdk.zip"))
+        _archive = os.path.join(_here, "sdk.zip")
+        sys.path.append(_archive if os.path.exists(_archive) else os.path.dirname(_here))
     _package = importlib.import_module("ffd")
 
     def __getattr__(name: str) -> object:
