@@ -274,8 +274,14 @@ async def _approver(world: World) -> None:
 
 async def _unapproved(engine: DaemonEngine) -> list[tuple[int, str]]:
     live = await engine.live_workflows(ListQuery(limit=1_000), (), "oldest", 0)
-    pages = [(page.id, task) for page in live if "unapproved" in page.counts for task in await engine.tasks(page.id)]
-    return [(workflow, task.name) for workflow, task in pages if task.state == "unapproved"]
+    found: list[tuple[int, str]] = []
+    for workflow in [page.id for page in live if "unapproved" in page.counts]:
+        try:
+            found += [(workflow, task.name) for task in await engine.tasks(workflow) if task.state == "unapproved"]
+        except Refusal:
+            if not engine.require_leader().degraded:  # with full storage, the list includes uncommitted workflows
+                raise
+    return found
 
 
 async def _operator(world: World) -> None:

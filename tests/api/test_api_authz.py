@@ -50,7 +50,7 @@ def test_each_method_allows_only_principals_with_its_permission(method: str) -> 
     users = {USER, ADMIN, READER, OPERATOR, NO_PERMISSIONS}
     admitted = {
         "public": {*users, TASK}, "known": users, "read": users - {NO_PERMISSIONS}, "write": {USER, ADMIN},
-        "operate": {OPERATOR, ADMIN}, "project_admin": {ADMIN}, "admin": {ADMIN}, "task": {TASK},
+        "operate": {OPERATOR, ADMIN}, "project_admin": {ADMIN}, "admin": {ADMIN}, "task": {TASK}, "exec": set(),
     }  # fmt: skip
     for principal in users:
         assert (method in permitted(principal)) == (principal in admitted[REQUIRED_PERMISSIONS[method]])

@@ -78,8 +78,8 @@ def test_ranks_and_modification_time_come_from_the_log_files(log: Log) -> None:
         rank_dir = log.path.with_suffix("")
         rank_dir.mkdir()
         for name in ("2.log", "10.log", "1.output", "x.log", "2.log.new"):
-            (rank_dir / name).touch()
-        for path, at_s in ((log.path, 100), (rank_dir / "2.log", 2_000), (rank_dir / "10.log", 300)):
+            (rank_dir / name).write_text("" if name == "10.log" else "x")  # an empty log shows no activity
+        for path, at_s in ((log.path, 100), (rank_dir / "2.log", 2_000), (rank_dir / "10.log", 3_000)):
             os.utime(path, (at_s, at_s))
         assert await log.store.ranks(A) == [0, 2, 10]
         assert await log.store.touched_at_ms(A) == 2_000_000
