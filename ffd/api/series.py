@@ -50,7 +50,9 @@ async def read(access: Access, ref: str, project: str, query: SeriesQuery) -> Se
         raise Refusal("item must not be negative, and requires a task", field="item")
     if query.points and (query.raw or query.points < MIN_POINTS_COUNT):
         raise Refusal(f"points must be at least {MIN_POINTS_COUNT}, and cannot be combined with raw", field="points")
-    if query.points > max(limits.series_points, DEFAULT_POINTS_COUNT):
-        raise value_too_large("points", "series_points", limits.series_points, "request fewer points, or all of them")
-    query = msgspec.structs.replace(query, points=min(query.points, limits.series_points))
+    if query.points > max(limits.series_points_count, DEFAULT_POINTS_COUNT):
+        raise value_too_large(
+            "points", "series_points_count", limits.series_points_count, "request fewer points, or all of them"
+        )
+    query = msgspec.structs.replace(query, points=min(query.points, limits.series_points_count))
     return await access.engine.series(await access.locate(ref, project), query, access.may_use)

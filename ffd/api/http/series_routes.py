@@ -21,7 +21,7 @@ class ReadSeries(Scope):
         item: The item's index, or -1 for all items.
         attempt: Read only this attempt. By default, each attempt replaces the earlier ones from its first step on.
         name: A metric to read. Repeat it for several, or omit it for all.
-        points: Downsample each series to at most this many points. The default and maximum is `limits.series_points`.
+        points: Downsample each series to at most this many points. Default and maximum: `limits.series_points_count`.
         raw: Do not downsample. A long series then continues on the next page.
         after: The `next` field of the previous page.
     """

@@ -129,7 +129,7 @@ class _PageBuilder:
             if self._query.raw:
                 end = min(len(curve), start + max(room, 0 if self._series else 1))
             else:
-                curve = downsample(curve, self._query.points or self._limits.series_points)
+                curve = downsample(curve, self._query.points or self._limits.series_points_count)
                 end = len(curve) if len(curve) <= room or not self._series else 0
             if end > start:
                 self._series.append(_series(source.template, name, curve, start, end))
