@@ -21,7 +21,7 @@ class PointBatch(msgspec.Struct, kw_only=True, omit_defaults=True):
     Attributes:
         writer: A random name for the process, or "" if it does not number its batches.
         number: Counts the writer's batches from 0. A repeated number is ignored, and a missing one is a gap.
-        process: The index of the process in its replica (LOCAL_RANK).
+        process: The index of the process in its replica (its local rank).
         restart: How many times the training processes have been restarted within the attempt.
         offsets_ms: The time of each point, relative to `at_ms`.
         values: The value of each metric at each step. It is null, or the column ends, where there is no value.

@@ -19,7 +19,8 @@ resume from different steps and deadlock.
 
 Progress reports never block. Once a second, the background thread sends the latest report together with a batch of the
 points since the previous one (see `ffd.sdk.points`). Points are also sent with each checkpoint, so that the curve of a
-resumed attempt has no hole even if this process is killed.
+resumed attempt has no hole even if this process is killed. `progress` only appends to a queue and takes no lock,
+because a signal handler can interrupt it anywhere, and then call the SDK or raise an exception.
 
 A heartbeat is sent only if user code has called the SDK since the previous heartbeat. Unconditional heartbeats would
 prevent the idle timeout from detecting a hung program.
@@ -37,7 +38,8 @@ import asyncio
 import contextlib
 import json
 import math
-import threading
+import time
+from collections import deque
 from collections.abc import Awaitable, Coroutine
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as TooLate
@@ -60,6 +62,8 @@ T = TypeVar("T")
 
 HEARTBEAT_S = 10.0
 PROGRESS_INTERVAL_S = 1.0
+COLLECT_REPORTS_COUNT = 1_024  # this many queued reports are moved to the point buffer without waiting for the interval
+MAX_QUEUED_REPORTS_COUNT = 32_768  # beyond this, `progress` pauses briefly so that the background thread can catch up
 POINTS_WAIT_S = 3.0  # how long a checkpoint or the exit waits for the daemon to accept the buffered points
 BARRIER_AGAIN_S = 30.0  # interval for telling the daemon again that this replica reached its last barrier
 MAX_BARRIERS_COUNT = 10_000  # maximum number of distinct barrier names per process
@@ -77,10 +81,11 @@ class Live:
         self._pending = PendingCheckpoint(env.spool_dir, env.rank)
         self._thread = LoopThread("ffd-sdk")
         self._was_active = False  # whether user code has called the SDK since the last heartbeat
-        self._progress_lock = threading.Lock()  # guards _progress and _points
+        self._reports: deque[tuple[Progress, int]] = deque()  # each with its time in nanoseconds
+        self._has_announced_reports = False  # whether the background thread has been told about `_reports`
+        # ------------------------------------------------ Only the background thread accesses the following attributes.
         self._progress: Progress | None = None  # None once the daemon has the latest report and all points
         self._points = PointBuffer(env.restart)
-        # ------------------------------------------------ Only the background thread accesses the following attributes.
         self._inputs: Inputs | None = None
         self._barrier_uses: dict[str, int] = {}
         self._passed_barrier = ""
@@ -108,11 +113,15 @@ class Live:
         if self._link.superseded:
             raise Superseded
         self._was_active = True
-        with self._progress_lock:
-            previous, self._progress = self._progress, report
-            self._points.add(report.step, report.metrics)
-        if previous is None:
+        self._reports.append((report, time.time_ns()))
+        if not self._has_announced_reports:
+            self._has_announced_reports = True
             self._thread.post(lambda: self._progressed.set())
+        queued_count = len(self._reports)
+        if queued_count % COLLECT_REPORTS_COUNT == 0:
+            self._thread.post(self._collect_reports)
+        if queued_count > MAX_QUEUED_REPORTS_COUNT:
+            time.sleep(0.001)
 
     def listen_for_stop(self) -> None:
         if not self.env.stop_path:
@@ -160,6 +169,7 @@ class Live:
                 if not was_unavailable:
                     notice("the daemon is unavailable; the checkpoint is stored locally and will be sent on reconnect")
                 return False
+        self._collect_reports()
         if not self._points.is_empty:
             with contextlib.suppress(asyncio.TimeoutError, Superseded):
                 await within(POINTS_WAIT_S, self._send_all_progress(self._deadline_in(0.0)))
@@ -200,6 +210,15 @@ class Live:
         self._write_lock = asyncio.Lock()
         self._report_lock = asyncio.Lock()
         self._progressed = asyncio.Event()
+
+    def _collect_reports(self) -> bool:
+        """Move the queued reports to the point buffer, and return whether there is any progress to send."""
+        self._has_announced_reports = False
+        for _ in range(len(self._reports)):
+            report, at_ns = self._reports.popleft()
+            self._points.add(report.step, report.metrics, at_ns // 1_000_000)
+            self._progress = report
+        return self._progress is not None
 
     def _deadline_in(self, seconds: float) -> float:
         return self._clock.now_s() + seconds
@@ -268,7 +287,7 @@ class Live:
         while not self._link.superseded:
             await self._progressed.wait()
             self._progressed.clear()
-            while self._progress is not None and not self._link.superseded:
+            while self._collect_reports() and not self._link.superseded:
                 is_sent = await self._best_effort(self._link.call(self._send_progress, math.inf))
                 if not (is_sent and self._points.has_backlog):
                     await self._clock.sleep(PROGRESS_INTERVAL_S)
@@ -299,25 +318,23 @@ class Live:
         sends the newest report instead of a stale one.
         """
         async with self._report_lock:
-            with self._progress_lock:
-                report, batch = self._progress, self._points.oldest()
+            self._collect_reports()
+            report, batch = self._progress, self._points.oldest()
             if report is None:
                 return True
             try:
                 await wire.progress(report, try_s, batch)
             except Refusal as error:
                 if error.code in ("invalid", "limit"):  # the batch would otherwise block all later ones
-                    with self._progress_lock:
-                        self._points.remove(batch)
+                    self._points.remove(batch)
                 raise
-            with self._progress_lock:
-                self._points.remove(batch)
-                if self._progress is report and self._points.is_empty:
-                    self._progress = None
+            self._points.remove(batch)
+            if self._progress is report and self._points.is_empty:
+                self._progress = None
         return True
 
     async def _send_all_progress(self, deadline_s: float) -> None:
-        """Send progress until none is pending or a call fails."""
+        """Send the collected progress until none is pending or a call fails."""
         while self._progress is not None and await self._best_effort(self._link.call(self._send_progress, deadline_s)):
             pass
 
@@ -352,6 +369,7 @@ class Live:
         """Send any pending checkpoint and progress. Only points are worth retrying for, e.g. during a restart."""
         try:
             await self._deliver_checkpoint()
+            self._collect_reports()
             await self._send_all_progress(self._deadline_in(0.0 if self._points.is_empty else POINTS_WAIT_S))
         except RuntimeError as error:  # Python cannot start a thread for DNS lookups during interpreter shutdown
             notice(f"cannot reach the daemon while the process is exiting: {error}")

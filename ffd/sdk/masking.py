@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+from collections.abc import Mapping
 from typing import Any
 
 SECRET_MASK = "***SECRET***"  # the daemon discards an output with this value, and records a warning
@@ -23,7 +24,7 @@ def mask_output(text: str) -> str:
     return text
 
 
-def mask_names(metrics: dict[str, object]) -> dict[str, object]:
+def mask_names(metrics: Mapping[str, object]) -> Mapping[str, object]:
     """Replace the task's secrets in the names of progress metrics."""
     for secret in _secrets().values() if metrics else ():
         metrics = {name.replace(secret, "***"): value for name, value in metrics.items()}

@@ -18,8 +18,9 @@ from __future__ import annotations
 
 import json
 import os
-import time
 from collections import deque
+
+from ffd.sdk.local_rank import LOCAL_RANK_VARIABLES
 
 BATCH_CELLS_COUNT = 16_384  # steps, times and values per batch, which makes at most about 400 KB
 BATCH_NAMES_COUNT = 64  # a batch with this many metrics takes no further ones
@@ -33,17 +34,17 @@ class PointBuffer:
     """
 
     def __init__(self, restart: int = 0, limit_bytes: int = MAX_BUFFER_BYTES) -> None:
-        local_rank = os.environ.get("LOCAL_RANK", "")
+        local_rank = next(filter(None, map(os.environ.get, LOCAL_RANK_VARIABLES)), "")
         process = int(local_rank) if local_rank.isascii() and local_rank.isdigit() else 0
         self._source = {"writer": os.urandom(6).hex(), "process": process, "restart": restart}
         self._limit_bytes = limit_bytes
         self._sealed: deque[str] = deque()  # encoded batches, oldest first
         self._sealed_bytes = 0
         self._number = 0
-        self._at_ms = 0
         self._steps: list[int] = []
-        self._offsets_ms: list[int] = []
-        self._values: dict[str, list[float | str | None]] = {}
+        self._times_ms: list[int] = []
+        self._rows: list[dict[str, float | str]] = []
+        self._names: dict[str, object] = {}  # its keys are the metrics in `_rows`, in the order of their first use
 
     @property
     def is_empty(self) -> bool:
@@ -54,24 +55,17 @@ class PointBuffer:
         """Whether a complete batch is waiting."""
         return bool(self._sealed)
 
-    def add(self, step: int, metrics: dict[str, float | str]) -> None:
+    def add(self, step: int, metrics: dict[str, float | str], at_ms: int) -> None:
         if not metrics:
             return
-        if len(self._values) >= BATCH_NAMES_COUNT and not metrics.keys() <= self._values.keys():
-            self._seal()
-        now_ms, row, values = time.time_ns() // 1_000_000, len(self._steps), self._values
-        if not row:
-            self._at_ms = now_ms
+        if not metrics.keys() <= self._names.keys():
+            if len(self._names) >= BATCH_NAMES_COUNT:
+                self._seal()
+            self._names.update(metrics)
         self._steps.append(step)
-        self._offsets_ms.append(now_ms - self._at_ms)
-        for name, value in metrics.items():
-            column = values.get(name)
-            if column is None:
-                column = values[name] = []
-            if len(column) < row:
-                column.extend([None] * (row - len(column)))
-            column.append(value)
-        if (row + 1) * (len(values) + 2) >= BATCH_CELLS_COUNT:
+        self._times_ms.append(at_ms)
+        self._rows.append(metrics)
+        if len(self._rows) * (len(self._names) + 2) >= BATCH_CELLS_COUNT:
             self._seal()
 
     def oldest(self) -> str:
@@ -86,9 +80,16 @@ class PointBuffer:
             self._sealed_bytes -= len(self._sealed.popleft())
 
     def _seal(self) -> None:
-        points = {"at_ms": self._at_ms, "steps": self._steps, "offsets_ms": self._offsets_ms, "values": self._values}
+        values = {name: [row.get(name) for row in self._rows] for name in self._names}
+        for column in values.values():
+            while column[-1] is None:
+                column.pop()
+        at_ms = self._times_ms[0]
+        offsets_ms = [time_ms - at_ms for time_ms in self._times_ms]
+        points = {"at_ms": at_ms, "steps": self._steps, "offsets_ms": offsets_ms, "values": values}
         batch = json.dumps({**self._source, "number": self._number, **points}, separators=(",", ":"))
-        self._number, self._steps, self._offsets_ms, self._values = self._number + 1, [], [], {}
+        self._number += 1
+        self._steps, self._times_ms, self._rows, self._names = [], [], [], {}
         self._sealed.append(batch)
         self._sealed_bytes += len(batch)
         while self._sealed_bytes > self._limit_bytes:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import atexit
 import os
+import sys
 import threading
 from collections.abc import Coroutine
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -119,7 +120,17 @@ def _create_session(env: TaskEnv) -> Session:
 
         session = Outside(env)
     _register_hooks()
+    _close_when_worker_ends()
     return session
+
+
+def _close_when_worker_ends() -> None:
+    """Flush the session at the end of a `multiprocessing` child, which skips `atexit` if it was forked."""
+    multiprocessing = sys.modules.get("multiprocessing.process")
+    if multiprocessing is not None and multiprocessing.parent_process() is not None:
+        from multiprocessing.util import Finalize
+
+        Finalize(None, close_session, exitpriority=0)
 
 
 def _register_hooks() -> None:

@@ -151,7 +151,7 @@ def progress(step: int, total: int | None = None, **metrics: float) -> None:
         Refusal: If an argument is not a number, a step count is negative, or there are too many metrics.
         Superseded: If the daemon has reported that this attempt is no longer the current attempt.
     """
-    current_session().progress(check_progress(step, total, dict(metrics)))
+    current_session().progress(check_progress(step, total, metrics))
 
 
 def set_output(name: str, value: Any) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
@@ -98,7 +99,7 @@ def check_name(name: object, what: str) -> str:
     return name
 
 
-def check_progress(step: object, total: object, metrics: dict[str, object]) -> Progress:
+def check_progress(step: object, total: object, metrics: Mapping[str, object]) -> Progress:
     """Validate the arguments of `ffd.progress` and return them as a report.
 
     Any value that converts to an int or float is accepted, including NumPy and PyTorch scalars. JSON cannot represent
@@ -159,8 +160,11 @@ def _unwrap_scalar(value: Any) -> object:
 def _to_float(value: Any, what: str) -> float:
     try:
         return float(value)
-    except (TypeError, ValueError, OverflowError):
-        raise Refusal(f"{what} must be a number, got {type(value).__name__}", field=what) from None
+    except OverflowError:
+        raise Refusal(f"{what} is too large for a 64-bit float", field=what) from None
+    except (TypeError, ValueError):
+        hint = "omit a metric that has no value, and reduce an array to one number, e.g. with .mean()"
+        raise Refusal(f"{what} must be a number, got {type(value).__name__}", field=what, hint=hint) from None
 
 
 def _to_count(value: Any, what: str) -> int:

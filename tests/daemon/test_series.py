@@ -61,7 +61,7 @@ def test_every_point_arrives_once_although_batches_are_repeated(seed: int) -> No
     for _ in range(400):
         step, names = rng.randrange(50), rng.sample([f"m{index}" for index in range(90)], rng.randrange(4))
         metrics: Any = {name: rng.choice([rng.random(), "nan", "inf", "-inf"]) for name in names}
-        buffer.add(step, metrics)
+        buffer.add(step, metrics, 1)
         for name, value in metrics.items():
             expected.setdefault(name, []).append((step, str(value)))
         if rng.random() < 0.01:
@@ -73,10 +73,10 @@ def test_every_point_arrives_once_although_batches_are_repeated(seed: int) -> No
 
 def test_a_full_buffer_drops_its_oldest_batches_and_leaves_a_gap() -> None:
     buffer = PointBuffer(limit_bytes=100_000)
-    buffer.add(0, {"loss": 0.5})
+    buffer.add(0, {"loss": 0.5}, 1)
     first = drain(buffer)
     for step in range(1, 20_000):
-        buffer.add(step, {"loss": 0.5})
+        buffer.add(step, {"loss": 0.5}, 1)
     loss = curves(*first, *drain(buffer))["loss"]
     assert loss.gaps == [1] and loss.steps[1] > 5_000 and loss.steps[-1] == 19_999
 
@@ -92,6 +92,45 @@ def test_a_resumed_attempt_or_a_restart_replaces_the_points_from_its_first_step_
     for loss in (join([first, {}, second])["loss"], restarted["loss"]):
         assert (list(loss.steps), list(loss.values)) == ([1, 2, 3, 4, 5, 6], [1, 1, 1, 2, 2, 2])
     assert len(first["loss"]) == 5
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_metric_with_low_steps_does_not_erase_the_others_after_a_resume(is_compacted: bool) -> None:
+    def size(value: float, **fields: Any) -> StoredBatch:
+        return StoredBatch(at_ms=1, steps=[0], offsets_ms=[0], values={"size": [value]}, **fields)
+
+    before = [size(1.0), batch(0, range(1, 6), 1.0)]
+    start, resumed = size(2.0, restart=1), batch(0, range(4, 7), 2.0, "new", restart=1)
+    early = AttemptCurves([*before, start], 256).compacted(100) if is_compacted else [*before, start]
+    for found in (curves(*early, resumed), join([curves(*before), curves(start), curves(start, resumed)])):
+        assert (list(found["loss"].values), list(found["size"].values)) == ([1, 1, 1, 2, 2, 2], [2])
+
+
+@pytest.mark.parametrize("variable", ["LOCAL_RANK", "OMPI_COMM_WORLD_LOCAL_RANK", "MPI_LOCALRANKID"])
+def test_the_processes_of_a_launcher_make_one_curve(variable: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent = []
+    for local_rank in (1, 0, 2):
+        monkeypatch.setenv(variable, str(local_rank))
+        buffer = PointBuffer()
+        buffer.add(1, {"loss": local_rank}, 1)
+        sent += drain(buffer)
+    assert list(curves(*sent)["loss"].values) == [0]
+
+
+@pytest.mark.parametrize(
+    ("steps", "resumed_at", "gaps"),
+    [
+        ([1, 2, 3], 4, []),
+        ([1, 2, 3], 5, [3]),
+        ([10, 20, 30], 45, []),
+        ([10, 20, 30], 50, [3]),
+        ([1, 2, 4], 8, []),
+        ([7, 7, 7], 9, []),
+    ],
+)
+def test_steps_that_a_killed_process_did_not_send_are_a_gap(steps: list[int], resumed_at: int, gaps: list[int]) -> None:
+    before, after = batch(0, steps), batch(0, [resumed_at], writer="new", restart=1)
+    assert join([curves(before), curves(after)])["loss"].gaps == curves(before, after)["loss"].gaps == gaps
 
 
 def test_steps_that_go_back_within_an_attempt_are_all_kept() -> None:

@@ -193,8 +193,11 @@ async def test_a_gang_has_one_curve_across_a_stop_and_manual_retries(site: Site)
         await site.ffd("wait", "gang", code=9)
     (curve,) = await series(site, "gang")
     assert (curve["steps"], set(curve["values"])) == ([10, 11, 12, 13, 20, 21, 22, 23, 24], {0})
+    assert "gang.1/t was stopped or killed" in (await site.ffd("metrics", "gang")).stderr
+    assert not (await site.ffd("metrics", "gang/t", "--attempt", "1")).stderr
 
     (site.directory / "flow.json").write_text(json.dumps({"name": "gang", "tasks": {"t": {**task, "env": {"A": "b"}}}}))
     await site.ffd("retry", "gang", "--with", str(site.directory / "flow.json"), "--yes")
     await site.ffd("wait", "gang", code=1)
     assert (await series(site, "gang"))[0]["steps"] == [30, 31, 32, 33]
+    assert not (await site.ffd("metrics", "gang")).stderr  # it failed, but exited on its own

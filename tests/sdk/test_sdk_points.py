@@ -8,6 +8,7 @@ import pytest
 from grpclib.const import Status
 from msgspec.structs import asdict
 from sdk_fakes import Daemon, DropReply, Reject, Task
+from test_sdk_process import run_json
 
 from ffd.api.http import schemas, server
 from ffd.sdk.values import Progress
@@ -51,6 +52,44 @@ def test_a_checkpoint_sends_the_points_before_it(daemon: Daemon, task: Task) -> 
     session.progress(Progress(2, None, {"loss": 0.5}))
     assert session.wait(session.save_checkpoint('{"step":2}'))
     assert batches(daemon) == [(0, [1]), (1, [2])]
+
+
+def test_a_forked_worker_sends_its_points_when_it_ends(daemon: Daemon, task: Task) -> None:
+    daemon.start()
+    code = """
+        import multiprocessing, ffd
+        worker = multiprocessing.get_context("fork").Process(
+            target=lambda: [ffd.progress(step, loss=0.5) for step in range(3_000)]
+        )
+        worker.start()
+        worker.join()
+        print(worker.exitcode)
+    """
+    assert run_json(code, task) == 0
+    assert [step for _, steps in batches(daemon) for step in steps] == list(range(3_000))
+
+
+def test_a_signal_handler_can_report_and_save_at_any_line_of_a_report(daemon: Daemon, task: Task) -> None:
+    daemon.start()
+    code = """
+        import sys, ffd
+        ffd.progress(0, loss=0.5)
+        steps = [0]
+
+        def interrupt(frame, event, argument):  # like a handler, this runs between the lines of the main thread
+            if event == "line" and frame.f_code.co_name in ("progress", "add"):
+                steps.append(len(steps))
+                ffd.progress(steps[-1], loss=0.5)
+                ffd.save_checkpoint({})
+            return interrupt
+
+        sys.settrace(interrupt)
+        ffd.progress(1_000, loss=0.5)
+        sys.settrace(None)
+        print([*steps, 1_000])
+    """
+    expected = run_json(code, task)
+    assert sorted(step for _, steps in batches(daemon) for step in steps) == expected
 
 
 def test_a_daemon_that_knows_no_batches_still_gets_the_report(

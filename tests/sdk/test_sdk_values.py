@@ -91,6 +91,7 @@ def test_progress_converts_numeric_objects_and_skips_non_finite_metrics(capsys: 
         (math.nan, None, {}, "step must be"),
         (1, -1, {}, "total must be"),
         (1, 2, {"loss": "low"}, "metric loss must be a number, got str"),
+        (1, 2, {"loss": 10**400}, "metric loss is too large for a 64-bit float"),
         (1, 2, {f"m{n}": 1 for n in range(MAX_METRICS_COUNT + 1)}, "MAX_METRICS_COUNT"),
     ],
 )

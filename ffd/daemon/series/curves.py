@@ -1,10 +1,13 @@
 """Assemble batches of points into one curve per metric, and downsample curves. This module does no I/O.
 
-A later attempt, or a restart of the workers within one, replaces the earlier points from its first step on:
+A later attempt, or a restart of the workers within one, replaces each metric's points from its first new step on:
 
     attempt 1    steps 1 2 3 4 5       preempted; its last checkpoint was at step 3
     attempt 2    steps       4 5 6 7
     the curve    steps 1 2 3 4 5 6 7   1 to 3 from the first attempt
+
+Metrics are replaced independently. Otherwise one that a program reports at step 0 whenever it starts, or one whose
+steps count epochs, would erase the history of all others.
 """
 
 from __future__ import annotations
@@ -57,18 +60,26 @@ class Curve:
         return len(self.steps)
 
     def extend(self, other: Curve) -> None:
-        self.gaps += [len(self) + index for index in other.gaps]
+        self.gaps = sorted({*self.gaps, *(len(self) + index for index in other.gaps)})
         self.steps += other.steps
         self.times_ms += other.times_ms
         self.values += other.values
         self.skipped_count += other.skipped_count
 
-    def cut_at(self, step: int) -> None:
-        """Remove the first point that has reached `step`, and all later points."""
+    def resume_at(self, step: int) -> None:
+        """Prepare for a new process's points, which start at `step`.
+
+        Remove the first point that has reached `step`, and all later points. If instead the curve ends with evenly
+        spaced steps and at least one more is missing, the previous process was killed before it sent them: add a gap.
+        """
         end = next(compress(count(), map(step.__le__, self.steps)), len(self))
         self.skipped_count = self.skipped_count * end // max(1, len(self))  # an estimate
         del self.steps[end:], self.times_ms[end:], self.values[end:]
         self.gaps = [index for index in self.gaps if index < end]
+        if end >= 3:
+            first, second, last = self.steps[-3:]
+            if 0 < 2 * (last - second) == last - first <= step - last:
+                self.gaps.append(end)
 
     def select(self, indexes: Sequence[int]) -> Curve:
         """Return the points at `indexes`, which ascend. A gap moves to the next point that is kept."""
@@ -126,7 +137,7 @@ class AttemptCurves:
         self.by_name: dict[str, Curve] = {}
         self.has_more_names = False
         self._source = source
-        self._restart = 0
+        self._restarts: dict[str, int] = {}  # the latest restart in which each metric was reported
         self._numbers: dict[str, int] = {}
         self._unnumbered: object = None  # the contents of the previous batch, if it had no number
         self._has_lost_start = False
@@ -138,10 +149,6 @@ class AttemptCurves:
             self._reset(source)
         if source != self._source or self._is_repeat(batch):
             return
-        if batch.restart > self._restart:
-            self._restart = batch.restart
-            for earlier in self.by_name.values():
-                earlier.cut_at(batch.steps[0])
         for name, column in batch.values.items():
             curve = self.by_name.get(name)
             if curve is None:
@@ -152,9 +159,12 @@ class AttemptCurves:
                 if self._has_lost_start:
                     self._before_gap.add(name)
             rows = [row for row, value in enumerate(column) if value is not None]
+            if rows and batch.restart > self._restarts.get(name, 0):
+                self._restarts[name] = batch.restart
+                curve.resume_at(batch.steps[rows[0]])
             if rows and name in self._before_gap:
                 self._before_gap.discard(name)
-                curve.gaps.append(len(curve))
+                curve.gaps = sorted({*curve.gaps, len(curve)})
             curve.gaps += [len(curve) + index for index in batch.gaps]
             curve.skipped_count += batch.skipped_count
             curve.steps.extend([batch.steps[row] for row in rows])
@@ -188,7 +198,7 @@ class AttemptCurves:
             batches[name] = StoredBatch(
                 rank=rank,
                 process=process,
-                restart=self._restart,
+                restart=self._restarts.get(name, 0),
                 at_ms=curve.times_ms[0],
                 steps=curve.steps.tolist(),
                 offsets_ms=[at_ms - curve.times_ms[0] for at_ms in curve.times_ms],
@@ -204,9 +214,9 @@ def join(attempts: Sequence[dict[str, Curve]]) -> dict[str, Curve]:
     """Join the curves of consecutive attempts, without modifying them."""
     joined: dict[str, Curve] = {}
     for curves in attempts:
-        first_steps = [curve.steps[0] for curve in curves.values() if curve]
-        for earlier in joined.values() if first_steps else ():
-            earlier.cut_at(min(first_steps))
         for name, curve in curves.items():
-            joined.setdefault(name, Curve()).extend(curve)
-    return {name: curve for name, curve in joined.items() if curve}
+            if curve:
+                earlier = joined.setdefault(name, Curve())
+                earlier.resume_at(curve.steps[0])
+                earlier.extend(curve)
+    return joined

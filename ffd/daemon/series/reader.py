@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import anyio.to_thread
 import msgspec
 
-from ffd.core.model import AttemptId, Origin
+from ffd.core.model import AttemptId, Item, Origin
 from ffd.core.state.apply import State
 from ffd.core.views import workflows
 from ffd.daemon.reads import Reads
@@ -39,12 +39,18 @@ class Position(NamedTuple):
 
 
 class Source(NamedTuple):
-    """An item whose series are selected. `template` has the fields that all of its series share."""
+    """An item whose series are selected.
+
+    Attributes:
+        template: The fields that all of its series share.
+        was_killed: Whether the last of `attempts` ended without a chance to send its last points.
+    """
 
     position: Position
     template: Series
     attempts: list[AttemptId]
     origin: Origin | None
+    was_killed: bool
 
 
 class SeriesReader:
@@ -142,6 +148,10 @@ class _PageBuilder:
     def _warn_of_losses(self, source: Source, curve: Curve) -> None:
         if curve.gaps:
             self.warn(f"some points of {_ref(source)} were lost")
+        if source.was_killed:
+            series = source.template  # one warning for all items, because a whole sweep can be cancelled
+            subject = f"{'an item of ' * (series.item >= 0)}{series.workflow}/{series.task}"
+            self.warn(f"{subject} was stopped or killed, so its last second of points may be missing")
         if curve.skipped_count and self._query.raw:
             self.warn(f"the points of {_ref(source)} were downsampled because they exceeded limits.series_bytes")
 
@@ -218,7 +228,16 @@ def _sources(state: State, workflow: int, query: SeriesQuery, start: Position) -
                 **fields,
             )
             position = start if (index, number) == start[:2] else Position(index, number)
-            yield Source(position, template, [AttemptId(workflow, name, number, n) for n in numbers], item.origin)
+            attempts = [AttemptId(workflow, name, number, n) for n in numbers]
+            yield Source(position, template, attempts, item.origin, item.number in numbers and _was_killed(item))
+
+
+def _was_killed(item: Item) -> bool:
+    """Return whether the item's latest attempt has ended in another way than by exiting on its own."""
+    cause = item.cause
+    if item.live is not None or cause is None or cause.kind in ("input", "output"):
+        return False
+    return bool(cause.signal) or not 0 <= cause.exit_code <= 128  # a shell reports signal N as 128 + N
 
 
 async def _attempts_of_origin(reads: Reads, origin: Origin, may_use: Callable[[str], bool]) -> list[AttemptId]:
