@@ -28,6 +28,8 @@ import os, signal, sys, time
 import ffd
 
 def total():
+    for step in range(1000):
+        ffd.progress(step, loss=step / 2)
     names = sorted(os.listdir("shards"))
     assert names == sorted(os.listdir(ffd.get_input("shards.out")))
     return {"text": " ".join([*names, open("conf").read()])}
@@ -103,6 +105,7 @@ def run_workflows(client: ffd.Daemon, project: Path) -> None:
     first, failing = client.submit(project / "good.json"), client.submit(project / "bad.json")
     assert first.wait(WAIT_S).state == "succeeded", (first.why(), first.logs())
     assert first["shards"].outputs["step"] == 900 and first["total"].outputs == {"text": "0 1 inline"}
+    assert [row["value"] for row in first["total"].metrics("loss")] == [step / 2 for step in range(1000)]
     again = client.submit(project / "good.json").wait(WAIT_S, check=True)
     assert again["shards"].outputs == first["shards"].outputs  # Another run would have other host names.
     reasons = {row["task"]: row["reason"] for row in failing.wait(WAIT_S).tasks}
