@@ -405,6 +405,9 @@ RENAMED: dict[str, dict[str, str]] = {
         "FIELDS": "ffd.core.quota.parsing:FIELDS",
         "UNSET": "ffd.core.quota.parsing:UNBOUNDED",
     },
+    "ffd.client.client": {
+        "P": "ffd.client.history_client:P",
+    },
     "ffd.client.connection": {
         "ASK_S": "KEEPALIVE_INTERVAL_S",
         "CALLS_COUNT": "MAX_CONCURRENT_CALLS",
