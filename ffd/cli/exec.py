@@ -19,9 +19,9 @@ import anyio
 import click
 
 from ffd.cli import exit_codes
-from ffd.cli.refs import TARGET, Target, find_task
+from ffd.cli.refs import TARGET, Target, with_rank
 from ffd.cli.session import ClientCommand, Session, pass_session
-from ffd.errors import Refusal, only_error
+from ffd.errors import only_error
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.view import terminal
 
@@ -73,19 +73,14 @@ def exec_(session: Session, target: Target, command: tuple[str, ...], rank: int 
 
 
 async def replica_of(client: Client, target: Target, rank: int | None) -> pb.ReplicaRef:
-    """Combine a REF argument and the --rank option. As elsewhere, `eval.1` means `eval[1]` if `eval` is a fan-out."""
-    if target.item < 0 <= target.rank and not target.attempt:
-        with suppress(Refusal):  # The daemon reports and audits it later.
-            if (await find_task(client, target)).fanout:
-                target = target._replace(item=target.rank, rank=-1)
-    if rank is not None and target.rank not in (-1, rank):
-        raise click.UsageError(f"REF names rank {target.rank}, but --rank is {rank}")
+    """Combine a REF argument and the --rank option. The default is rank 0."""
+    target = await with_rank(client, target, rank)
     return pb.ReplicaRef(
         ref=target.workflow,
         task=target.task,
         item=target.item if target.item >= 0 else None,
         attempt=target.attempt,
-        rank=rank or max(target.rank, 0),
+        rank=max(target.rank, 0),
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import click
@@ -75,3 +76,14 @@ async def find_selected_item(client: Client, target: Target) -> ItemPage | None:
     if target.item < 0 <= target.rank and (await find_task(client, target)).fanout:
         target = target._replace(item=target.rank)
     return await find_item(client, target) if target.item >= 0 else None
+
+
+async def with_rank(client: Client, target: Target, rank: int | None) -> Target:
+    """Combine a REF argument and a --rank option. As elsewhere, `eval.1` means `eval[1]` if `eval` is a fan-out."""
+    if target.item < 0 <= target.rank and not target.attempt:
+        with suppress(Refusal):  # The daemon reports and audits it later.
+            if (await find_task(client, target)).fanout:
+                target = target._replace(item=target.rank, rank=-1)
+    if rank is not None and target.rank not in (-1, rank):
+        raise click.UsageError(f"REF names rank {target.rank}, but --rank is {rank}")
+    return target if rank is None else target._replace(rank=rank)

@@ -58,6 +58,7 @@ async def test_stacks_are_shown_audited_and_recorded_before_an_idle_stop(
             text = (await anyio.run_process(command, stderr=subprocess.STDOUT)).stdout.decode()
             assert "\nranks 0-1, 3\n" in text and "lock.acquire()  # ***\n" in text
             assert text.endswith("Rank 2 differs from 3 others: train.py:5 in <module>\n")
+            assert b"\nrank 3 (" in (await anyio.run_process([*command, "--rank", "3"])).stdout
             entries = [entry async for entry in client.audit()]
             audited = {(entry.target, entry.detail) for entry in entries if entry.action == "stack"}
             assert audited == {("hung.1", "task=train item=0 attempt=1")}
