@@ -54,12 +54,15 @@ class Trends:
 
     def _sample(self) -> None:
         self._is_sample_due = False
+        self._measure()
+
+    def _measure(self) -> None:
         self._advance()
         self._used, self._queued = used_permille(self._state), self._queued_count()
 
     def points(self) -> list[TrendPoint]:
-        """Return the points, oldest first. The last one has the latest sample, and the failures of its interval."""
-        self._advance()
+        """Return the points, oldest first. The last one has the current load, and the failures of its interval."""
+        self._measure()
         now = TrendPoint(used_permille=self._used, queued_count=self._queued, failed_count=self._failed_count)
         return [*self._points, now]
 

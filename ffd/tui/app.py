@@ -37,9 +37,10 @@ if TYPE_CHECKING:
     from ffd.client.client import Client
 
 TOP_LEVEL_SCREENS: dict[str, Callable[[], Frame]] = {
-    "pulse": Overview, "workflows": Workflows, "queue": Queue, "nodes": Nodes, "gpus": Gpus, "shares": Shares,
+    "overview": Overview, "workflows": Workflows, "queue": Queue, "nodes": Nodes, "gpus": Gpus, "shares": Shares,
     "quotas": Quotas, "daemon": Daemon,
 }  # fmt: skip
+OLD_OVERVIEW_NAME = "pulse"
 DETAIL_SCREENS: dict[str, type[Why | Logs | Describe | Metrics]] = {
     "why": Why, "logs": Logs, "describe": Describe, "metrics": Metrics,
 }  # fmt: skip
@@ -162,6 +163,8 @@ class Dashboard(App[None], inherit_bindings=False):
     def go(self, text: str) -> None:
         """Run a navigation command from the `:` prompt, e.g. `nodes` or `why llm.42/train`."""
         command, _, ref = text.partition(" ")
+        if command and OLD_OVERVIEW_NAME.startswith(command):
+            command = "overview"
         frame = self.screen
         assert isinstance(frame, Frame)
         matches = (
@@ -176,7 +179,7 @@ class Dashboard(App[None], inherit_bindings=False):
         elif matches[0] in TOP_LEVEL_SCREENS:
             while isinstance(self.screen_stack[-2], Frame):
                 self.pop_screen()
-            if matches[0] != "pulse":
+            if matches[0] != "overview":
                 self.push_screen(TOP_LEVEL_SCREENS[matches[0]]())
         else:
             project_match = PROJECT.search(ref)

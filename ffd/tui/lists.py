@@ -92,7 +92,7 @@ def workflows(reasons: Mapping[int, str], title: str, empty: str) -> Listing:
         pages.WorkflowPage,
         "id",
         (
-            Column(title, lambda page, now: page.handle, 14, 30),
+            Column(title, lambda page, now: page.handle, 14, 30, is_name=True),
             Column("STATE", lambda page, now: formatting.workflow(page), 12, is_state=True),
             Column("SUCCEEDED", lambda page, now: formatting.succeeded(page.counts), 9, worth=6, is_right=True),
             Column(

@@ -19,6 +19,7 @@ from ffd.view import terminal
 
 MAX_LABEL_COLUMNS = 16
 MAX_CELLS_PER_NODE = 16
+UNLABELED = "-"  # the name of the nodes that lack the label which the others have
 
 
 class Scale(NamedTuple):
@@ -72,7 +73,7 @@ def _groups(racks: Sequence[RackPage], level: str) -> list[tuple[str, list[range
     groups: dict[tuple[str, str], dict[str, range]] = {}
     first = 0
     for rack in racks:
-        name = getattr(rack, level) if level else ""
+        name = (getattr(rack, level) or UNLABELED) if level else ""
         members = groups.setdefault((rack.block, name), {})
         start = members[rack.rack].start if rack.rack in members else first  # a large rack spans several pages
         first += len(rack.nodes)
@@ -83,9 +84,9 @@ def _groups(racks: Sequence[RackPage], level: str) -> list[tuple[str, list[range
 def _lines(groups: Sequence[tuple[str, list[range]]], scale: Scale, width: int, shorten: bool) -> list[MapLine]:
     """Arrange the groups in as many columns as fit. `shorten` drops the labels' common prefix, such as `rack-`."""
     names = [name for name, _ in groups]
-    prefixes = {re.sub(r"[^-_./]*$", "", name) for name in names if name}
+    prefixes = {re.sub(r"[^-_./]*$", "", name) for name in names if name not in ("", UNLABELED)}
     prefix = prefixes.pop() if shorten and len(prefixes) == 1 else ""
-    labels = [terminal.fit(terminal.cell(name.removeprefix(prefix)), MAX_LABEL_COLUMNS) for name in names]
+    labels = [terminal.fit(terminal.cell(name.removeprefix(prefix) or name), MAX_LABEL_COLUMNS) for name in names]
     indent = max((terminal.width(label) + 1 for label in labels if label), default=0)
     runs = [
         (label if index == 0 else "", slots)

@@ -132,6 +132,16 @@ async def test_trends_are_recorded_while_nobody_watches():
 
 
 @run
+async def test_the_last_trend_point_agrees_with_the_other_panels():
+    async with World(gpu_count=8).daemon() as daemon:
+        await anyio.sleep(10)
+        await submit(daemon, gpus(6))
+        await anyio.sleep(0.5)  # before the next sample is due
+        page = await overview(daemon)
+        assert (page.used_millis, page.trends[-1].used_permille) == (6_000, 750)
+
+
+@run
 async def test_a_cordoned_node_is_an_alert():
     async with World(gpu_count=8).daemon() as daemon:
         (node,) = await daemon.engine.nodes()

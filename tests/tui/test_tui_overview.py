@@ -26,7 +26,7 @@ async def test_selected_workflow_is_highlighted_and_a_node_can_be_opened(dashboa
         await driver.press("j")
         await driver.until("etl-daily.311 (1 node)", "02 ████████ ✗✗✗✗✗✗✗✗ ▒▒▒▒▒▒▒▒ ■■■■■■■■")
         assert "n-0201  8 of 8 GPUs  robotics/sim 8" in await driver.press("tab", "tab", "tab")
-        assert "pulse › n-0202" in await driver.press("right", "enter")
+        assert "overview › n-0202" in await driver.press("right", "enter")
 
 
 async def test_causes_are_complete_at_80_columns_in_ascii(dashboard: Open, client: FakeClient) -> None:

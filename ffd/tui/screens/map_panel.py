@@ -72,6 +72,7 @@ class MapPanel(Panel):
         if workflow is not None and str(workflow.id) != self._workflow and self.map.gpu_nodes:
             self._workflow, self._label = str(workflow.id), workflow.handle
             self.map.highlight(())
+            self.map.highlighted_project = workflow.project
             self.show_legend()
             self.run_worker(self._follow_placement(), exclusive=True, group="placement")
 
@@ -102,7 +103,7 @@ class MapPanel(Panel):
             for end in [name.rpartition("/")[2]]
         ]
         if len(names) < len(used):
-            tenants.append(Part(f"{self._tenants.other.full} others", self._tenants.other.style, worth=7))
+            tenants.append(Part(f"{self._tenants.other.full} others", self._tenants.other.style, worth=8))
         count = counted(len(self.map.highlighted), "node")
         selected = f"{HIGHLIGHTED[0]} " + (f"{self._label} ({count})" if is_framed else "selected")
         states = [

@@ -15,7 +15,7 @@ from textual.binding import Binding
 from textual.containers import Container
 from textual.widget import Widget
 
-from ffd.core.overview_pages import Alert, MapNode, OverviewPage, PendingGroup
+from ffd.core.overview_pages import Alert, MapNode, OverviewPage, PendingGroup, TenantUse
 from ffd.core.pages import QueuePage, WorkflowPage
 from ffd.errors import FfdError
 from ffd.tui import lists, overview_layout, state_styles
@@ -59,7 +59,7 @@ class Overview(Frame):
         *action_bindings(WORKFLOW_ACTIONS),
     ]
     actions = WORKFLOW_ACTIONS
-    crumb = "pulse"
+    crumb = "overview"
     has_panels = True
 
     def body(self) -> Iterator[Widget]:
@@ -198,7 +198,9 @@ class Overview(Frame):
                 )
                 headers = rows.table.titles() if rows and not panel.has_class("-framed") else ""
                 is_cramped = bool(headers) and name == "tenants"  # the headers leave room only above the bars
-                headers = headers.rstrip() + (f"  {more.text or tables.BAR_LEGEND}" if is_cramped and page else "")
+                headers = headers.rstrip()
+                if is_cramped and page and page.tenants:
+                    headers += f"  {more.text or tables.BAR_LEGEND}"
                 panel.describe([] if is_cramped else [Part(notes[name], state_styles.DIM), more], headers)
 
     def _focusable(self) -> list[Lines]:
@@ -245,8 +247,7 @@ class Overview(Frame):
     def facts(self) -> list[Part]:
         if isinstance(self.row, MapNode):
             return self._map.selection()
-        example = f"e.g. {self.row.example_label}" if isinstance(self.row, PendingGroup) and self.row.example else ""
-        return [Part(self.rows.place() if self.rows else "", worth=3), Part(example, worth=2)]
+        return [Part(self.rows.place() if self.rows else "", worth=2), Part(_detail(self.row), worth=3)]
 
     def cli_command(self) -> str:
         if isinstance(self.row, MapNode):
@@ -288,6 +289,17 @@ class Overview(Frame):
                 self.dashboard.go({"failures": "workflows"}.get(row.key, row.key))
         elif row is not None:
             self.app.push_screen(Queue() if isinstance(row, PendingGroup | QueuePage) else Shares())
+
+
+def _detail(row: Any) -> str:
+    """Return what a row's panel may have no room for."""
+    if isinstance(row, WorkflowPage):
+        return f"project {row.project}"  # workflows of different projects can have the same name
+    if isinstance(row, PendingGroup):
+        return f"e.g. {row.example_label}" if row.example else ""
+    if isinstance(row, TenantUse):
+        return row.tenant
+    return row.text if isinstance(row, Alert) else ""
 
 
 def _rows_in(panel: Panel) -> Rows | None:

@@ -55,7 +55,7 @@ TENANTS = Listing(
     TenantUse,
     "tenant",
     (
-        Column("TENANT", lambda use, now: f"  {use.tenant}", 14, 26),
+        Column("TENANT", lambda use, now: f"  {use.tenant}", 14, 26, is_name=True),
         _amount_column("USED", "used_millis", 8),
         _amount_column("FAIR", "entitled_millis", 7),
         _amount_column("QUOTA", "quota_millis", 7),
@@ -132,7 +132,8 @@ PENDING = Listing(
 def pending_total(groups: Sequence[PendingGroup]) -> str:
     tasks, millis = sum(group.task_count for group in groups), sum(group.gpu_millis for group in groups)
     about = "~" if any(group.is_estimate for group in groups) else ""
-    gpus = f", {amount(millis)} GPU{'s' * (millis != 1_000)}" if millis else ""
+    at_least = "" if all(group.example for group in groups) else "+"  # the requests of the other groups are unknown
+    gpus = f", {amount(millis)}{at_least} GPU{'s' * (millis != 1_000)}" if millis else ""
     return f"{about}{tasks:,} task{'s' * (tasks != 1)}{gpus}" if tasks else ""
 
 

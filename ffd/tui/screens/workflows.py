@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 from ffd.core.pages import Explain, WorkflowPage
@@ -36,9 +37,14 @@ class WorkflowRows(Rows):
         self.run_worker(self._poll_reasons())
 
     async def _poll_reasons(self) -> None:
-        while True:
-            waiting = list(filter(formatting.may_wait, self.table.seen()))[:MAX_WHY_REQUESTS]
+        """Ask about the visible workflows in turn, starting with those that have waited longest for an answer."""
+        asked_in: dict[int, int] = {}  # workflow -> the last round that asked about it
+        for round_number in count(1):
+            visible = list(filter(formatting.may_wait, self.table.seen()))
+            asked_in = {page.id: asked_in.get(page.id, 0) for page in visible}
+            waiting = sorted(visible, key=lambda page: asked_in[page.id])[:MAX_WHY_REQUESTS]
             for page in waiting:
+                asked_in[page.id] = round_number
                 with suppress(FfdError):  # the workflow has ended or the daemon is down; both are shown elsewhere
                     answer = await self.feed.ask(_why(str(page.id)))
                     self._reasons[page.id] = _reason(page, answer)

@@ -29,10 +29,11 @@ CLOSED = {"cordoned": CORDONED, "draining": CORDONED, "quarantined": BROKEN, "lo
 FULL_FRACTION = 0.99  # MIG slices and shared GPUs do not add up to exactly one GPU
 
 
-def cells_of(nodes: Sequence[MapNode], count: int, tenants: TenantStyles) -> list[Cell]:
+def cells_of(nodes: Sequence[MapNode], count: int, tenants: TenantStyles, selected: str | None = None) -> list[Cell]:
     """Draw the GPUs of `nodes` as `count` cells, filled from the left. A shared cell shows its largest user.
 
-    A problem replaces the last cell and the free cells, so that it is visible at every scale.
+    A problem replaces the last cell and the free cells, so that it is visible at every scale. The cells of the
+    project `selected` are highlighted, or the first cell if that project uses no GPUs here.
     """
     used = nodes[0].used_millis
     if len(nodes) > 1:
@@ -53,13 +54,17 @@ def cells_of(nodes: Sequence[MapNode], count: int, tenants: TenantStyles) -> lis
     problem = BROKEN if BROKEN in closed or any(node.quarantined_count for node in nodes) else CORDONED
     cells = []
     for part in parts:
-        if part:
+        if selected in part:
+            cells.append(HIGHLIGHTED)
+        elif part:
             look = tenants.of(max(part, key=part.__getitem__))
             cells.append((look.full if sum(part.values()) >= FULL_FRACTION * size else look.partly, look.style))
         else:
             cells.append(closed[0] if closed else FREE)
     if closed or problem is BROKEN:
         cells[-1] = problem
+    if selected is not None and HIGHLIGHTED not in cells:
+        cells[0] = HIGHLIGHTED
     return cells
 
 
@@ -69,6 +74,7 @@ class RackMap(Lines):
     Attributes:
         used_millis: The GPUs in use on all nodes, by tenant.
         highlighted: The names of the nodes that stand out.
+        highlighted_project: The project whose GPUs stand out on these nodes. Their other GPUs look as usual.
     """
 
     has_cursor = False
@@ -79,6 +85,7 @@ class RackMap(Lines):
         self.gpu_nodes: list[MapNode] = []
         self.used_millis: Counter[str] = Counter()
         self.highlighted: Collection[str] = ()
+        self.highlighted_project = ""
         self.arrangement = MapLayout(Scale(1), "", [])
         self._tenants = tenants
         self._arranged_for: object = None
@@ -127,7 +134,7 @@ class RackMap(Lines):
     def _paint(self) -> None:
         if not self.size.width:
             return
-        shape = self.size, [(rack.key, len(rack.nodes)) for rack in self.racks]
+        shape = self.size, [(rack.block, rack.rack, [node.total_millis for node in rack.nodes]) for rack in self.racks]
         if shape != self._arranged_for:
             self.arrangement, self._arranged_for = map_layout(self.racks, *self.size), shape
         lines = [self._cells_in(line) for line in self.arrangement.lines]
@@ -137,16 +144,14 @@ class RackMap(Lines):
         self.update_lines()
 
     def _cells_in(self, line: MapLine) -> tuple[Cell, ...]:
-        count = self.arrangement.scale.cells
         placed: list[tuple[int, int, list[Cell]]] = [
             (x, terminal.width(label), [(label, state_styles.DIM)]) for x, label in line.labels if label
         ]
         for slot in line.slots:
             nodes = self.gpu_nodes[slot.nodes.start : slot.nodes.stop]
-            if any(node.name in self.highlighted for node in nodes):
-                cells = [HIGHLIGHTED] * count
-            else:
-                cells = cells_of(nodes, count, self._tenants)
+            count = min(self.arrangement.scale.cells, max(1, -(-nodes[0].total_millis // 1_000)))  # at most one per GPU
+            is_highlighted = any(node.name in self.highlighted for node in nodes)
+            cells = cells_of(nodes, count, self._tenants, self.highlighted_project if is_highlighted else None)
             if self._selected in slot.nodes and self.screen.focused is self:
                 cells = [CURSOR] * count
             placed.append((slot.x, count, cells))

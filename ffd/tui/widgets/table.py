@@ -39,6 +39,7 @@ class Column(NamedTuple):
         by: Returns the sort key, for columns that cannot be sorted by their text.
         is_last: Returns whether a row lacks a proper value in this column. Such rows come last in both sort orders.
         style: Returns the style of a row's cell.
+        is_name: Whether long text is shortened in the middle, because names often differ only at their end.
     """
 
     title: str
@@ -51,6 +52,7 @@ class Column(NamedTuple):
     by: Callable[[Any, int], Any] | None = None
     is_last: Callable[[Any], bool] | None = None
     style: Callable[[Any], Style] | None = None
+    is_name: bool = False
 
 
 def arrange(
@@ -274,6 +276,7 @@ class Table(Lines):
                 segments.append(Segment(f"{symbol} {pad_to_width(text, width - 2, False)}  ", state_styles.style(text)))
             else:
                 style = column.style(row) if column.style else None
+                text = shorten_name(text, width) if column.is_name else text
                 segments.append(Segment(pad_to_width(text, width, column.is_right) + " " * GAP, style))
         return segments
 
@@ -296,6 +299,16 @@ def _natural_key(text: str) -> list[tuple[float, str]]:
     """
     parts = NUMBER.split(text.replace(",", "").lower())
     return [(float(part), "") if index % 2 else (math.inf, part) for index, part in enumerate(parts)]
+
+
+def shorten_name(text: str, width: int) -> str:
+    """Fit `text` into `width` columns by replacing its middle with an ellipsis, e.g. `llm-pre…70b.12`."""
+    if terminal.width(text) <= width:
+        return text
+    end = text[len(text) - max(0, width - 1) // 2 :]
+    while terminal.width(end) > width // 2:
+        end = end[1:]
+    return terminal.fit(text, width - terminal.width(end)) + end
 
 
 def pad_to_width(text: str, width: int, is_right: bool) -> str:

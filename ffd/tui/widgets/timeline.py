@@ -16,7 +16,7 @@ from textual.strip import Strip
 
 from ffd.core.pages import TaskPage
 from ffd.tui import state_styles
-from ffd.tui.widgets.table import Table
+from ffd.tui.widgets.table import Table, pad_to_width
 from ffd.view import terminal
 
 WAITS, TRIED, RUNS = "░", "▒", "█"
@@ -56,7 +56,7 @@ class Timeline(Table):
             terminal.clock(round(self._begin_ms + offset * column_ms)) if self._begin_ms else ""
             for offset in range(0, columns - TITLE_COLUMNS // 2, TITLE_COLUMNS)
         ]
-        return terminal.fit(super().titles(), self.available_width() + 2) + "".join(
+        return pad_to_width(super().titles(), self.available_width() + 2, False) + "".join(
             f"{text:<{TITLE_COLUMNS}}" for text in times
         )
 
