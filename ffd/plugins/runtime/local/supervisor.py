@@ -226,7 +226,7 @@ class Supervisor:
         * `failed`: The start failed, and no process or record file remains. The response includes an errno.
         * `known`: Nothing was started, because the replica was started or stopped earlier or its record file is locked.
         """
-        name = request["name"]
+        name = str(request["name"])
         path = f"live/{name}"
         is_from_pool, record = self.file_pool.link_to(path), -1
         try:
