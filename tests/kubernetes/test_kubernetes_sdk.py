@@ -76,6 +76,18 @@ def test_ffd_installed_in_image_takes_precedence(root: Path) -> None:
     assert run(root, script="python -m ffd.cli").stdout == "installed\n"
 
 
+def test_python_m_ffd_runs_the_installed_command_line_or_fails(root: Path) -> None:
+    result = run(root, script="python -m ffd ls")
+    assert result.returncode == 1 and result.stderr.startswith("error: this Python cannot run `python -m ffd`")
+
+    package = next(root.glob("usr/lib/*/site-packages")) / "ffd"
+    package.mkdir()
+    (package / "__init__.py").touch()
+    (package / "__main__.py").write_text("import sys; print(__name__, sys.argv[1:]); sys.exit(6)")
+    result = run(root, script="python -m ffd ls")
+    assert (result.returncode, result.stdout) == (6, "__main__ ['ls']\n"), result.stderr
+
+
 def test_a_function_is_called_with_its_arguments(root: Path) -> None:
     text = "$(HOME) $$ 'é\"\\\n"
     result = run(root, function="of_image:repeat", with_={"text": text, "times": 2}, outputs=("text",))
