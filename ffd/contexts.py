@@ -87,7 +87,15 @@ class UserFile(NamedTuple):
 def user_path() -> Path:
     """Return the path of the user's `config.toml`, which stores named connection profiles (contexts)."""
     config = os.environ.get("XDG_CONFIG_HOME", "")
-    return (Path(config) if os.path.isabs(config) else Path.home() / ".config") / "ffd" / "config.toml"
+    return (Path(config) if os.path.isabs(config) else _home_dir() / ".config") / "ffd" / "config.toml"
+
+
+def _home_dir() -> Path:
+    """Return the user's home directory. A user who has none gets `/`, as in a container."""
+    try:
+        return Path.home()
+    except RuntimeError:  # HOME is not set, and the user is not in /etc/passwd.
+        return Path("/")
 
 
 def default_address(environ: Mapping[str, str] = os.environ) -> str:
@@ -122,7 +130,7 @@ def found_address(environ: Mapping[str, str] = os.environ) -> str:
 def default_state_dir(environ: Mapping[str, str] = os.environ) -> str:
     """Return the default state directory: `$XDG_STATE_HOME/ffd`, or `~/.local/state/ffd`."""
     state = environ.get("XDG_STATE_HOME", "")
-    return f"{state if os.path.isabs(state) else Path.home() / '.local/state'}/ffd"
+    return f"{state if os.path.isabs(state) else _home_dir() / '.local/state'}/ffd"
 
 
 def state_address(state_dir: str) -> str:

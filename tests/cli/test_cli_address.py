@@ -42,6 +42,14 @@ def test_each_config_layer_overrides_the_next(layers: Path, monkeypatch: pytest.
     assert address.resolve({}).address == (f"unix:{layers}/runtime/ffd/ffd.sock", "built-in")
 
 
+def test_a_user_without_a_home_directory_can_name_a_daemon(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("HOME", "XDG_CONFIG_HOME", "XDG_STATE_HOME"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr("pwd.getpwuid", {}.__getitem__)  # /etc/passwd is empty.
+    config = address.resolve({"address": "grpc://flag:1"})
+    assert (config.address.text, config.state.text) == ("grpc://flag:1", "/.local/state/ffd")
+
+
 def test_config_accepts_a_utf8_bom_and_rejects_utf16(layers: Path) -> None:
     path = layers / ".ffd/config.toml"
     path.write_text("\ufeff" + path.read_text())

@@ -94,7 +94,7 @@ Entries = dict[tuple[str, str], tuple[Any, Path]]  # Each entry and its file, by
 
 def select_context(path_list: str, context: str) -> Selection:
     """Merge the files in a path list and look up a context. An empty `context` selects the current one."""
-    paths = [Path(entry).expanduser().absolute() for entry in path_list.split(os.pathsep) if entry]
+    paths = [Path(os.path.expanduser(entry)).absolute() for entry in path_list.split(os.pathsep) if entry]
     if not any(path.exists() for path in paths):
         raise InvalidKubeconfig(f"the kubeconfig file {path_list} does not exist")
     entries: Entries = {}
