@@ -13,6 +13,7 @@ from typing import Any
 from ffd import extensions
 from ffd.core.text import did_you_mean
 from ffd.errors import WrongSettings
+from ffd.installation import bundle_dir
 
 KINDS = ("store", "runtime", "logs", "auth")
 
@@ -30,6 +31,8 @@ def find(kind: str, name: str) -> Any:
         raise WrongSettings(f"expected the name of a {kind} plugin, got an address", hint=hint, field=f"daemon.{kind}")
     if name not in targets:
         hint = did_you_mean(name, targets) or f"available plugins: {', '.join(sorted(targets))}"
+        if bundle_dir():
+            hint += "; the single executable cannot load third-party plugins, so install ffd with pip to use one"
         raise WrongSettings(f"unknown {kind} plugin {name!r}", hint=hint, field=f"daemon.{kind}")
     try:
         return extensions.load(targets[name])

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from ffd import extensions
-from ffd.errors import PluginError
+from ffd.errors import PluginError, WrongSettings
 from ffd.plugins import registry
 from ffd.plugins.store.memory import MemoryStore
 
@@ -42,3 +42,11 @@ def test_plugin_receives_only_the_arguments_it_declares(monkeypatch: pytest.Monk
     assert plugin.arguments == (Path("/x"), "red")
     with pytest.raises(PluginError, match="requires the unknown constructor argument 'state_dir'"):
         registry.make("store", "picky", {"pretend": ""})
+
+
+@pytest.mark.parametrize("bundle", ["", "/bundle"])
+def test_the_single_executable_says_why_a_plugin_is_missing(monkeypatch: pytest.MonkeyPatch, bundle: str) -> None:
+    monkeypatch.setattr(registry, "bundle_dir", lambda: bundle)
+    with pytest.raises(WrongSettings) as caught:
+        registry.find("store", "cassandra")
+    assert ("cannot load third-party plugins" in caught.value.hint) == bool(bundle)
