@@ -125,7 +125,7 @@ class AttemptPage(Page, frozen=True, kw_only=True):
 
 
 class ActivityPage(Page, frozen=True, kw_only=True):
-    """When a running attempt last showed signs of life. In a gang, the most recent replica counts.
+    """When a running attempt last logged or reported progress. In a gang, the most recent replica counts.
 
     Attributes:
         logged_at_ms: The time of the last log output, or 0 if there is none.
@@ -151,7 +151,7 @@ class ItemPage(Page, frozen=True, kw_only=True):
         attempts: All attempts, oldest first. Set only if the history was requested.
         warning: Problems with the outputs of a successful item.
         reused_from: The source of the item's cached result.
-        activity: The last signs of life of a running item. Set only if the history was requested.
+        activity: The latest activity of a running item. Set only if the history was requested.
     """
 
     workflow: str

@@ -82,7 +82,7 @@ class Live:
         self._thread = LoopThread("ffd-sdk")
         self._was_active = False  # whether user code has called the SDK since the last heartbeat
         self._reports: deque[tuple[Progress, int]] = deque()  # each with its time in nanoseconds
-        self._has_announced_reports = False  # whether the background thread has been told about `_reports`
+        self._has_announced_reports = False  # whether the background thread was notified of `_reports`
         # ------------------------------------------------ Only the background thread accesses the following attributes.
         self._progress: Progress | None = None  # None once the daemon has the latest report and all points
         self._points = PointBuffer(env.restart)
