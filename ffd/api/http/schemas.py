@@ -26,6 +26,7 @@ from ffd.core.pages import (
     TenantPage,
     WorkflowPage,
 )
+from ffd.protocol.series_shapes import PointBatch
 
 DEFAULT_PAGE_COUNT = 100
 Int = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]  # the store and gRPC use 64-bit integers
@@ -283,13 +284,14 @@ class QuotaBody(Body):
 
 
 class MetricsBody(Body):
-    """Progress and metrics of a task."""
+    """Progress and metrics of a task. Without a batch of `points`, the step and the metrics are stored as one point."""
 
     rank: Int = 0
     step: Int | None = None
     total: Int | None = None
     status: str = ""
     metrics: dict[str, float | Literal["nan", "inf", "-inf"]] = {}
+    points: PointBatch | None = None
 
 
 class OutputsBody(Body):

@@ -11,16 +11,9 @@ from ffd.api.http.route import PREFIX, Call, Reply, Route
 from ffd.api.limits import check_metrics, check_name, check_non_negative
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.errors import Refusal
-from ffd.protocol.series_shapes import PointBatch
 from ffd.protocol.shapes import BarrierState, StagingState, TaskInputs
 
 MAX_PARTS = 1_000  # more than a task can have artifacts
-
-
-class ProgressBody(shapes.MetricsBody):
-    """Progress and metrics of a task. Without a batch of `points`, the step and the metrics are stored as one point."""
-
-    points: PointBatch | None = None
 
 
 async def inputs(call: Call) -> TaskInputs:
@@ -103,6 +96,6 @@ TASK_ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST", "/v1/metrics", "progress", "Report progress and metrics of a task", report_metrics, None,
-        body=ProgressBody, status=204,
+        body=shapes.MetricsBody, status=204,
     ),
 )  # fmt: skip
