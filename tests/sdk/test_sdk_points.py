@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 from grpclib.const import Status
-from msgspec.structs import asdict
+from msgspec import defstruct
+from msgspec.structs import asdict, fields
 from sdk_fakes import Daemon, DropReply, Reject, Task
 from test_sdk_process import run_json
 
@@ -16,6 +17,11 @@ from ffd.sdk.values import Progress
 
 def batches(daemon: Daemon) -> list[tuple[int, list[int]]]:
     return [(call.request.number, call.request.steps) for call in daemon.calls if call.method == "RecordPoints"]
+
+
+def received_steps(daemon: Daemon) -> list[int]:
+    """Return the steps as a reader sees them. A batch that was in flight at exit arrives twice, with one number."""
+    return [step for steps in dict(batches(daemon)).values() for step in steps]
 
 
 def test_a_batch_keeps_its_number_and_contents_when_it_is_sent_again(daemon: Daemon, task: Task) -> None:
@@ -66,7 +72,7 @@ def test_a_forked_worker_sends_its_points_when_it_ends(daemon: Daemon, task: Tas
         print(worker.exitcode)
     """
     assert run_json(code, task) == 0
-    assert [step for _, steps in batches(daemon) for step in steps] == list(range(3_000))
+    assert received_steps(daemon) == list(range(3_000))
 
 
 def test_a_signal_handler_can_report_and_save_at_any_line_of_a_report(daemon: Daemon, task: Task) -> None:
@@ -89,16 +95,19 @@ def test_a_signal_handler_can_report_and_save_at_any_line_of_a_report(daemon: Da
         print([*steps, 1_000])
     """
     expected = run_json(code, task)
-    assert sorted(step for _, steps in batches(daemon) for step in steps) == expected
+    assert sorted(received_steps(daemon)) == expected
 
 
 def test_a_daemon_that_knows_no_batches_still_gets_the_report(
     daemon: Daemon, task: Task, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     decode = server._body
+    old_fields = [(each.name, each.type, None) for each in fields(schemas.MetricsBody) if each.name != "points"]
+    old_body = defstruct("OldMetricsBody", old_fields, bases=(schemas.Body,))
 
     async def decode_as_older_daemon(request: Any, route: Any, limits: Any) -> Any:
-        return route.body(**asdict(await decode(request, route._replace(body=schemas.MetricsBody), limits)))
+        body = await decode(request, route._replace(body=old_body), limits)
+        return route.body(**{name: value for name, value in asdict(body).items() if value is not None})
 
     monkeypatch.setattr(server, "_body", decode_as_older_daemon)
     daemon.start()
