@@ -371,6 +371,17 @@ def test_no_events_are_missed_when_watch_ends(how: str, tmp_path: Path) -> None:
 
 
 @in_cluster
+async def test_a_node_change_is_reported_even_if_it_was_read_first(world: KubernetesWorld) -> None:
+    async with opened(world) as watched:
+        before = await watched.runtime.inventory()
+        await world.nodes.add(1, first=100)
+        while (nodes := await watched.runtime.inventory()) == before:
+            await anyio.lowlevel.checkpoint()
+        await watched.until(lambda reports: InventoryReported(nodes) in reports)
+        assert len(nodes) == len(before) + 1
+
+
+@in_cluster
 async def test_stalled_watch_is_restarted(world: KubernetesWorld) -> None:
     """The server keeps the connection open but sends no data."""
     hung = asyncio.Event()

@@ -201,6 +201,8 @@ class Nodes:
         self._inventory: dict[str, Node] = {}  # An entry is replaced only when the node changes.
         self._foreign_usage: dict[str, dict[str, Use]] = {}  # Usage of other workloads, by node and then by pod.
         self._stale: set[str] = set()
+        self._was_read = False  # The first reader gets the initial nodes, which need no report.
+        self._has_unreported_change = False
         self._debounce_timer: asyncio.TimerHandle | None = None
         self._lost_timers: dict[str, asyncio.TimerHandle] = {}
         self.volumes = VolumeTopology(api, settings, namespace or settings.namespace, self._on_volumes_changed)
@@ -231,8 +233,9 @@ class Nodes:
             await self.volumes.reflector.is_synced.wait()
 
     def all(self) -> tuple[Node, ...]:
-        """Return the current nodes, sorted by name."""
-        self._refresh()
+        """Return the current nodes, sorted by name. A change that this call sees first is still reported later."""
+        self._has_unreported_change |= self._refresh() and self._was_read
+        self._was_read = True
         return tuple(self._inventory[name] for name in sorted(self._inventory))
 
     def pools(self) -> tuple[NodePool, ...]:
@@ -291,7 +294,8 @@ class Nodes:
 
     def _flush_changes(self) -> None:
         self._debounce_timer = None
-        if self._refresh():
+        if self._refresh() or self._has_unreported_change:
+            self._has_unreported_change = False
             self._on_change()
 
     def _refresh(self) -> bool:
