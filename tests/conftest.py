@@ -20,3 +20,9 @@ def pytest_collection_modifyitems(items):
             item.add_marker(pytest.mark.slow)
         if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))
+
+
+@pytest.fixture
+def anyio_backend() -> str:
+    """Run async tests on asyncio only. Older versions of anyio would also try trio, which is not installed."""
+    return "asyncio"
