@@ -74,7 +74,8 @@ class SimLoop(asyncio.SelectorEventLoop):
         scheduled: list[asyncio.TimerHandle] = self._scheduled  # type: ignore[attr-defined]
         while scheduled and scheduled[0]._cancelled:
             heapq.heappop(scheduled)._scheduled = False  # type: ignore[attr-defined]
-        cancel_retries = [handle for handle in ready if _is_cancel_retry(handle)]
+        # A worker thread can append to `ready` at any moment, so iterate only over copies.
+        cancel_retries = [handle for handle in tuple(ready) if _is_cancel_retry(handle)]
         if len(cancel_retries) == len(ready):
             self._advance(scheduled, bool(cancel_retries))
         while scheduled and scheduled[0].when() <= self._virtual_s:
@@ -109,7 +110,7 @@ class SimLoop(asyncio.SelectorEventLoop):
 
     def _shuffle(self, ready: deque[asyncio.Handle]) -> None:
         """Shuffle the task wake-ups in the ready queue, leaving all other callbacks in their positions."""
-        positions = [k for k, handle in enumerate(ready) if _is_wakeup(handle)]
+        positions = [k for k, handle in enumerate(tuple(ready)) if _is_wakeup(handle)]
         if len(positions) < 2:
             return
         handles = [ready[k] for k in positions]
