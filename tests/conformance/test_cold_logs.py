@@ -17,6 +17,7 @@ from ffd.errors import PluginError, Unavailable  # noqa: E402
 from ffd.plugins.blobs import open_blob_store  # noqa: E402
 from ffd.plugins.blobs.memory import MemoryBlobStore  # noqa: E402
 from ffd.plugins.blobs.settings import BlobSettings  # noqa: E402
+from ffd.plugins.cold_logs import FinalSize  # noqa: E402
 from ffd.plugins.logs import local_copy, tiered  # noqa: E402
 from ffd.plugins.logs.cold_blobs import BlobColdLogs  # noqa: E402
 from ffd.plugins.logs.cold_clickhouse import ClickHouseColdLogs  # noqa: E402
@@ -176,6 +177,37 @@ def test_tiered_logs_read_like_one_file(seeds, small_segments, tmp_path):
 
 def test_tiered_logs_read_like_one_file_on_each_backend(backend, small_segments, tmp_path):
     backend.run(lambda store, database: follow_history(store, database, tmp_path, 3))
+
+
+def test_an_end_that_was_not_handed_over_is_missing_until_it_is_shipped(tmp_path, monkeypatch, caplog):
+    class Sizes:
+        size = 0
+
+        async def get(self, attempt, rank):
+            return FinalSize(self.size)
+
+        async def extend(self, attempt, rank, size):
+            self.size = size
+
+    async def scenario():
+        cold = BlobColdLogs(MemoryBlobStore())
+        former, leader = head_node(tmp_path / "a", cold), head_node(tmp_path / "b", cold)
+        former.sizes = leader.sizes = Sizes()
+        former.launched.add(A)
+        await former.write(A, 0, b"start\n", AT_MS)
+        await former.ship(A)
+        await former.write(A, 0, b"end\n", AT_MS)
+        with monkeypatch.context() as patch:
+            patch.setattr(tiered, "HAND_OVER_S", 0.5)
+            patch.setattr(cold, "put", lambda *arguments: asyncio.Event().wait())
+            await former.finish_collecting(A, 0)
+        assert "only on this head node for now: timed out" in caplog.text
+        chunk = await leader.read(A, 0, 6, 100)
+        assert (chunk.data, chunk.dropped_bytes, chunk.dropped_reason) == (b"", 4, "missing")
+        await former.ship(A)
+        assert (await leader.read(A, 0, 0, 100)).data == b"start\nend\n"
+
+    asyncio.run(scenario())
 
 
 def test_a_local_copy_outlasts_an_outage(backend, tmp_path):
