@@ -19,13 +19,13 @@ import anyio
 
 from bench.daemon import Daemon, document, scratch
 from bench.table import show
-from ffd.api import audit
+from ffd.api._auth import audit
 from ffd.client.client import Client
 from ffd.plugins.records import ROW_PREFIX
 
 SUBMITS_COUNT, CLIENTS_COUNT, ROUNDS_COUNT = 1_600, 16, 3
 WITHOUT_AUDIT = """
-from ffd.api.request_context import RequestContext
+from ffd.api._auth.request_context import RequestContext
 from ffd.cli.main import main
 RequestContext.ask = lambda self, command, attachment=None, target="": self.engine.ask(command, attachment)
 main()

@@ -24,8 +24,8 @@ from ffd import settings
 from ffd.cli.logs import LINE_GUESS_BYTES
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
-from ffd.daemon.archive import Indexed
-from ffd.daemon.retention import Retention
+from ffd.daemon._jobs.retention import Retention
+from ffd.daemon._queries.archive import Indexed
 from ffd.plugins.ports import ListQuery
 
 LOG_BYTES = 64 << 20

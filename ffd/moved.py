@@ -6,13 +6,22 @@ When you move a module or rename something that a release contained, add a line 
 
 # Old module path -> current path. Both import the same module object.
 MOVED = {
-    "ffd.api.abilities": "ffd.api.capability_warnings",
+    "ffd.api.abilities": "ffd.api._submit.capability_warnings",
     "ffd.api.address": "ffd.protocol.address",
+    "ffd.api.anonymous_connections": "ffd.api._connections.anonymous_connections",
+    "ffd.api.artifact_files": "ffd.api._operations.artifact_files",
+    "ffd.api.audit": "ffd.api._auth.audit",
+    "ffd.api.authz": "ffd.api._auth.authz",
+    "ffd.api.can": "ffd.api._operations.can",
+    "ffd.api.capability_warnings": "ffd.api._submit.capability_warnings",
     "ffd.api.client": "ffd.client.client",
     "ffd.api.cluster_client": "ffd.client.cluster_client",
     "ffd.api.cluster_routes": "ffd.api.http.cluster_routes",
+    "ffd.api.code_snapshots": "ffd.api._submit.code_snapshots",
     "ffd.api.codec": "ffd.protocol.codec",
     "ffd.api.cursor": "ffd.api.log_cursor",
+    "ffd.api.exec_sessions": "ffd.api._operations.exec_sessions",
+    "ffd.api.export": "ffd.api._operations.export",
     "ffd.api.gather": "ffd.protocol.write_coalescing",
     "ffd.api.grpc_cluster": "ffd.api.grpc.cluster",
     "ffd.api.grpc_live": "ffd.api.grpc.live",
@@ -21,21 +30,49 @@ MOVED = {
     "ffd.api.grpc_workflows": "ffd.api.grpc.workflows",
     "ffd.api.http_server": "ffd.api.http.server",
     "ffd.api.http_shapes": "ffd.api.http.schemas",
+    "ffd.api.inflight": "ffd.api._connections.inflight",
     "ffd.api.link": "ffd.client.connection",
+    "ffd.api.listen": "ffd.api._connections.listen",
+    "ffd.api.live_pages": "ffd.api._operations.live_pages",
+    "ffd.api.local_files": "ffd.api._submit.local_files",
+    "ffd.api.members": "ffd.api._operations.members",
     "ffd.api.misfit": "ffd.api.http.validation",
     "ffd.api.openapi": "ffd.api.http.openapi",
-    "ffd.api.preface": "ffd.api.protocol_sniffer",
+    "ffd.api.peers": "ffd.api._auth.peers",
+    "ffd.api.permissions": "ffd.api._auth.permissions",
+    "ffd.api.preface": "ffd.api._connections.protocol_sniffer",
     "ffd.api.problem": "ffd.protocol.problem",
+    "ffd.api.project_secrets": "ffd.api._operations.project_secrets",
+    "ffd.api.protocol_sniffer": "ffd.api._connections.protocol_sniffer",
+    "ffd.api.python_files": "ffd.api._submit.python_files",
+    "ffd.api.rate_limits": "ffd.api._connections.rate_limits",
+    "ffd.api.refusal_log": "ffd.api._auth.refusal_log",
+    "ffd.api.request_context": "ffd.api._auth.request_context",
+    "ffd.api.roles": "ffd.api._auth.roles",
     "ffd.api.route": "ffd.api.http.route",
     "ffd.api.routes": "ffd.api.http.routes",
+    "ffd.api.running_replicas": "ffd.api._operations.running_replicas",
+    "ffd.api.schedules": "ffd.api._operations.schedules",
+    "ffd.api.secret_checks": "ffd.api._submit.secret_checks",
+    "ffd.api.series": "ffd.api._operations.series",
     "ffd.api.serving": "ffd.api.server_context",
     "ffd.api.shapes": "ffd.protocol.shapes",
     "ffd.api.snapshot": "ffd.protocol.snapshot",
     "ffd.api.source": "ffd.source",
+    "ffd.api.stack_capture": "ffd.api._operations.stack_capture",
+    "ffd.api.stacks": "ffd.api._operations.stacks",
+    "ffd.api.staging_checks": "ffd.api._submit.staging_checks",
+    "ffd.api.submission": "ffd.api._submit.submission",
+    "ffd.api.submission_compiler": "ffd.api._submit.submission_compiler",
     "ffd.api.task_routes": "ffd.api.http.task_routes",
+    "ffd.api.team_connections": "ffd.api._connections.team_connections",
+    "ffd.api.team_slots": "ffd.api._connections.team_slots",
     "ffd.api.tenant_client": "ffd.client.tenant_client",
     "ffd.api.tenant_routes": "ffd.api.http.tenant_routes",
-    "ffd.api.traffic": "ffd.api.inflight",
+    "ffd.api.tenants": "ffd.api._operations.tenants",
+    "ffd.api.timetables": "ffd.api._operations.timetables",
+    "ffd.api.traffic": "ffd.api._connections.inflight",
+    "ffd.api.usage": "ffd.api._operations.usage",
     "ffd.cli.address": "ffd.contexts",
     "ffd.cli.board": "ffd.view.workflow_tracker",
     "ffd.cli.ending": "ffd.cli.run_summary",
@@ -128,19 +165,62 @@ MOVED = {
     "ffd.core.waiting": "ffd.core.handlers.queue_timeouts",
     "ffd.core.why": "ffd.core.views.why",
     "ffd.core.work": "ffd.core.handlers.step_context",
-    "ffd.daemon.alone": "ffd.daemon.offline_lease",
+    "ffd.daemon.alone": "ffd.daemon._offline.offline_lease",
+    "ffd.daemon.archive": "ffd.daemon._queries.archive",
+    "ffd.daemon.archive_format": "ffd.daemon._queries.archive_format",
+    "ffd.daemon.archiver": "ffd.daemon._jobs.archiver",
+    "ffd.daemon.artifact_checks": "ffd.daemon._execution.artifact_checks",
+    "ffd.daemon.audit_retention": "ffd.daemon._jobs.audit_retention",
     "ffd.daemon.authority": "ffd.daemon.tls_ca",
-    "ffd.daemon.copying": "ffd.daemon.store_copy",
-    "ffd.daemon.digests": "ffd.daemon.file_digests",
+    "ffd.daemon.commit_size": "ffd.daemon._write_path.commit_size",
+    "ffd.daemon.commits": "ffd.daemon._write_path.commits",
+    "ffd.daemon.controller": "ffd.daemon._write_path.controller",
+    "ffd.daemon.copying": "ffd.daemon._offline.store_copy",
+    "ffd.daemon.demand": "ffd.daemon._execution.demand",
+    "ffd.daemon.digests": "ffd.daemon._execution.file_digests",
+    "ffd.daemon.edited_files": "ffd.daemon._execution.edited_files",
+    "ffd.daemon.engine": "ffd.daemon._backend.engine",
+    "ffd.daemon.ephemeral": "ffd.daemon._execution.ephemeral",
+    "ffd.daemon.explanations": "ffd.daemon._backend.explanations",
+    "ffd.daemon.file_digests": "ffd.daemon._execution.file_digests",
+    "ffd.daemon.fsck": "ffd.daemon._offline.fsck",
+    "ffd.daemon.gauges": "ffd.daemon._backend.gauges",
+    "ffd.daemon.idle_stacks": "ffd.daemon._execution.idle_stacks",
+    "ffd.daemon.inbox": "ffd.daemon._write_path.inbox",
+    "ffd.daemon.launch_secrets": "ffd.daemon._execution.launch_secrets",
+    "ffd.daemon.launcher": "ffd.daemon._execution.launcher",
     "ffd.daemon.leader": "ffd.daemon.leader_election",
-    "ffd.daemon.lost": "ffd.daemon.stale_artifacts",
-    "ffd.daemon.names": "ffd.daemon.ref_resolver",
+    "ffd.daemon.listing": "ffd.daemon._backend.listing",
+    "ffd.daemon.log_shipper": "ffd.daemon._jobs.log_shipper",
+    "ffd.daemon.log_sizes": "ffd.daemon._jobs.log_sizes",
+    "ffd.daemon.long_term": "ffd.daemon._jobs.long_term",
+    "ffd.daemon.lost": "ffd.daemon._backend.stale_artifacts",
+    "ffd.daemon.names": "ffd.daemon._queries.ref_resolver",
+    "ffd.daemon.offline_lease": "ffd.daemon._offline.offline_lease",
+    "ffd.daemon.offline_reader": "ffd.daemon._offline.offline_reader",
     "ffd.daemon.parts": "ffd.daemon.dependencies",
+    "ffd.daemon.poison": "ffd.daemon._write_path.poison",
+    "ffd.daemon.publisher": "ffd.daemon._queries.publisher",
+    "ffd.daemon.reads": "ffd.daemon._queries.reads",
+    "ffd.daemon.records": "ffd.daemon._write_path.records",
+    "ffd.daemon.recovery": "ffd.daemon._write_path.recovery",
+    "ffd.daemon.ref_resolver": "ffd.daemon._queries.ref_resolver",
     "ffd.daemon.reign": "ffd.daemon.leader_term",
+    "ffd.daemon.retention": "ffd.daemon._jobs.retention",
+    "ffd.daemon.reused_keys": "ffd.daemon._backend.reused_keys",
     "ffd.daemon.roots": "ffd.daemon.error_boundary",
-    "ffd.daemon.saved": "ffd.daemon.offline_reader",
+    "ffd.daemon.saved": "ffd.daemon._offline.offline_reader",
+    "ffd.daemon.schedule_runner": "ffd.daemon._jobs.schedule_runner",
+    "ffd.daemon.staging": "ffd.daemon._backend.staging",
+    "ffd.daemon.stale_artifacts": "ffd.daemon._backend.stale_artifacts",
+    "ffd.daemon.store_copy": "ffd.daemon._offline.store_copy",
+    "ffd.daemon.task_calls": "ffd.daemon._backend.task_calls",
+    "ffd.daemon.tenant_metrics": "ffd.daemon._queries.tenant_metrics",
     "ffd.daemon.tenure": "ffd.daemon.lease_guard",
+    "ffd.daemon.timers": "ffd.daemon._execution.timers",
     "ffd.daemon.tree": "ffd.daemon.app",
+    "ffd.daemon.trends": "ffd.daemon._queries.trends",
+    "ffd.daemon.watcher": "ffd.daemon._execution.watcher",
     "ffd.daemon.wire": "ffd.daemon.bootstrap",
     "ffd.demo.past": "ffd.demo.history",
     "ffd.plugins.behaviour": "ffd.plugins.simulated_task",
@@ -152,15 +232,29 @@ MOVED = {
     "ffd.plugins.runtime.hold": "ffd.plugins.runtime.local.wait_for_rank0",
     "ffd.plugins.runtime.hunter": "ffd.plugins.runtime.local.orphan_killer",
     "ffd.plugins.runtime.keeper": "ffd.plugins.runtime.log_truncation",
-    "ffd.plugins.runtime.kubernetes.access": "ffd.plugins.runtime.kubernetes.kubeconfig",
+    "ffd.plugins.runtime.kubernetes.access": "ffd.plugins.runtime.kubernetes._client.kubeconfig",
+    "ffd.plugins.runtime.kubernetes.api": "ffd.plugins.runtime.kubernetes._client.api",
     "ffd.plugins.runtime.kubernetes.checkup": "ffd.plugins.runtime.kubernetes.doctor",
+    "ffd.plugins.runtime.kubernetes.credential_plugin": "ffd.plugins.runtime.kubernetes._client.credential_plugin",
     "ffd.plugins.runtime.kubernetes.earlier": "ffd.plugins.runtime.kubernetes.previous_namespaces",
+    "ffd.plugins.runtime.kubernetes.error_policy": "ffd.plugins.runtime.kubernetes._client.error_policy",
     "ffd.plugins.runtime.kubernetes.fate": "ffd.plugins.runtime.kubernetes.pod_status",
+    "ffd.plugins.runtime.kubernetes.gang": "ffd.plugins.runtime.kubernetes._gangs.gang",
+    "ffd.plugins.runtime.kubernetes.gang_ffd": "ffd.plugins.runtime.kubernetes._gangs.gang_ffd",
+    "ffd.plugins.runtime.kubernetes.gang_kueue": "ffd.plugins.runtime.kubernetes._gangs.gang_kueue",
+    "ffd.plugins.runtime.kubernetes.gang_podgroup": "ffd.plugins.runtime.kubernetes._gangs.gang_podgroup",
+    "ffd.plugins.runtime.kubernetes.gang_volcano": "ffd.plugins.runtime.kubernetes._gangs.gang_volcano",
     "ffd.plugins.runtime.kubernetes.groups": "ffd.plugins.runtime.kubernetes.api_discovery",
+    "ffd.plugins.runtime.kubernetes.health": "ffd.plugins.runtime.kubernetes._client.health",
     "ffd.plugins.runtime.kubernetes.identity": "ffd.plugins.runtime.kubernetes.pod_tokens",
+    "ffd.plugins.runtime.kubernetes.kubeconfig": "ffd.plugins.runtime.kubernetes._client.kubeconfig",
+    "ffd.plugins.runtime.kubernetes.kubeconfig_file": "ffd.plugins.runtime.kubernetes._client.kubeconfig_file",
     "ffd.plugins.runtime.kubernetes.lines": "ffd.plugins.runtime.kubernetes.log_resume",
+    "ffd.plugins.runtime.kubernetes.objects": "ffd.plugins.runtime.kubernetes._client.objects",
+    "ffd.plugins.runtime.kubernetes.optional_watch": "ffd.plugins.runtime.kubernetes._client.optional_watch",
     "ffd.plugins.runtime.kubernetes.pod": "ffd.plugins.runtime.kubernetes.pod_spec",
     "ffd.plugins.runtime.kubernetes.pods": "ffd.plugins.runtime.kubernetes.pod_client",
+    "ffd.plugins.runtime.kubernetes.reflector": "ffd.plugins.runtime.kubernetes._client.reflector",
     "ffd.plugins.runtime.kubernetes.refusal": "ffd.plugins.runtime.kubernetes.api_errors",
     "ffd.plugins.runtime.kubernetes.sdk_loader": "ffd.plugins.runtime.sdk_loader",
     "ffd.plugins.runtime.machine": "ffd.plugins.runtime.local.machine",
@@ -220,13 +314,13 @@ RENAMED: dict[str, dict[str, str]] = {
         "Access.story": "read_event_log",
         "Marking": "NodeCommand",
     },
-    "ffd.api.authz": {
+    "ffd.api._auth.authz": {
         "ANYBODY": "ANONYMOUS",
         "Gate": "Authenticator",
         "VERBS": "REQUIRED_PERMISSIONS",
         "looks_like_task_token": "ffd.compat.removed:looks_like_task_token",
     },
-    "ffd.api.capability_warnings": {
+    "ffd.api._submit.capability_warnings": {
         "ABILITIES": "CAPABILITY_CHECKS",
         "Ability": "CapabilityCheck",
         "lacking": "capability_warnings",
@@ -240,7 +334,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.api.http.validation": {
         "misfit": "validation_error",
     },
-    "ffd.api.inflight": {
+    "ffd.api._connections.inflight": {
         "Traffic": "RequestTracker",
     },
     "ffd.api.limits": {
@@ -249,13 +343,13 @@ RENAMED: dict[str, dict[str, str]] = {
         "over": "limit_exceeded",
         "too_much": "value_too_large",
     },
-    "ffd.api.listen": {
+    "ffd.api._connections.listen": {
         "Bound": "BoundSocket",
         "CLIENTS_FILES": "TCP_FD_FRACTION",
         "OWNERS_FILES": "UNIX_FD_FRACTION",
         "checked": "parse_listen_address",
     },
-    "ffd.api.live_pages": {
+    "ffd.api._operations.live_pages": {
         "LivePage.make": "refresh",
         "PER_SECOND": "MAX_REFRESHES_PER_S",
         "QUIET_S": "IDLE_REFRESH_S",
@@ -268,7 +362,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.api.logs": {
         "ELSEWHERE": "OTHER_NODE_NOTICE",
     },
-    "ffd.api.protocol_sniffer": {
+    "ffd.api._connections.protocol_sniffer": {
         "Newcomer": "ProtocolSniffer",
         "SILENCE_S": "IDLE_TIMEOUT_S",
     },
@@ -279,10 +373,10 @@ RENAMED: dict[str, dict[str, str]] = {
         "LOOK_AGAIN_S": "REAUTH_INTERVAL_S",
         "Serving": "ServerContext",
     },
-    "ffd.api.submission": {
+    "ffd.api._submit.submission": {
         "NO_IMAGES": "ffd.compat.removed:NO_IMAGES",
         "NO_PLACE": "NO_BASE_DIR_WARNING",
-        "DEFAULT_PROJECT": "ffd.api.submission_compiler:DEFAULT_PROJECT",
+        "DEFAULT_PROJECT": "ffd.api._submit.submission_compiler:DEFAULT_PROJECT",
         "Submitter.change": "compile_update",
     },
     "ffd.cli.about": {
@@ -1027,14 +1121,14 @@ RENAMED: dict[str, dict[str, str]] = {
         "ended_by_signals": "cancel_on_signals",
         "refuse_shared": "check_shared_store",
     },
-    "ffd.daemon.commits": {
+    "ffd.daemon._write_path.commits": {
         "Commits.at_rest": "wait_readable",
         "Commits.reach": "mark_durable",
         "Commits.settled": "wait_durable",
         "Commits.step_apart": "step_in_thread",
         "Commits.stick": "mark_storage_full",
     },
-    "ffd.daemon.controller": {
+    "ffd.daemon._write_path.controller": {
         "BatchSizer.gather": "min_inputs_while_busy",
         "BatchSizer.most": "max_inputs",
         "Controller.hurry": "set_commit_deadline",
@@ -1046,13 +1140,13 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.daemon.dependencies": {
         "Parts": "Dependencies",
     },
-    "ffd.daemon.engine": {
+    "ffd.daemon._backend.engine": {
         "DaemonEngine.hang_up": "begin_shutdown",
         "DaemonEngine.lead": "require_leader",
         "DaemonEngine.reign": "term",
         "LOOP_ROWS_COUNT": "MAX_INLINE_ROWS",
     },
-    "ffd.daemon.ephemeral": {
+    "ffd.daemon._execution.ephemeral": {
         "Barrier.break_up": "abort",
         "Ephemeral.agree": "restart_checkpoint",
         "Ephemeral.alive": "record_activity",
@@ -1064,17 +1158,17 @@ RENAMED: dict[str, dict[str, str]] = {
         "outcome_of": "capture_error",
         "root": "run_guarded",
     },
-    "ffd.daemon.file_digests": {
+    "ffd.daemon._execution.file_digests": {
         "LEFT_OUT": "IGNORED_DIRECTORY",
         "PIECE_BYTES": "CHUNK_BYTES",
     },
-    "ffd.daemon.fsck": {
+    "ffd.daemon._offline.fsck": {
         "FAULTS_COUNT": "MAX_PROBLEMS",
     },
-    "ffd.daemon.inbox": {
+    "ffd.daemon._write_path.inbox": {
         "settle": "resolve_waiter",
     },
-    "ffd.daemon.launcher": {
+    "ffd.daemon._execution.launcher": {
         "Chain": "EffectQueue",
         "Order": "AttemptEffect",
         "RETRY_MOST_MS": "RETRY_MAX_MS",
@@ -1094,18 +1188,18 @@ RENAMED: dict[str, dict[str, str]] = {
         "LeaseGuard.valid": "wait_until_valid",
         "Tenure": "LeaseGuard",
     },
-    "ffd.daemon.offline_lease": {
+    "ffd.daemon._offline.offline_lease": {
         "Alone": "OfflineLease",
         "LOOKS_COUNT": "POLLS_PER_TTL",
         "OfflineLease.keep": "renew_if_due",
         "PATIENCE": "MAX_WAIT_TTLS",
         "alone": "hold_offline_lease",
     },
-    "ffd.daemon.offline_reader": {
+    "ffd.daemon._offline.offline_reader": {
         "NOBODY_LEADS": "NO_DAEMON_ERROR",
         "Saved": "ReadOnlyTerm",
     },
-    "ffd.daemon.publisher": {
+    "ffd.daemon._queries.publisher": {
         "MAKE": "EVENT_CONVERTERS",
         "Publisher.leave": "unsubscribe",
         "Publisher.story": "read_event_log",
@@ -1113,31 +1207,31 @@ RENAMED: dict[str, dict[str, str]] = {
         "Subscription.close": "end",
         "TURN_COUNT": "EVENTS_PER_YIELD",
     },
-    "ffd.daemon.reads": {
+    "ffd.daemon._queries.reads": {
         "ENDED_BYTES": "MAX_CACHED_WORKFLOW_BYTES",
         "ENDED_COUNT": "MAX_CACHED_WORKFLOWS",
         "MANY_COUNT": "MAX_CACHED_ROWS",
         "Reads.learn": "invalidate",
     },
-    "ffd.daemon.recovery": {
+    "ffd.daemon._write_path.recovery": {
         "look": "initial_reports",
         "unscanned": "exempt_from_gc",
     },
-    "ffd.daemon.ref_resolver": {
+    "ffd.daemon._queries.ref_resolver": {
         "NEAR_AMONG_COUNT": "MAX_SUGGESTION_NAMES",
         "NEAR_COUNT": "MAX_CANDIDATES",
         "NOBODY": "NO_OWNER",
         "Names": "RefResolver",
     },
-    "ffd.daemon.retention": {
+    "ffd.daemon._jobs.retention": {
         "PARTS_COUNT": "SWEEPS_PER_PERIOD",
         "TURNS_COUNT": "MAX_SWEEP_BATCHES",
         "TURN_COUNT": "SWEEP_BATCH_SIZE",
     },
-    "ffd.daemon.stale_artifacts": {
+    "ffd.daemon._backend.stale_artifacts": {
         "MOST_COUNT": "MAX_STALE_PATHS",
     },
-    "ffd.daemon.store_copy": {
+    "ffd.daemon._offline.store_copy": {
         "FAULTS_COUNT": "MAX_REPORTED_PROBLEMS",
         "Sums": "TableChecksums",
     },
@@ -1149,7 +1243,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "SECONDS": "DURATION_BUCKETS_S",
         "STANDSTILL_S": "STALL_TIMEOUT_S",
     },
-    "ffd.daemon.timers": {
+    "ffd.daemon._execution.timers": {
         "LEAST_CLEARED_COUNT": "HEAP_REBUILD_THRESHOLD",
         "LastSign": "LastActivity",
         "Setting": "ScheduledTimer",
@@ -1220,7 +1314,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "NOT_THE_FILES_FAULT": "TRANSIENT_ERRNOS",
         "exit_of": "ffd.plugins.runtime.local.records:exit_of",
     },
-    "ffd.plugins.runtime.kubernetes.api": {
+    "ffd.plugins.runtime.kubernetes._client.api": {
         "AHEAD_BYTES": "READ_BUFFER_BYTES",
         "CALLS_COUNT": "MAX_CONCURRENT_REQUESTS",
         "CALL_S": "REQUEST_TIMEOUT_S",
@@ -1238,17 +1332,17 @@ RENAMED: dict[str, dict[str, str]] = {
         "TENANTS_COUNT": "MAX_TENANTS",
         "WISHES": "OPTIONAL_PERMISSIONS",
     },
-    "ffd.plugins.runtime.kubernetes.gang_ffd": {
+    "ffd.plugins.runtime.kubernetes._gangs.gang_ffd": {
         "OPEN": "REMOVE_GATE",
         "OwnGangs": "FfdGangs",
         "bound": "node_affinity",
     },
-    "ffd.plugins.runtime.kubernetes.gang_kueue": {
+    "ffd.plugins.runtime.kubernetes._gangs.gang_kueue": {
         "NOT_THERE": "NOT_INSTALLED",
         "SAYS": "MESSAGE_REWRITES",
         "in_words": "summarize_status",
     },
-    "ffd.plugins.runtime.kubernetes.gang_podgroup": {
+    "ffd.plugins.runtime.kubernetes._gangs.gang_podgroup": {
         "NOT_THERE": "NOT_SUPPORTED",
     },
     "ffd.plugins.runtime.kubernetes.log_resume": {
@@ -1272,9 +1366,9 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.plugins.runtime.kubernetes.nodes": {
         "Nodes.follow_others": "watch_foreign_pods",
         "REST_S": "DEBOUNCE_S",
-        "SUFFIXES": "ffd.plugins.runtime.kubernetes.objects:SUFFIXES",
+        "SUFFIXES": "ffd.plugins.runtime.kubernetes._client.objects:SUFFIXES",
     },
-    "ffd.plugins.runtime.kubernetes.objects": {
+    "ffd.plugins.runtime.kubernetes._client.objects": {
         "Read": "KubeStruct",
         "instant_ms": "timestamp_ms",
     },
@@ -1303,7 +1397,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "RIGHTS_S": "PERMISSION_RETRY_S",
         "Tell": "PodCallback",
     },
-    "ffd.plugins.runtime.kubernetes.reflector": {
+    "ffd.plugins.runtime.kubernetes._client.reflector": {
         "Fault": "WatchError",
         "PAGE_COUNT": "PAGE_SIZE",
         "RETRY_FIRST_S": "INITIAL_BACKOFF_S",

@@ -339,7 +339,12 @@ def test_events_are_applied_by_the_step_and_by_replays_only() -> None:
         for node in ast.walk(parsed(path))
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "apply"
     }
-    assert applying == {"core/handlers/step_context.py", "core/state/dry_run.py", "daemon/fsck.py", "testing/ledger.py"}
+    assert applying == {
+        "core/handlers/step_context.py",
+        "core/state/dry_run.py",
+        "daemon/_offline/fsck.py",
+        "testing/ledger.py",
+    }
 
 
 # ------------------------------------------------------------------------------------------------------------- tables

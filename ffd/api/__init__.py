@@ -3,9 +3,9 @@
 Read the modules in this order:
 
 1. `engine` defines the interface to the daemon.
-2. `authz` authenticates callers and checks their permissions.
+2. `_connections` accepts and limits connections, and `_auth` authenticates callers and checks their permissions.
 3. `access` restricts each caller to its own projects.
-4. `submission` compiles workflow files, and `logs` streams task logs.
+4. `_submit` compiles workflow files, `logs` streams task logs, and `_operations` has the other features.
 5. `grpc` and `http` decode requests, call the modules above and encode the responses.
 6. `server` starts and stops the listeners.
 

@@ -13,11 +13,11 @@ from typing import Any, TypeVar, get_args
 import anyio
 import msgspec
 
+from ffd.api._auth.permissions import ALL as ALL
+from ffd.api._auth.permissions import holds
+from ffd.api._auth.request_context import RequestContext
 from ffd.api.limits import check_name, check_non_negative, limit_exceeded, page_size
 from ffd.api.logs import LogQuery
-from ffd.api.permissions import ALL as ALL
-from ffd.api.permissions import holds
-from ffd.api.request_context import RequestContext
 from ffd.core.commands import (
     Approve,
     Cancel,

@@ -172,7 +172,7 @@ class Engine(Protocol):
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         """Find the output files (artifacts) that were deleted or modified after these tasks' results were cached.
 
-        Such results must not be reused. See `ffd.daemon.stale_artifacts.lost_artifacts` for the format of the result.
+        Such results must not be reused. See `daemon._backend.stale_artifacts` for the format of the result.
         """
         ...
 
@@ -410,7 +410,7 @@ class Engine(Protocol):
         ...
 
     async def report_phase(self, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str]) -> StagingState:
-        """Record what a replica's task wrapper is doing, and return whether it may proceed (see `daemon.staging`)."""
+        """Record the phase of a replica's task wrapper, and return whether it may proceed."""
         ...
 
     async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:

@@ -19,8 +19,8 @@ import msgspec
 from anyio.abc import TaskGroup
 from anyio.streams.memory import MemoryObjectReceiveStream, MemoryObjectSendStream
 
+from ffd.api._connections.inflight import closing
 from ffd.api.engine import Engine
-from ffd.api.inflight import closing
 from ffd.api.limits import ApiLimits, limit_exceeded, value_too_large
 from ffd.api.log_cursor import Cursor
 from ffd.core.model import TERMINAL, AttemptId

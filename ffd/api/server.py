@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 
-from ffd.api.authz import Authenticator, TokenMinter
+from ffd.api._auth.authz import Authenticator, TokenMinter
+from ffd.api._connections.listen import GRPC_SCHEMES, HTTP_SCHEMES, BoundSocket, Tls, bind
+from ffd.api._operations.live_pages import LivePages
 from ffd.api.engine import Engine
 from ffd.api.grpc.cluster import Cluster, Health, Logs
 from ffd.api.grpc.exec import Exec
@@ -26,8 +28,6 @@ from ffd.api.grpc.stacks import Stacks
 from ffd.api.grpc.tasks import Tasks
 from ffd.api.grpc.workflows import Workflows
 from ffd.api.limits import ApiLimits
-from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, BoundSocket, Tls, bind
-from ffd.api.live_pages import LivePages
 from ffd.api.server_context import ServerContext
 from ffd.plugins.ports import Auth, Capabilities
 

@@ -11,23 +11,23 @@ from weakref import WeakKeyDictionary
 import anyio
 from msgspec.structs import replace
 
-from ffd.api import roles
+from ffd.api._auth import roles
+from ffd.api._auth.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
+from ffd.api._auth.peers import REMOTE, identify
+from ffd.api._auth.permissions import holds
+from ffd.api._auth.refusal_log import RefusalLog
+from ffd.api._connections.inflight import RequestTracker
+from ffd.api._connections.rate_limits import RateLimits
+from ffd.api._connections.team_connections import TASKS, TeamConnections
+from ffd.api._connections.team_slots import TeamSlots
+from ffd.api._operations.exec_sessions import ExecSession, ExecSessions
+from ffd.api._operations.members import Members
+from ffd.api._operations.project_secrets import ProjectSecrets
+from ffd.api._operations.schedules import Schedules
+from ffd.api._submit.submission import Submitter
 from ffd.api.access import Access
-from ffd.api.authz import ANONYMOUS, REQUIRED_PERMISSIONS, Authenticator, permit
 from ffd.api.engine import Engine
-from ffd.api.exec_sessions import ExecSession, ExecSessions
-from ffd.api.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
-from ffd.api.members import Members
-from ffd.api.peers import REMOTE, identify
-from ffd.api.permissions import holds
-from ffd.api.project_secrets import ProjectSecrets
-from ffd.api.rate_limits import RateLimits
-from ffd.api.refusal_log import RefusalLog
-from ffd.api.schedules import Schedules
-from ffd.api.submission import Submitter
-from ffd.api.team_connections import TASKS, TeamConnections
-from ffd.api.team_slots import TeamSlots
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.errors import Refusal, Unavailable, only_error
 from ffd.plugins.ports import Capabilities, Principal

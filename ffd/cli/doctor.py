@@ -372,7 +372,7 @@ def _check_socket(config: Config) -> Finding:
 
 def _check_addresses(settings: Settings) -> Finding:
     """Validate the configured listen addresses, including their TLS and authentication requirements."""
-    from ffd.api.listen import GRPC_SCHEMES, HTTP_SCHEMES, Tls, parse_listen_address
+    from ffd.api._connections.listen import GRPC_SCHEMES, HTTP_SCHEMES, Tls, parse_listen_address
 
     daemon = settings.daemon
     tls = Tls(daemon.tls_cert, daemon.tls_key) if daemon.tls_cert or daemon.tls_key else None

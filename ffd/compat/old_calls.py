@@ -109,7 +109,7 @@ def watcher(
     files_check: Any = None,
 ) -> None:
     """Start with no barriers or progress reports if the caller does not track them."""
-    from ffd.daemon.ephemeral import Ephemeral
+    from ffd.daemon._execution.ephemeral import Ephemeral
 
     current(self, parts, runtime, inbox, poison, Ephemeral(0) if ephemeral is None else ephemeral, files_check)
 
@@ -127,7 +127,7 @@ def remove_workflows(current: Any, self: Any, workflows: Any = None, *, workflow
 
 def _workflow_scope(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[list[Any], tuple[Any, ...]]:
     """Remove a workflow ID from a call. Return its scope in a list (empty if there was no ID) and the other args."""
-    from ffd.daemon.publisher import Scope
+    from ffd.daemon._queries.publisher import Scope
 
     if "workflow" in kwargs:
         return [Scope(kwargs.pop("workflow"))], args

@@ -1,6 +1,6 @@
 """Effects: actions, such as launching a task, that the daemon executes after committing the core's events.
 
-The handlers in `core.step.EFFECT` emit effects, and `daemon.launcher` and `daemon.timers` execute them. Every effect
+The handlers in `core.step.EFFECT` emit effects, and `daemon._execution` executes them. Every effect
 identifies its target and is idempotent, so the daemon can safely repeat it after a crash.
 """
 

@@ -8,11 +8,12 @@ them, for example by launching tasks:
 Suggested reading order:
 
 1. Startup: `bootstrap`, `dependencies`, `app`.
-2. Leadership: `leader_election`, `lease_guard`, `leader_term`, `recovery`.
-3. The write path: `inbox`, `controller`, `launcher`, `timers`, `watcher`, `poison`.
-4. Serving clients: `engine`, `commits`, `reads`, `ref_resolver`, `publisher`, `ephemeral`.
-5. Background work: `retention`, `telemetry`.
-6. Offline tools that need exclusive access to the store: `offline_lease`, `fsck`, `store_copy`.
+2. Leadership: `leader_election`, `lease_guard`, `leader_term`.
+3. `_write_path` orders inputs, commits decisions and recovers the state.
+4. `_execution` launches tasks and reports what happens to them.
+5. `_backend` serves the API, with the help of `_queries`.
+6. Background work: `_jobs`, `export`, `series`, `blob_collector`, `telemetry`.
+7. `_offline` has the tools that need exclusive access to the store.
 
 Rules for this package:
 

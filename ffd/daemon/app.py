@@ -24,22 +24,22 @@ import anyio
 
 import ffd
 from ffd.api.engine import Engine
-from ffd.daemon.audit_retention import sweep_audit_log
+from ffd.daemon._backend.engine import DaemonEngine
+from ffd.daemon._jobs.audit_retention import sweep_audit_log
+from ffd.daemon._jobs.retention import Retention
+from ffd.daemon._write_path.poison import Poison
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.leader_election import LeaderElection
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.lease_guard import LeaseGuard
-from ffd.daemon.poison import Poison
-from ffd.daemon.retention import Retention
 from ffd.daemon.telemetry import LagSampler, Metrics
 from ffd.errors import FfdError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.ports import LeaseInfo
 from ffd.protocol.address import parse_address
 
 if TYPE_CHECKING:
-    from ffd.daemon.log_shipper import LogShipper
+    from ffd.daemon._jobs.log_shipper import LogShipper
 
 
 class Api(Protocol):
@@ -83,7 +83,7 @@ class Daemon:
         self._make_api = make_api
         self.shipper: LogShipper | None = None
         if parts.settings.plugins.keys() & {"cold_logs", "archive"}:
-            from ffd.daemon.long_term import make_shipper
+            from ffd.daemon._jobs.long_term import make_shipper
 
             self.shipper = make_shipper(parts, self.engine, self.metrics)
         self.stopping = asyncio.Event()

@@ -26,7 +26,7 @@ import msgspec
 
 from ffd.core.model import Listing, Rows
 from ffd.core.state.apply import State
-from ffd.daemon.commits import Commits
+from ffd.daemon._write_path.commits import Commits
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.project_blobs import CONTENT, MANIFESTS, PREFIX, UNUSED_RECORDS, BlobId, StoredProjectBlobs
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable

@@ -24,20 +24,20 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
-from ffd.api.authz import TokenMinter
+from ffd.api._auth.authz import TokenMinter
+from ffd.api._connections.listen import Tls
 from ffd.api.engine import Engine
-from ffd.api.listen import Tls
 from ffd.api.server import ApiServer
 from ffd.core.model import AttemptId
-from ffd.daemon import fsck, offline_reader, store_copy
+from ffd.daemon._backend.engine import DaemonEngine
+from ffd.daemon._jobs.schedule_runner import ScheduleRunner
+from ffd.daemon._offline import fsck, offline_reader, store_copy
+from ffd.daemon._offline.offline_lease import OfflineLease, hold_offline_lease
 from ffd.daemon.app import Daemon
 from ffd.daemon.clock import Clock, Entropy, SystemClock, SystemEntropy
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.offline_lease import OfflineLease, hold_offline_lease
-from ffd.daemon.schedule_runner import ScheduleRunner
 from ffd.daemon.series.files import open_series_files
 from ffd.daemon.telemetry import LibraryLogHandler, make_log, watch_loop
 from ffd.daemon.tls_ca import CaBundle
@@ -280,7 +280,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
     blobs = open_blob_store(settings.of_plugin("blobs"), plugin_args["state_dir"])
     series = open_series_files(logs, settings.limits, log)
     if "cold_logs" in settings.plugins or "archive" in settings.plugins:
-        from ffd.daemon.long_term import open_logs, open_series
+        from ffd.daemon._jobs.long_term import open_logs, open_series
 
         logs = open_logs(settings, store, blobs, logs, stack, log)
         series = open_series(settings, logs, log) or series

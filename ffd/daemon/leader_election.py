@@ -18,12 +18,12 @@ from functools import partial
 
 import anyio
 
+from ffd.daemon._write_path.poison import CommitRejected, Poison
 from ffd.daemon.clock import Backoff
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.error_boundary import run_guarded
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.lease_guard import LeaseGuard, LeaseRequests
-from ffd.daemon.poison import CommitRejected, Poison
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Lease, LeaseInfo

@@ -20,33 +20,33 @@ from ffd.core.decision import Decision
 from ffd.core.model import AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.state.apply import State
-from ffd.daemon import recovery
-from ffd.daemon.archive import Archive, History
-from ffd.daemon.artifact_checks import ArtifactChecker
+from ffd.daemon._execution.artifact_checks import ArtifactChecker
+from ffd.daemon._execution.demand import Demand
+from ffd.daemon._execution.edited_files import EditedFilesCheck
+from ffd.daemon._execution.ephemeral import Ephemeral
+from ffd.daemon._execution.idle_stacks import IdleStacks
+from ffd.daemon._execution.launch_secrets import LaunchSecrets
+from ffd.daemon._execution.launcher import Launcher
+from ffd.daemon._execution.timers import Timers
+from ffd.daemon._execution.watcher import Watcher
+from ffd.daemon._queries.archive import Archive, History
+from ffd.daemon._queries.publisher import Publisher
+from ffd.daemon._queries.reads import Reads
+from ffd.daemon._queries.ref_resolver import RefResolver
+from ffd.daemon._queries.tenant_metrics import TenantMetrics
+from ffd.daemon._queries.trends import Trends
+from ffd.daemon._write_path import recovery
+from ffd.daemon._write_path.commits import Commits
+from ffd.daemon._write_path.controller import Controller
+from ffd.daemon._write_path.inbox import Entry, Inbox
+from ffd.daemon._write_path.poison import CommitRejected, Poison
+from ffd.daemon._write_path.records import StoredRecords
 from ffd.daemon.blob_collector import BlobCollector
-from ffd.daemon.commits import Commits
-from ffd.daemon.controller import Controller
-from ffd.daemon.demand import Demand
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.edited_files import EditedFilesCheck
-from ffd.daemon.ephemeral import Ephemeral
 from ffd.daemon.error_boundary import run_guarded
-from ffd.daemon.idle_stacks import IdleStacks
-from ffd.daemon.inbox import Entry, Inbox
-from ffd.daemon.launch_secrets import LaunchSecrets
-from ffd.daemon.launcher import Launcher
 from ffd.daemon.lease_guard import LeaseGuard
-from ffd.daemon.poison import CommitRejected, Poison
 from ffd.daemon.project_blobs import StoredProjectBlobs
-from ffd.daemon.publisher import Publisher
-from ffd.daemon.reads import Reads
-from ffd.daemon.records import StoredRecords
-from ffd.daemon.ref_resolver import RefResolver
 from ffd.daemon.telemetry import Metrics
-from ffd.daemon.tenant_metrics import TenantMetrics
-from ffd.daemon.timers import Timers
-from ffd.daemon.trends import Trends
-from ffd.daemon.watcher import Watcher
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.ports import Batch, Runtime, TellDemand, WorkflowHistory

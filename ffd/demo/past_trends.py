@@ -12,7 +12,7 @@ import random
 from ffd.core.overview_pages import TrendPoint
 from ffd.core.state.apply import State
 from ffd.core.views.overview import TREND_POINTS_COUNT, TREND_STEP_MS
-from ffd.daemon.trends import used_permille
+from ffd.daemon._queries.trends import used_permille
 from ffd.demo.work import HOUR_MS
 
 FAILURES_PER_NODE_HOUR = 0.14  # about what `workload.yaml` causes

@@ -38,7 +38,7 @@ class DaemonLink:
             self._try("phase", {"rank": self._env.rank, "phase": text[:PHASE_CHARS]})
 
     def wait_for_gang(self, phase: str, parts: dict[str, str] | None = None) -> list[dict[str, str]]:
-        """Report "ready" or "finished", and wait until the replica may proceed (see `ffd.daemon.staging`).
+        """Report "ready" or "finished", and wait until the replica may proceed (see `ffd.daemon._backend.staging`).
 
         Return what the other replicas have stored, in the order of their ranks.
         """

@@ -1,7 +1,7 @@
 """Compile a large workflow file in a subprocess, so that it does not tie up the daemon's GIL, memory and CPU time.
 
 The daemon writes the result of `encode_request` to the worker's stdin and reads an `Answer` from its stdout. The tasks
-are returned in chunks that are each quick to decode. `ffd.api.submission_compiler` limits the number of workers.
+are returned in chunks that are each quick to decode. `api._submit.submission_compiler` limits the number of workers.
 """
 
 from __future__ import annotations

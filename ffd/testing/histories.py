@@ -36,7 +36,7 @@ from ffd.core.document import compile_document
 from ffd.core.effects import Launch
 from ffd.core.model import Node
 from ffd.core.spec import Spec
-from ffd.daemon.engine import DaemonEngine
+from ffd.daemon._backend.engine import DaemonEngine
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.simulated_task import Behaviour

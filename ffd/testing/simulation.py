@@ -23,11 +23,11 @@ from ffd.core.effects import Launch
 from ffd.core.invariants import check as check_state
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaExited
+from ffd.daemon._backend.engine import DaemonEngine
+from ffd.daemon._offline.fsck import check as fsck
 from ffd.daemon.app import Daemon
 from ffd.daemon.dependencies import Dependencies
-from ffd.daemon.engine import DaemonEngine
 from ffd.daemon.failpoints import NAMES, Crash, Failpoints
-from ffd.daemon.fsck import check as fsck
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.logs.memory import MemoryLogs
 from ffd.plugins.ports import Batch, Credentials, Found, Head, Lease, LeaseInfo, Loaded, Reports

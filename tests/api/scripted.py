@@ -20,7 +20,7 @@ import msgspec
 from fake_replicas import FakeReplicas
 from grpclib.client import Channel
 
-from ffd.api.authz import TokenMinter
+from ffd.api._auth.authz import TokenMinter
 from ffd.api.limits import ApiLimits
 from ffd.api.server import ApiServer
 from ffd.client.client import Client
@@ -61,7 +61,7 @@ from ffd.core.pages import (
 )
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Spec
-from ffd.daemon.records import StoredRecords, rows_of
+from ffd.daemon._write_path.records import StoredRecords, rows_of
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.auth.local import LocalAuth
 from ffd.plugins.logs.files import FileLogs

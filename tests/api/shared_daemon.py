@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
-from ffd.api.authz import TokenMinter
+from ffd.api._auth.authz import TokenMinter
 from ffd.api.server import ApiServer
 from ffd.client.client import Client
 from ffd.daemon.app import Daemon

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 from scripted import MemoryRecords
 from shared_daemon import WAITS, Shared, ended, shared_daemon
 
-from ffd.api import audit
-from ffd.api.permissions import covers
+from ffd.api._auth import audit
+from ffd.api._auth.permissions import covers
 from ffd.cli.main import main
 from ffd.client.client import Client
 from ffd.core.commands import AnyCommand

@@ -13,8 +13,8 @@ from typing import Any
 import jwt
 import pytest
 
-from ffd.api import peers
-from ffd.api.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, Authenticator, TokenMinter, permit, permitted
+from ffd.api._auth import peers
+from ffd.api._auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, Authenticator, TokenMinter, permit, permitted
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.auth.local import LocalAuth

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.api.capability_warnings import capability_warnings
+from ffd.api._submit.capability_warnings import capability_warnings
 from ffd.core.document import compile_document
 from ffd.plugins.ports import Capabilities
 

@@ -18,9 +18,9 @@ import pytest
 import structlog
 from scripted import HELLO, ScriptedEngine, served
 
-from ffd.api import submission_compiler
+from ffd.api._connections.listen import Tls
+from ffd.api._submit import submission_compiler
 from ffd.api.limits import ApiLimits
-from ffd.api.listen import Tls
 from ffd.client import connection
 from ffd.client.client import Client, DocumentRefusal, Submission, SubmitResult
 from ffd.client.connection import Connection

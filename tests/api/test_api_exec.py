@@ -12,7 +12,8 @@ import pytest
 from msgspec.structs import replace
 from scripted import FixedAuth, Served, served
 
-from ffd.api import audit, server_context
+from ffd.api import server_context
+from ffd.api._auth import audit
 from ffd.api.limits import ApiLimits
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.ports import Principal

@@ -20,8 +20,8 @@ from grpclib.health.v1.health_grpc import HealthStub
 from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 from scripted import HELLO, FixedAuth, ScriptedEngine, channel, served
 
+from ffd.api._connections.listen import Tls
 from ffd.api.limits import ApiLimits
-from ffd.api.listen import Tls
 from ffd.core.commands import Cancel, NodesMarked, Retry, SetPriority, Submit
 from ffd.core.model import AttemptId, Rows
 from ffd.errors import FfdError, Refusal, Unavailable

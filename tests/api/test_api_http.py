@@ -19,7 +19,7 @@ from multidict import CIMultiDict
 from permission_table import records_of
 from scripted import HELLO, ScriptedEngine
 
-from ffd.api.authz import REQUIRED_PERMISSIONS
+from ffd.api._auth.authz import REQUIRED_PERMISSIONS
 from ffd.api.http.openapi import describe
 from ffd.api.http.routes import ROUTES
 from ffd.api.limits import ApiLimits

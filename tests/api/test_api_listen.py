@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.api.listen import BoundSocket, Tls, bind
+from ffd.api._connections.listen import BoundSocket, Tls, bind
 from ffd.errors import PluginError, Refusal
 from ffd.protocol.address import Address, default_address, found_address, parse_address
 

@@ -13,10 +13,10 @@ import msgspec
 import pytest
 from scripted import FixedAuth, ScriptedEngine, served
 
-from ffd.api import live_pages
+from ffd.api._operations import live_pages
+from ffd.api._operations.live_pages import LivePages, LiveQuery, Metered
 from ffd.api.access import Access
 from ffd.api.limits import ApiLimits
-from ffd.api.live_pages import LivePages, LiveQuery, Metered
 from ffd.client.live_client import LivePage
 from ffd.core.pages import GpuPage, ItemPage, NodePage, QueuePage, SharePage, TaskPage, WorkflowPage
 from ffd.errors import Refusal, Unavailable

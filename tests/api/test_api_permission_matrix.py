@@ -21,8 +21,8 @@ from grpclib.exceptions import GRPCError
 from permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
 from scripted import ScriptedEngine, Served, channel, served
 
-from ffd.api import audit
-from ffd.api.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
+from ffd.api._auth import audit
+from ffd.api._auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
 from ffd.api.http.route import Route
 from ffd.api.http.routes import ROUTES
 from ffd.core.model import AttemptId

@@ -12,7 +12,7 @@ from grpclib.exceptions import GRPCError
 from scripted import HELLO, FixedAuth, channel, served
 
 from ffd.api import server_context
-from ffd.api.inflight import RequestTracker
+from ffd.api._connections.inflight import RequestTracker
 from ffd.api.limits import ApiLimits
 from ffd.core.pages import HoldPage
 from ffd.errors import Refusal

@@ -14,9 +14,11 @@ from http_api import http
 from scripted import HELLO, FixedAuth, MemoryRecords, channel, served
 from shared_daemon import TOKENS, WAITS, Shared, shared_daemon, write_tokens
 
-from ffd.api import members, roles, server_context
+from ffd.api import server_context
+from ffd.api._auth import roles
+from ffd.api._auth.authz import REQUIRED_PERMISSIONS
+from ffd.api._operations import members
 from ffd.api.access import Access
-from ffd.api.authz import REQUIRED_PERMISSIONS
 from ffd.api.limits import ApiLimits
 from ffd.errors import Refusal, Unavailable, WrongSettings
 from ffd.plugins.auth.tokens import TokenAuth

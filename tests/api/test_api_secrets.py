@@ -18,10 +18,10 @@ import anyio.lowlevel
 import msgspec
 import pytest
 
-from ffd.api import project_secrets
+from ffd.api._operations import project_secrets
 from ffd.client.client import Client
 from ffd.daemon import bootstrap
-from ffd.daemon.launch_secrets import SecretValues
+from ffd.daemon._execution.launch_secrets import SecretValues
 from ffd.errors import Refusal, WrongSettings
 from ffd.limits import Limits
 from ffd.plugins import stored_secrets

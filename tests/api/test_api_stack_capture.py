@@ -17,8 +17,8 @@ import pytest
 
 import ffd
 from ffd import stack_signal
-from ffd.api import stack_capture
-from ffd.api.stack_capture import capture
+from ffd.api._operations import stack_capture
+from ffd.api._operations.stack_capture import capture
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.replica_access import Command, Output

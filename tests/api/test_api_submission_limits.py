@@ -9,7 +9,7 @@ import anyio
 import anyio.to_thread
 import pytest
 
-from ffd.api import submission_compiler
+from ffd.api._submit import submission_compiler
 from ffd.api.limits import ApiLimits
 from ffd.core.document.tasks import TaskReader
 from ffd.plugins.ports import Capabilities

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from shared_daemon import shared_daemon
 
+from ffd.api._connections.team_connections import TeamConnections
 from ffd.api.server import ApiServer
-from ffd.api.team_connections import TeamConnections
 from ffd.errors import Unavailable
 from ffd.limits import Limits
 

@@ -17,13 +17,14 @@ from h2.errors import ErrorCodes
 from h2.events import ConnectionTerminated
 from shared_daemon import WAITS, Shared, shared_daemon
 
-from ffd.api import anonymous_connections, live_pages, protocol_sniffer, rate_limits
-from ffd.api.rate_limits import RateLimits
+from ffd.api._connections import anonymous_connections, protocol_sniffer, rate_limits
+from ffd.api._connections.rate_limits import RateLimits
+from ffd.api._connections.team_slots import TeamSlots
+from ffd.api._operations import live_pages
 from ffd.api.server import ApiServer
-from ffd.api.team_slots import TeamSlots
 from ffd.client.client import Client
+from ffd.daemon._write_path.inbox import Inbox
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.inbox import Inbox
 from ffd.errors import Refusal, Unavailable
 from ffd.limits import Limits
 from ffd.sdk.blob_client import BlobClient

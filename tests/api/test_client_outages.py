@@ -22,7 +22,7 @@ import h2.exceptions
 import pytest
 from scripted import HELLO, KEY, ScriptedEngine, Served, served
 
-from ffd.api.authz import TokenMinter
+from ffd.api._auth.authz import TokenMinter
 from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable

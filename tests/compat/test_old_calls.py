@@ -13,12 +13,15 @@ import anyio
 import msgspec
 import pytest
 from click.testing import CliRunner
+from ffd.api.authz import Gate, TokenMinter, looks_like_task_token
 from ffd.api.client import Client
 from ffd.api.grpc_server import GrpcServer
 from ffd.api.grpc_tasks import Tasks
+from ffd.api.listen import bind
 from ffd.api.route import Call, Route
 from ffd.api.serving import Serving
 from ffd.api.source import parse_source
+from ffd.api.submission import Submission, Submitter
 from ffd.api.traffic import Traffic
 from ffd.cli.address import Config, Value
 from ffd.cli.board import Board
@@ -30,17 +33,17 @@ from ffd.core.mended import Mended
 from ffd.core.outputs import OutputFault, typed_outputs
 from ffd.core.schedule.admissible import lane_text
 from ffd.core.work import Work
+from ffd.daemon.launcher import Launcher
 from ffd.daemon.leader import Leader
+from ffd.daemon.publisher import Subscription
 from ffd.daemon.reign import Reign
+from ffd.daemon.watcher import Watcher
 from ffd.plugins.runtime.replica import Replica
 
 from ffd.api import routes
 from ffd.api.access import Access
-from ffd.api.authz import Gate, TokenMinter, looks_like_task_token
 from ffd.api.limits import ApiLimits
-from ffd.api.listen import bind
 from ffd.api.server import ApiServer
-from ffd.api.submission import Submission, Submitter
 from ffd.cli import control, show
 from ffd.cli.embedded import settings_of
 from ffd.cli.live import Live
@@ -49,9 +52,6 @@ from ffd.core import deed, events, launch, views
 from ffd.core.limits import Limits
 from ffd.core.spec import Need, Timeouts, share_parts
 from ffd.daemon.clock import SystemClock
-from ffd.daemon.launcher import Launcher
-from ffd.daemon.publisher import Subscription
-from ffd.daemon.watcher import Watcher
 from ffd.errors import Refusal
 from ffd.plugins.auth.local import LocalAuth
 from ffd.plugins.ports import Principal

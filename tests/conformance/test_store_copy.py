@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd.daemon import store_copy
+from ffd.daemon._offline import store_copy
+from ffd.daemon._offline.offline_lease import OfflineLease, hold_offline_lease
 from ffd.daemon.clock import SystemClock
-from ffd.daemon.offline_lease import OfflineLease, hold_offline_lease
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.ports import CopiedStore, Head, ListQuery, Page
 from ffd.plugins.store.postgres.settings import PostgresSettings
@@ -190,7 +190,9 @@ def test_offline_lease_waits_for_a_dead_holder_and_rejects_a_live_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Check both outcomes of waiting. Only lease renewals show whether a daemon on another machine is alive."""
-    monkeypatch.setattr("ffd.daemon.offline_lease.DEFAULT_TTL_MS", 1_000)  # the dead holder's TTL, which is the longer
+    monkeypatch.setattr(
+        "ffd.daemon._offline.offline_lease.DEFAULT_TTL_MS", 1_000
+    )  # the dead holder's TTL, which is the longer
 
     async def renew(held: OfflineLease) -> None:
         while True:

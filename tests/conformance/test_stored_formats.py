@@ -15,8 +15,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ffd.api import audit, roles
-from ffd.api.schedules import decode_page
+from ffd.api._auth import audit, roles
+from ffd.api._operations.schedules import decode_page
 from ffd.core.events import PriorityChanged
 from ffd.core.model import Rows
 from ffd.core.reports import InventoryReported, Recovered
@@ -24,9 +24,9 @@ from ffd.core.state.apply import State
 from ffd.core.step import step
 from ffd.core.storage_format import FORMAT
 from ffd.core.views.usage import usage_report
+from ffd.daemon._offline.fsck import check
+from ffd.daemon._write_path.records import StoredRecords
 from ffd.daemon.export.cursor import Cursor
-from ffd.daemon.fsck import check
-from ffd.daemon.records import StoredRecords
 from ffd.plugins.ports import Batch, Lease, ListQuery, Principal, Store
 from ffd.plugins.secret_keys import Keyring, Sealed
 from ffd.plugins.store.lease import Claim

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ffd.api.local_files import local_files
+from ffd.api._submit.local_files import local_files
 from ffd.core import events as ev
 from ffd.core.commands import Approve, Done, Retry
 from ffd.core.model import AttemptId

@@ -7,8 +7,8 @@ from typing import Any
 import anyio
 import pytest
 
-from ffd.api.capability_warnings import capability_warnings
-from ffd.api.staging_checks import check_staging, staging_needs
+from ffd.api._submit.capability_warnings import capability_warnings
+from ffd.api._submit.staging_checks import check_staging, staging_needs
 from ffd.core import events as ev
 from ffd.core.effects import Staging
 from ffd.core.model import AttemptId

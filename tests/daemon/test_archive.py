@@ -20,12 +20,13 @@ from ffd.api.limits import ApiLimits
 from ffd.api.logs import LogQuery
 from ffd.core.commands import Approve, Cancel, Retry, SetPriority, Suspend
 from ffd.core.model import AttemptId
-from ffd.daemon import archive_format, archiver
-from ffd.daemon.archive import Indexed
-from ffd.daemon.fsck import check
-from ffd.daemon.log_shipper import read_database_id
-from ffd.daemon.long_term import open_logs
-from ffd.daemon.retention import Retention
+from ffd.daemon._jobs import archiver
+from ffd.daemon._jobs.log_shipper import read_database_id
+from ffd.daemon._jobs.long_term import open_logs
+from ffd.daemon._jobs.retention import Retention
+from ffd.daemon._offline.fsck import check
+from ffd.daemon._queries import archive_format
+from ffd.daemon._queries.archive import Indexed
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins.blobs.memory import MemoryBlobStore
 from ffd.plugins.logs import tiered

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 from world import FaultyStore, World
 
-from ffd.api import audit, refusal_log
+from ffd.api._auth import audit, refusal_log
 from ffd.testing.simloop import simulate
 
 DAY_MS = 86_400_000

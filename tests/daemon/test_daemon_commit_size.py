@@ -10,9 +10,9 @@ from world import run, submit_of
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.core.workflow.prebuilt import PrebuiltWorkflow
-from ffd.daemon.commit_size import BATCH_BYTES
+from ffd.daemon._write_path.commit_size import BATCH_BYTES
+from ffd.daemon._write_path.inbox import Inbox
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.inbox import Inbox
 
 
 @run

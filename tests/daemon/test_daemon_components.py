@@ -23,11 +23,11 @@ from ffd.core.cluster.node_health import UNMARKED
 from ffd.core.commands import Cordon, Retry, SetQuota
 from ffd.core.model import AttemptId, Item, Node, Task, TenantRow, Workflow
 from ffd.daemon import telemetry
+from ffd.daemon._jobs.retention import Retention
+from ffd.daemon._offline.fsck import check
+from ffd.daemon._write_path.controller import MIN_BATCH_SIZE, BatchSizer
 from ffd.daemon.clock import Backoff, SystemClock, SystemEntropy
-from ffd.daemon.controller import MIN_BATCH_SIZE, BatchSizer
 from ffd.daemon.failpoints import NAMES, Failpoints
-from ffd.daemon.fsck import check
-from ffd.daemon.retention import Retention
 from ffd.daemon.telemetry import LagSampler, LibraryLogHandler, Metrics, make_log
 from ffd.errors import Refusal
 from ffd.plugins.ports import ListQuery
@@ -35,7 +35,7 @@ from ffd.plugins.store.memory import MemoryStore
 from ffd.settings import Retention as Policy
 from ffd.settings import Settings
 
-SOURCES = sorted(Path(ffd.daemon.__file__).parent.glob("*.py"))
+SOURCES = sorted(Path(ffd.daemon.__file__).parent.rglob("*.py"))
 
 
 def test_declared_failpoints_match_their_call_sites() -> None:
@@ -57,13 +57,14 @@ def test_only_the_error_boundary_catches_every_exception() -> None:
 
 def test_only_the_clock_module_uses_time_or_randomness() -> None:
     for path in SOURCES:
-        if path.name == "clock.py":
+        if path.name == "clock.py" or path.parent.name == "series":  # series are files, outside the simulation
             continue
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Import):
                 assert not {alias.name for alias in node.names} & {"time", "random", "secrets", "uuid", "datetime"}
             elif isinstance(node, ast.Attribute):
-                assert node.attr not in ("urandom", "current_time") or path.name == "controller.py"
+                # The deadline of a cancel scope is a time on the event loop's clock, which the simulation controls.
+                assert node.attr not in ("urandom", "current_time") or path.name in ("controller.py", "feed.py")
 
 
 @run

@@ -11,9 +11,9 @@ import anyio
 import pytest
 
 from ffd.core.reports import ReplicaExited
-from ffd.daemon import edited_files
-from ffd.daemon.edited_files import EditedFilesCheck
-from ffd.daemon.file_digests import digests_of
+from ffd.daemon._execution import edited_files
+from ffd.daemon._execution.edited_files import EditedFilesCheck
+from ffd.daemon._execution.file_digests import digests_of
 from ffd.errors import Refusal
 from ffd.settings import Limits
 from ffd.testing.builders import attempt, from_yaml, nodes, submit

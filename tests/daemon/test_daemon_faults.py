@@ -15,9 +15,9 @@ from ffd.core import step as core_step
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaStarted
+from ffd.daemon._offline.fsck import check
 from ffd.daemon.app import Daemon
 from ffd.daemon.failpoints import NAMES, Crash
-from ffd.daemon.fsck import check
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable
 from ffd.plugins.ports import Batch, Found, Lease
 from ffd.plugins.runtime.virtual.runtime import VirtualRuntime

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ffd.daemon.file_digests import digests_of
+from ffd.daemon._execution.file_digests import digests_of
 from ffd.errors import Refusal
 from ffd.settings import Limits
 

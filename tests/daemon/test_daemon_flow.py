@@ -13,9 +13,11 @@ from world import World, ended, failing, lasting, leader_term, pages, run, submi
 from ffd.core.commands import Accepted, Cancel, Done, Retry
 from ffd.core.model import AttemptId, Rows
 from ffd.core.spec import Resources
-from ffd.daemon import controller, engine, reads
+from ffd.daemon._backend import engine
+from ffd.daemon._offline.fsck import check
+from ffd.daemon._queries import reads
+from ffd.daemon._write_path import controller
 from ffd.daemon.app import Daemon
-from ffd.daemon.fsck import check
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import ListQuery
 from ffd.plugins.store.memory import MemoryStore

@@ -10,8 +10,8 @@ from world import run, submit_of
 from ffd.core.commands import Done, Submit
 from ffd.core.model import AttemptId
 from ffd.core.reports import Poke, ReplicaStarted
+from ffd.daemon._write_path.inbox import Inbox, resolve_waiter
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.inbox import Inbox, resolve_waiter
 from ffd.errors import Refusal, Unavailable
 
 

@@ -11,7 +11,7 @@ from world import World, run
 
 from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId, Place
-from ffd.daemon.launcher import Launcher
+from ffd.daemon._execution.launcher import Launcher
 from ffd.daemon.lease_guard import LeaseGuard
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable

@@ -9,8 +9,8 @@ from world import World, ended, lasting, run, submit
 
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
 from ffd.core.model import Node
+from ffd.daemon._offline.fsck import check
 from ffd.daemon.app import Daemon
-from ffd.daemon.fsck import check
 from ffd.errors import Refusal
 from ffd.plugins.store.memory import MemoryStore
 from ffd.settings import Scheduling

@@ -9,7 +9,7 @@ import pytest
 from world import World, run
 
 from ffd.core.commands import Cancel, SetTenant
-from ffd.daemon.fsck import check
+from ffd.daemon._offline.fsck import check
 from ffd.errors import Refusal
 from ffd.plugins.store.memory import MemoryStore
 

@@ -11,8 +11,8 @@ from ffd.core.events import AttemptEnded
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Checkpoint, Gang
+from ffd.daemon._execution.ephemeral import Ephemeral
 from ffd.daemon.app import Daemon
-from ffd.daemon.ephemeral import Ephemeral
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.shapes import BarrierState

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from ffd.core.model import Origin, Result
-from ffd.daemon import stale_artifacts
-from ffd.daemon.stale_artifacts import lost_artifacts
+from ffd.daemon._backend import stale_artifacts
+from ffd.daemon._backend.stale_artifacts import lost_artifacts
 
 
 def row(path: Path, at_ms: int, task: str = "t") -> bytes:

@@ -13,9 +13,9 @@ from ffd.core.effects import ClearTimers, SetTimer
 from ffd.core.model import AttemptId, Timer, TimerKind
 from ffd.core.reports import TimerFired
 from ffd.core.spec import Timeouts
+from ffd.daemon._execution.timers import Timers
+from ffd.daemon._write_path.inbox import Inbox
 from ffd.daemon.failpoints import Failpoints
-from ffd.daemon.inbox import Inbox
-from ffd.daemon.timers import Timers
 
 
 class Harness:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from world import World, ended, lasting, run, submit
 
 from ffd.core.spec import Resources
-from ffd.daemon.fsck import check
+from ffd.daemon._offline.fsck import check
 from ffd.errors import Refusal
 from ffd.plugins.store.memory import MemoryStore
 from ffd.settings import Retention, Settings

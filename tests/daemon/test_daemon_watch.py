@@ -16,8 +16,8 @@ from world import SimClock, World, ended, failing, lasting, leader_term, pages, 
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Retry
 from ffd.core.model import AttemptId
+from ffd.daemon._queries.publisher import LAST, PAGE_EVENTS_COUNT, Commit, Scope, Subscription, position_of
 from ffd.daemon.app import Daemon
-from ffd.daemon.publisher import LAST, PAGE_EVENTS_COUNT, Commit, Scope, Subscription, position_of
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import ListQuery
 from ffd.protocol.shapes import WatchPage

@@ -11,7 +11,7 @@ import msgspec
 from world import SimClock, World, leader_term, run
 
 from ffd.core.model import AttemptId
-from ffd.daemon import fsck
+from ffd.daemon._offline import fsck
 from ffd.daemon.app import Daemon
 from ffd.demo.serve import MAX_PENDING_TASKS, Demo, DemoOptions
 from ffd.plugins.ports import ListQuery, LogStore

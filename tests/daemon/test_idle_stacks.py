@@ -14,9 +14,9 @@ import pytest
 
 from ffd.core.effects import Stop
 from ffd.core.model import AttemptId
-from ffd.daemon import idle_stacks
+from ffd.daemon._execution import idle_stacks
+from ffd.daemon._execution.idle_stacks import IdleStacks
 from ffd.daemon.clock import SystemClock
-from ffd.daemon.idle_stacks import IdleStacks
 from ffd.errors import Refusal, Unavailable
 
 pytestmark = pytest.mark.anyio

@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 from world import World, failing, lasting, run, submit
 
+from ffd.api._operations.live_pages import LivePages, LiveQuery
 from ffd.api.access import Access
 from ffd.api.limits import ApiLimits
-from ffd.api.live_pages import LivePages, LiveQuery
 from ffd.core.commands import Cancel, Cordon, SetQuota, SetTenant, Suspend
 from ffd.core.overview_pages import TrendPoint
 from ffd.core.spec import Resources

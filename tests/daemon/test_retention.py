@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from world import World, ended, run, submit, task
 
-from ffd.daemon import retention
+from ffd.daemon._jobs import retention
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.plugins.ports import ListQuery
 from ffd.settings import Retention as Policy

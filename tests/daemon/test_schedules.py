@@ -12,15 +12,15 @@ import anyio
 import pytest
 from world import FaultyStore, World, run
 
+from ffd.api._operations.schedules import Schedules
+from ffd.api._operations.timetables import check, times_after
+from ffd.api._submit.submission import Submitter
 from ffd.api.access import Access
-from ffd.api.schedules import Schedules
-from ffd.api.submission import Submitter
-from ffd.api.timetables import check, times_after
 from ffd.core import events as ev
 from ffd.core.commands import SetTenant
 from ffd.core.text import utc_text
-from ffd.daemon.fsck import check as fsck
-from ffd.daemon.schedule_runner import ScheduleRunner
+from ffd.daemon._jobs.schedule_runner import ScheduleRunner
+from ffd.daemon._offline.fsck import check as fsck
 from ffd.errors import Refusal
 from ffd.limits import Limits
 from ffd.plugins.auth.tokens import TokenAuth, add_token

@@ -8,7 +8,7 @@ import anyio
 import pytest
 from world import FaultyStore, World, leader_term, run, submit
 
-from ffd.daemon.controller import CLOSE_COMMIT_S, STALL_MS
+from ffd.daemon._write_path.controller import CLOSE_COMMIT_S, STALL_MS
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Batch
 from ffd.testing.simloop import simulate

@@ -21,10 +21,11 @@ from test_kubernetes_daemon import PATIENCE_S, until_succeeded
 
 from ffd.client.client import Client
 from ffd.core.reports import LaunchFailed
-from ffd.daemon import bootstrap, launcher
+from ffd.daemon import bootstrap
+from ffd.daemon._execution import launcher
 from ffd.errors import Fenced, PluginError, Unavailable, only_error
-from ffd.plugins.runtime.kubernetes import api, health, optional_watch, reflector
-from ffd.plugins.runtime.kubernetes.error_policy import action_for, request_kind
+from ffd.plugins.runtime.kubernetes._client import api, health, optional_watch, reflector
+from ffd.plugins.runtime.kubernetes._client.error_policy import action_for, request_kind
 from ffd.settings import build
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 

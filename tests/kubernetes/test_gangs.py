@@ -23,8 +23,8 @@ from test_kubernetes_daemon import config_of
 
 from ffd.core.reports import LaunchFailed
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.runtime.kubernetes.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes.gang_kueue import summarize_status
+from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes._gangs.gang_kueue import summarize_status
 from ffd.testing.conformance.runtime import CHECKS, Wish, attempt_of, opened
 
 A = attempt_of("a")

@@ -22,7 +22,7 @@ from kubernetes_world import KubernetesWorld, add_backend, fake_world
 
 from ffd.client.client import Client
 from ffd.errors import Unavailable
-from ffd.plugins.runtime.kubernetes.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
 
 KILLS_COUNT = 2
 PATIENCE_S = 60.0

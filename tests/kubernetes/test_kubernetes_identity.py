@@ -15,7 +15,7 @@ from jwt.algorithms import RSAAlgorithm
 
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.runtime.kubernetes import pod_tokens
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.pod_tokens import ISSUER, PodTokens
 
 ISSUER_URL = "https://cluster.example"

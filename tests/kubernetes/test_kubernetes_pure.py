@@ -17,9 +17,10 @@ from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
 from ffd.plugins.ports import Offer
 from ffd.plugins.runtime.exit_report import Outputs, parse_outputs
-from ffd.plugins.runtime.kubernetes.api import Refused
+from ffd.plugins.runtime.kubernetes._client.api import Refused
+from ffd.plugins.runtime.kubernetes._client.objects import KubeNode, Pod
+from ffd.plugins.runtime.kubernetes._gangs.gang_ffd import FfdGangs
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, classify_error
-from ffd.plugins.runtime.kubernetes.gang_ffd import FfdGangs
 from ffd.plugins.runtime.kubernetes.log_resume import (
     GAP,
     MIN_ROTATION_BYTES,
@@ -30,7 +31,6 @@ from ffd.plugins.runtime.kubernetes.log_resume import (
     missing_tail,
 )
 from ffd.plugins.runtime.kubernetes.nodes import node_of, quantity, use_of
-from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import key_of, name_of, pod_of, tombstone_pod
 from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings

@@ -15,8 +15,8 @@ from kubernetes_world import A, KubernetesWorld, fake_world, final_report, in_cl
 
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
-from ffd.plugins.runtime.kubernetes import reflector
-from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes._client import reflector
+from ffd.plugins.runtime.kubernetes._client.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
 from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched_waiting, opened
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ffd.core.pages import NodePage
-from ffd.plugins.runtime.kubernetes.api import Refused
+from ffd.plugins.runtime.kubernetes._client.api import Refused
 from ffd.plugins.runtime.kubernetes.api_errors import as_retryable
 from ffd.view import formatting
 

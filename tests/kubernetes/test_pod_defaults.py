@@ -13,8 +13,8 @@ from ffd.core.model import NOTHING_USED
 from ffd.core.spec import Checkpoint, Resources, Spec, Task, Volume
 from ffd.errors import Refusal
 from ffd.plugins import tenant_policy
+from ffd.plugins.runtime.kubernetes._client.objects import KubeNode
 from ffd.plugins.runtime.kubernetes.nodes import node_of
-from ffd.plugins.runtime.kubernetes.objects import KubeNode
 from ffd.plugins.runtime.kubernetes.pod_spec import pod_of, tombstone_pod
 from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings

@@ -15,8 +15,8 @@ from ffd.core.cluster.node_capacity import NodeCapacity, could_host
 from ffd.core.model import NODE_CAUSES, NOTHING_USED, Node, Use
 from ffd.core.reports import ReplicaExited
 from ffd.core.spec import Resources, Volume
+from ffd.plugins.runtime.kubernetes._client.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.nodes import node_of
-from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
 from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod, outputs_of
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings

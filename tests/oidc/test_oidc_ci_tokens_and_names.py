@@ -9,7 +9,7 @@ import pytest
 from fake_issuer import WAIT_S, WRITERS, daemon_with, ffd
 
 from ffd import connect, contexts
-from ffd.api import roles
+from ffd.api._auth import roles
 from ffd.client.client import Client
 from ffd.credentials import TokenSource
 from ffd.errors import Refusal, Unavailable

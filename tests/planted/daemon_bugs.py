@@ -10,7 +10,7 @@ BUGS = [
     Bug(
         "effects are dispatched before the commit is durable",
         "S4",
-        "daemon/controller.py",
+        "daemon/_write_path/controller.py",
         '                await self._deps.failpoints.reach("commit.before")\n',
         "                self._release(prepared.decision, None)\n"
         '                await self._deps.failpoints.reach("commit.before")\n',
@@ -19,7 +19,7 @@ BUGS = [
     Bug(
         "clients get a response before the commit is durable",
         "S2",
-        "daemon/controller.py",
+        "daemon/_write_path/controller.py",
         '                await self._deps.failpoints.reach("commit.before")\n',
         "                for index, answer in prepared.decision.answers:\n"
         "                    resolve_waiter(prepared.entries[index].waiter, answer)\n"
@@ -53,7 +53,7 @@ BUGS = [
     Bug(
         "a commit to an unavailable store is treated as successful",
         "S4",
-        "daemon/controller.py",
+        "daemon/_write_path/controller.py",
         '            self._deps.log.warning("the store is unavailable; retrying", reason=error.message)\n',
         "            return True\n",
         SIM,

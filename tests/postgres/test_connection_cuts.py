@@ -23,7 +23,8 @@ from ffd.client import connection
 from ffd.client.client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import Node
-from ffd.daemon import bootstrap, fsck
+from ffd.daemon import bootstrap
+from ffd.daemon._offline import fsck
 from ffd.daemon.clock import SystemClock
 from ffd.daemon.dependencies import Dependencies
 from ffd.errors import Unavailable

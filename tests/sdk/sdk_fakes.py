@@ -22,12 +22,12 @@ from typing import Any, NamedTuple
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from ffd.api.authz import TokenMinter
-from ffd.api.listen import Tls
+from ffd.api._auth.authz import TokenMinter
+from ffd.api._connections.listen import Tls
 from ffd.api.server import ApiServer
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
-from ffd.daemon.ephemeral import Ephemeral
+from ffd.daemon._execution.ephemeral import Ephemeral
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.auth.local import LocalAuth
 from ffd.protocol.series_shapes import PointBatch

@@ -8,7 +8,8 @@ from contextlib import suppress
 import anyio
 from grpclib.health.v1 import health_grpc, health_pb2
 
-from ffd.api import logs, tenants, usage
+from ffd.api import logs
+from ffd.api._operations import tenants, usage
 from ffd.api.access import Access
 from ffd.api.grpc.server import Send, streaming, unary
 from ffd.api.server_context import ServerContext

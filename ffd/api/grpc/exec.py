@@ -13,10 +13,10 @@ from typing import Any
 
 import anyio
 
+from ffd.api._operations.exec_sessions import ExecSession
+from ffd.api._operations.running_replicas import RunningAttempt, find_running
 from ffd.api.access import Access
-from ffd.api.exec_sessions import ExecSession
 from ffd.api.grpc.server import Send, bidirectional, unary
-from ffd.api.running_replicas import RunningAttempt, find_running
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, only_error
 from ffd.plugins.replica_access import Command, Connection, Process, TerminalSize

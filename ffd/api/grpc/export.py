@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import asdict
 
-from ffd.api import export
+from ffd.api._operations import export
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.server_context import ServerContext

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from ffd.api._connections.inflight import closing
+from ffd.api._operations.live_pages import LivePages, LiveQuery
 from ffd.api.access import Access
 from ffd.api.grpc.server import Send, streaming
-from ffd.api.inflight import closing
 from ffd.api.limits import check_name
-from ffd.api.live_pages import LivePages, LiveQuery
 from ffd.api.server_context import ServerContext
 from ffd.proto.ffd.v1 import live_grpc, live_pb2
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from ffd.api._operations.can import can
+from ffd.api._operations.members import read_audit_log
 from ffd.api.access import Access
-from ffd.api.can import can
 from ffd.api.grpc.server import unary
-from ffd.api.members import read_audit_log
 from ffd.api.server_context import ServerContext
 from ffd.proto.ffd.v1 import roles_grpc
 from ffd.proto.ffd.v1 import roles_pb2 as pb

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ffd.api import series
+from ffd.api._operations import series
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.server_context import ServerContext

@@ -30,16 +30,16 @@ from h2.errors import ErrorCodes
 from h2.events import StreamReset
 from h2.settings import SettingCodes
 
-from ffd.api import protocol_sniffer
+from ffd.api._connections import protocol_sniffer
+from ffd.api._connections.anonymous_connections import AnonymousConnections
+from ffd.api._connections.listen import BoundSocket
+from ffd.api._connections.protocol_sniffer import ProtocolSniffer
+from ffd.api._connections.rate_limits import TokenBuckets
+from ffd.api._connections.team_connections import TeamConnections
+from ffd.api._operations.exec_sessions import ExecSession
 from ffd.api.access import Access
-from ffd.api.anonymous_connections import AnonymousConnections
-from ffd.api.exec_sessions import ExecSession
 from ffd.api.limits import ApiLimits, limit_exceeded, single_authorization
-from ffd.api.listen import BoundSocket
-from ffd.api.protocol_sniffer import ProtocolSniffer
-from ffd.api.rate_limits import TokenBuckets
 from ffd.api.server_context import ServerContext
-from ffd.api.team_connections import TeamConnections
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.address import with_leader_address
 from ffd.protocol.codec import to_proto

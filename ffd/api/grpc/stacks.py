@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
+from ffd.api._operations.stacks import stacks
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.server_context import ServerContext
-from ffd.api.stacks import stacks
 from ffd.proto.ffd.v1 import stacks_grpc
 from ffd.proto.ffd.v1 import stacks_pb2 as pb
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd.api import series
+from ffd.api._operations import series
 from ffd.api.access import Access
 from ffd.api.grpc.server import unary
 from ffd.api.limits import check_metrics, check_name, check_non_negative

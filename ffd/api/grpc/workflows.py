@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
+from ffd.api._connections.inflight import closing
 from ffd.api.access import Access, Change
 from ffd.api.grpc.server import Send, streaming, unary
-from ffd.api.inflight import closing
 from ffd.api.limits import is_truncated, limit_exceeded
 from ffd.api.server_context import ServerContext
 from ffd.core.commands import Accepted, Cancel, Done, Resume, SetPriority, Suspend

@@ -1,4 +1,4 @@
-"""The HTTP routes that serve artifacts which are not stored as blobs (see `api.artifact_files`)."""
+"""The HTTP routes that serve artifacts which are not stored as blobs (see `api._operations.artifact_files`)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import anyio.to_thread
 import msgspec
 from aiohttp import web
 
-from ffd.api.artifact_files import ArtifactFiles, Entry
+from ffd.api._operations.artifact_files import ArtifactFiles, Entry
 from ffd.api.http.blob_routes import STALL_S, transfer_slot
 from ffd.api.http.route import BINARY_TYPE, PREFIX, Call, Route
 from ffd.api.http.schemas import Query

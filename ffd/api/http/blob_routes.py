@@ -12,10 +12,10 @@ import anyio
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from ffd.api._connections.team_slots import TeamSlots
+from ffd.api._submit.submission_compiler import DEFAULT_PROJECT
 from ffd.api.http.route import BINARY_TYPE, PREFIX, Call, Route
 from ffd.api.http.schemas import Query
-from ffd.api.submission_compiler import DEFAULT_PROJECT
-from ffd.api.team_slots import TeamSlots
 from ffd.core.quota.teams import team_of
 from ffd.errors import FfdError, Refusal, Unavailable
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd.api import export
+from ffd.api._operations import export
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body
 from ffd.protocol.export_shapes import SinkStatus

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ffd import __version__
-from ffd.api.authz import REQUIRED_PERMISSIONS
+from ffd.api._auth.authz import REQUIRED_PERMISSIONS
 from ffd.api.http.schemas import Envelope
 from ffd.core.document.diagnostics import Fault
 from ffd.protocol.problem import Problem

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ffd.api.can import can
+from ffd.api._operations.can import can
+from ffd.api._operations.members import read_audit_log
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import DEFAULT_PAGE_COUNT, Body, Int, Scope
-from ffd.api.members import read_audit_log
 from ffd.protocol.role_shapes import AuditPage, RoleChange, RoleList, Verdict
 
 

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 import msgspec
 from aiohttp import web
 
+from ffd.api._auth.authz import REQUIRED_PERMISSIONS
 from ffd.api.access import Access
-from ffd.api.authz import REQUIRED_PERMISSIONS
 from ffd.api.http import schemas as shapes
 from ffd.api.server_context import ServerContext
 from ffd.core.pages import Page

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from ffd.api import logs
+from ffd.api._connections.inflight import closing
 from ffd.api.access import Change
 from ffd.api.http import schemas as shapes
 from ffd.api.http.artifact_routes import ARTIFACT_ROUTES
@@ -31,7 +32,6 @@ from ffd.api.http.task_routes import TASK_ROUTES
 from ffd.api.http.tenant_routes import TENANT_ROUTES
 from ffd.api.http.uv_route import UV_ROUTE
 from ffd.api.http.validation import validation_error
-from ffd.api.inflight import closing
 from ffd.api.limits import limit_exceeded, page_size
 from ffd.core.commands import Cancel, Done, Resume, SetPriority, Suspend
 from ffd.core.document import json_schema

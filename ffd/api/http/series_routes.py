@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from ffd.api import series
+from ffd.api._operations import series
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Int, Scope
 from ffd.protocol.series_shapes import NonFinite, Series, SeriesPage, SeriesQuery

@@ -28,12 +28,12 @@ import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
 
+from ffd.api._connections.listen import BoundSocket
 from ffd.api.http.route import JSON_TYPE, Call, Reply, Route
 from ffd.api.http.routes import DOCUMENT_TYPES, ROUTES
 from ffd.api.http.schemas import Body, Query
 from ffd.api.http.validation import validation_error
 from ffd.api.limits import MAX_HEADER_BYTES, ApiLimits, header_too_large, limit_exceeded, single_authorization
-from ffd.api.listen import BoundSocket
 from ffd.api.server_context import ServerContext
 from ffd.errors import FfdError, Refusal, Unavailable, only_error
 from ffd.protocol.address import with_leader_address

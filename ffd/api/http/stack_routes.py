@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from ffd.api._operations.stacks import stacks
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.api.http.schemas import Body, Scope
-from ffd.api.stacks import stacks
 from ffd.protocol.stack_shapes import Number, StackReport
 
 

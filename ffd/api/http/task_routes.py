@@ -5,7 +5,7 @@ The task token identifies the calling attempt. All calls are safe to retry.
 
 from __future__ import annotations
 
-from ffd.api import series
+from ffd.api._operations import series
 from ffd.api.http import schemas as shapes
 from ffd.api.http.route import PREFIX, Call, Reply, Route
 from ffd.api.limits import check_metrics, check_name, check_non_negative

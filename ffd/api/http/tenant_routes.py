@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd.api import tenants, usage
+from ffd.api._operations import tenants, usage
 from ffd.api.http import schemas as shapes
 from ffd.api.http.route import PREFIX, Call, Route
 from ffd.core.commands import TenantSet

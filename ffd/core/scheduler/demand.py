@@ -7,7 +7,7 @@ counted.
 If the runtime has reported node pools, each gang is also assigned to the first pool that has room for all of it. With
 room for three more nodes, the demand in the example is one gang. The gang must also fit in the runtime's own quotas.
 
-`daemon.demand` passes the result to runtimes that can add nodes.
+`daemon._execution.demand` passes the result to runtimes that can add nodes.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from ffd.core.pages import PublicEvent
-from ffd.daemon.publisher import Position
+from ffd.daemon._queries.publisher import Position
 
 RECORD_PREFIX = "export/"  # followed by the sink's name
 

@@ -10,8 +10,8 @@ import anyio.lowlevel
 from ffd.core.events import subject_of
 from ffd.core.pages import PublicEvent
 from ffd.core.views.public_events import FORMS, public_event
-from ffd.daemon.publisher import LAST, Position
-from ffd.daemon.ref_resolver import RefResolver
+from ffd.daemon._queries.publisher import LAST, Position
+from ffd.daemon._queries.ref_resolver import RefResolver
 from ffd.plugins.export_settings import parse_type_pattern
 from ffd.plugins.ports import Store, is_within
 

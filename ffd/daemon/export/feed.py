@@ -16,13 +16,13 @@ import anyio
 import msgspec
 
 from ffd.core.pages import PublicEvent
+from ffd.daemon._queries.publisher import position_of
 from ffd.daemon.clock import Backoff
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.error_boundary import capture_error
 from ffd.daemon.export.cursor import Cursor
 from ffd.daemon.export.event_reader import ALL_EVENTS, EventFilter, EventReader
 from ffd.daemon.export.messages import MAX_EVENT_BYTES, batches, message_of, shortened
-from ffd.daemon.publisher import position_of
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.plugins.event_keys import parse_key
 from ffd.plugins.event_sink import Message, RetryLater, Sink, SinkContext, SinkSettings

@@ -10,13 +10,13 @@ import msgspec
 
 from ffd.core.model import Listing
 from ffd.core.text import did_you_mean
+from ffd.daemon._queries.publisher import LAST, Position, position_of, token_of
+from ffd.daemon._queries.ref_resolver import RefResolver
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.export.cursor import RECORD_PREFIX, Cursor
 from ffd.daemon.export.event_reader import EventReader
 from ffd.daemon.export.feed import Feed
 from ffd.daemon.export.metrics import SinkCollector
-from ffd.daemon.publisher import LAST, Position, position_of, token_of
-from ffd.daemon.ref_resolver import RefResolver
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.export_settings import ExportSettings

@@ -31,7 +31,7 @@ FILE_NAME = re.compile(rf"([a-z0-9_]+)\.(\d+)\.(\d+){re.escape(SUFFIX)}")
 
 
 class ShippedSeries(SeriesFiles):
-    """The `SeriesStore` that joins the local files with the cold store. `daemon.log_shipper` calls `ship`."""
+    """The `SeriesStore` that joins the local files with the cold store. `daemon._jobs.log_shipper` calls `ship`."""
 
     def __init__(self, logs: TieredLogs, limits: Limits, log: Any) -> None:
         super().__init__(logs.hot, limits, log)

@@ -14,7 +14,7 @@ import msgspec
 from ffd.core.model import AttemptId, Item, Origin
 from ffd.core.state.apply import State
 from ffd.core.views import workflows
-from ffd.daemon.reads import Reads
+from ffd.daemon._queries.reads import Reads
 from ffd.daemon.series.curves import AttemptCurves, Curve, downsample, join
 from ffd.daemon.series.files import SeriesStore
 from ffd.errors import PluginError, Refusal

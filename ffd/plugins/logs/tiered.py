@@ -7,9 +7,9 @@ Offsets are the same in both tiers. A log passes through these states, here with
     B collects the rest from the pod             B: [600, 990) cold: [0, 700)
     the attempt ends, and B ships and deletes                  cold: [0, 990)
 
-A read uses the local copy where it has the bytes, and the cold store otherwise. `daemon.log_shipper` decides when to
-ship and delete. A log's final size is recorded before its local copy is deleted, so a read can report every byte that
-the cold store lacks.
+A read uses the local copy where it has the bytes, and the cold store otherwise. `daemon._jobs.log_shipper` decides
+when to ship and delete. A log's final size is recorded before its local copy is deleted, so a read can report every
+byte that the cold store lacks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Read the Python stacks of one replica's processes, and print them as JSON (see `ffd.protocol.stack_shapes`).
 
-`ffd.api.stack_capture` sends this module and `mask_secrets` to a Python interpreter inside the replica, so it may
-import nothing else outside the standard library. It needs Linux and Python 3.8. `ffd.stack_signal` is the other side.
+`ffd.api._operations.stack_capture` sends this module and `mask_secrets` to a Python interpreter inside the replica, so
+it may import nothing else outside the standard library. It needs Linux and Python 3.8. `ffd.stack_signal` is the other
+side.
 
 Each process gets a kind, so that only like is compared with like:
 

@@ -2,18 +2,15 @@
 
 * `runtime` manages the lifecycle of each `replica`, and `start_timeouts` limits how long its pod may be pending.
 * `pod_spec` builds pod manifests, `pod_client` submits them, and `pod_status` interprets their status.
-* `gang` and the `gang_*` backends start the pods of an attempt together.
+* The backends in `_gangs` start the pods of an attempt together.
 * `resource_quota` makes gangs take turns under a ResourceQuota.
 * `ownership` tells this daemon's pods from those of a daemon with another database.
 * `logs` and `log_resume` collect pod logs.
 * `nodes` maintains the node inventory, with details from `gpu_labels` and `volume_topology`.
 * `task_resources` applies the operator's defaults to resource requests, and `autoscaling` requests new nodes.
-* `pod_events` explains pending pods, and `optional_watch` runs the watches that ffd can do without.
-* `reflector` lists and watches objects, whose fields are declared in `objects`.
-* `api`, `api_errors` and `api_discovery` form the API client.
-* `kubeconfig`, `kubeconfig_file` and `credential_plugin` provide its address and credentials.
-* `error_policy` decides how each API error is handled, `retries` repeats operations, and `health` tracks those that
-  keep failing.
+* `pod_events` explains pending pods.
+* `_client` is the API client, with its credentials, watches and error policy. `api_errors` classifies its errors,
+  `api_discovery` finds optional APIs, and `retries` repeats operations.
 * `pod_tokens` authenticates calls from pods, and `sdk_volume` provides them with the SDK.
 * `previous_namespaces` keeps track of pods after the namespace setting changes.
 * `settings` defines the `[kubernetes]` settings.

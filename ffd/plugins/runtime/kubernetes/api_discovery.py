@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import permission_error
 
 

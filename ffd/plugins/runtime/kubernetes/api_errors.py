@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 
 from ffd.errors import FfdError, PluginError, Unavailable
-from ffd.plugins.runtime.kubernetes.api import Refused
-from ffd.plugins.runtime.kubernetes.error_policy import DENIED_BY_POLICY, action_for
+from ffd.plugins.runtime.kubernetes._client.api import Refused
+from ffd.plugins.runtime.kubernetes._client.error_policy import DENIED_BY_POLICY, action_for
 from ffd.plugins.runtime.kubernetes.nodes import quantity
 
 PERMISSIONS_HINT = "apply the manifests in config/kubernetes to grant ffd the required permissions"

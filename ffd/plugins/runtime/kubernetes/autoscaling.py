@@ -28,11 +28,12 @@ import msgspec
 from ffd.core.effects import Waiting
 from ffd.core.reports import AnyReport, NodePoolsReported
 from ffd.errors import FfdError
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.objects import Pod, quantity
+from ffd.plugins.runtime.kubernetes._client.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.namespace_quotas import NamespaceQuotas
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
-from ffd.plugins.runtime.kubernetes.objects import Pod, quantity
-from ffd.plugins.runtime.kubernetes.optional_watch import watch_optional
 from ffd.plugins.runtime.kubernetes.pod_client import Pods
 from ffd.plugins.runtime.kubernetes.pod_spec import (
     DO_NOT_DISRUPT,
@@ -41,7 +42,6 @@ from ffd.plugins.runtime.kubernetes.pod_spec import (
     container_security_context,
     pod_security_context,
 )
-from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.kubernetes.task_resources import template_of
 from ffd.plugins.runtime.launch import Unstartable

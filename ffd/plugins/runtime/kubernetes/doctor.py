@@ -13,19 +13,19 @@ from ffd.core.model import NOTHING_USED, Node
 from ffd.core.spec import Gang, Resources
 from ffd.errors import FfdError, PluginError
 from ffd.plugins.ports import Finding
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.kubeconfig import find_access, token_expiry_s
+from ffd.plugins.runtime.kubernetes._client.objects import KubeNode, Pod
+from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes.admission_report import (
     CPU_LIMIT_HINT,
     REQUIRED_CPU_LIMIT,
     admission_findings,
     sample_pod,
 )
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.api_errors import classify_error
 from ffd.plugins.runtime.kubernetes.autoscaling import placeholder_pod, placeholders_path
-from ffd.plugins.runtime.kubernetes.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes.kubeconfig import find_access, token_expiry_s
 from ffd.plugins.runtime.kubernetes.nodes import LEVELS, node_of, pool_node
-from ffd.plugins.runtime.kubernetes.objects import KubeNode, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings

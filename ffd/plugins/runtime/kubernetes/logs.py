@@ -29,7 +29,7 @@ from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins import optional
 from ffd.plugins.file_io import Disk
 from ffd.plugins.ports import LogStore, LogWriter
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
 from ffd.plugins.runtime.kubernetes.log_resume import ONE_FILE_BYTES, SECOND_NS, LineReader, Position, missing_tail
 from ffd.plugins.runtime.kubernetes.pod_spec import Key
 from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER

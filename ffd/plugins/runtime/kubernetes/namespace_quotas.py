@@ -13,11 +13,11 @@ from decimal import Decimal
 from typing import Any
 
 from ffd.core.model import RuntimeQuota
-from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.objects import KubeStruct, Meta, quantity
-from ffd.plugins.runtime.kubernetes.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes._client.api import Api
+from ffd.plugins.runtime.kubernetes._client.objects import KubeStruct, Meta, quantity
+from ffd.plugins.runtime.kubernetes._client.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
-from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.resource_quota import QuotaStatus
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from ffd.core.model import NOTHING_USED, Node, NodePool, Use
 from ffd.plugins.runtime.kubernetes import gpu_labels
-from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.objects import (
+from ffd.plugins.runtime.kubernetes._client.api import Api
+from ffd.plugins.runtime.kubernetes._client.objects import (
     Condition,
     ForeignPod,
     ForeignSpec,
@@ -28,10 +28,10 @@ from ffd.plugins.runtime.kubernetes.objects import (
     NodeStatus,
     Taint,
 )
-from ffd.plugins.runtime.kubernetes.objects import quantity as quantity
-from ffd.plugins.runtime.kubernetes.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes._client.objects import quantity as quantity
+from ffd.plugins.runtime.kubernetes._client.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER, PLACEHOLDER
-from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PoolSettings
 from ffd.plugins.runtime.kubernetes.task_resources import derived_labels
 from ffd.plugins.runtime.kubernetes.volume_topology import VolumeTopology

@@ -10,8 +10,8 @@ from typing import Any
 
 from ffd.errors import WrongSettings
 from ffd.plugins.ports import StoreIdentity
-from ffd.plugins.runtime.kubernetes.health import Health
-from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes._client.health import Health
+from ffd.plugins.runtime.kubernetes._client.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import Key
 
 STORE = "ffd/store"

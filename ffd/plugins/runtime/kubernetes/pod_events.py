@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.objects import KubeStruct, Meta, Pod
-from ffd.plugins.runtime.kubernetes.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes._client.api import Api
+from ffd.plugins.runtime.kubernetes._client.objects import KubeStruct, Meta, Pod
+from ffd.plugins.runtime.kubernetes._client.optional_watch import watch_optional
+from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome
-from ffd.plugins.runtime.kubernetes.reflector import Reflector
 
 # The pod's status already has the scheduler's message, and is cleared once the pod is scheduled.
 WARNINGS = {"fieldSelector": "involvedObject.kind=Pod,type=Warning,reason!=FailedScheduling"}

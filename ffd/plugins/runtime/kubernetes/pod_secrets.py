@@ -16,9 +16,9 @@ import secrets
 from typing import Any
 
 from ffd.core.effects import Launch
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.objects import KubeStruct, Pod
 from ffd.plugins.runtime.kubernetes.api_errors import as_retryable
-from ffd.plugins.runtime.kubernetes.objects import KubeStruct, Pod
 from ffd.plugins.runtime.kubernetes.pod_client import API, collection
 from ffd.plugins.runtime.kubernetes.pod_spec import OWNER
 from ffd.plugins.runtime.launch import Unstartable

@@ -17,7 +17,7 @@ from typing import Literal
 import msgspec
 
 from ffd.plugins.runtime.exit_report import Outputs, parse_outputs
-from ffd.plugins.runtime.kubernetes.objects import ContainerState, Pod, Terminated, Waiting, timestamp_ms
+from ffd.plugins.runtime.kubernetes._client.objects import ContainerState, Pod, Terminated, Waiting, timestamp_ms
 
 CONTAINER = "task"
 # The annotation of a tombstone pod, which prevents a replica from starting. Its value is a key of TOMBSTONE_REASONS.

@@ -29,7 +29,7 @@ from ffd.plugins.replica_access import (
     not_running,
     replica_ended,
 )
-from ffd.plugins.runtime.kubernetes.api import Api, Refused, Status
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused, Status
 from ffd.plugins.runtime.kubernetes.exec_shell import GUARD, MARKER_START, RUN, TAG
 from ffd.plugins.runtime.kubernetes.logs import LogCollector
 from ffd.plugins.runtime.kubernetes.pod_client import path_of

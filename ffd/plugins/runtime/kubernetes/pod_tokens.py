@@ -6,7 +6,7 @@ Each pod gets a JWT that is signed by the cluster and valid only for ffd:
 
 The kubelet writes the token to a file and renews it before it expires, so the token appears in no API object that other
 users could read. Signatures are verified locally against the cluster's public keys (JWKS). The keys are cached and are
-fetched again when a token names an unknown key. Tokens issued by ffd itself are handled in `ffd.api.authz`.
+fetched again when a token names an unknown key. Tokens issued by ffd itself are handled in `ffd.api._auth.authz`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import msgspec
 
 from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins.ports import TASK_AUDIENCE
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
 
 ISSUER, KEYS = "/.well-known/openid-configuration", "/openid/v1/jwks"
 ALGORITHMS = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512")

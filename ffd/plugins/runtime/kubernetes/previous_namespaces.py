@@ -21,10 +21,10 @@ from urllib.parse import urlencode
 import msgspec
 
 from ffd.errors import PluginError
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.objects import Pod
+from ffd.plugins.runtime.kubernetes._client.reflector import PAGE_SIZE, Page, Reflector
 from ffd.plugins.runtime.kubernetes.pod_client import API, Pods, collection
-from ffd.plugins.runtime.kubernetes.reflector import PAGE_SIZE, Page, Reflector
 from ffd.plugins.tenant_policy import TENANT
 
 FILE = "namespaces"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
-from ffd.plugins.runtime.kubernetes.objects import Pod
+from ffd.plugins.runtime.kubernetes._client.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import Key
 from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, outputs_of
 

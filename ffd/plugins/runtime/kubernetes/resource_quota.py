@@ -22,10 +22,10 @@ from dataclasses import dataclass, field
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, QuotaAwaited
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.objects import KubeStruct
 from ffd.plugins.runtime.kubernetes.api_errors import QUOTA, NoQuota, parse_resources
 from ffd.plugins.runtime.kubernetes.nodes import quantity
-from ffd.plugins.runtime.kubernetes.objects import KubeStruct
 from ffd.plugins.runtime.kubernetes.pod_client import API, collection
 from ffd.plugins.runtime.launch import Unstartable
 

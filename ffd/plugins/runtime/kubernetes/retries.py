@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator, 
 from typing import Any
 
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.runtime.kubernetes.api import Refused
+from ffd.plugins.runtime.kubernetes._client.api import Refused
+from ffd.plugins.runtime.kubernetes._client.health import Health
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
-from ffd.plugins.runtime.kubernetes.health import Health
 
 
 class Retries:

@@ -34,18 +34,19 @@ from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
 from ffd.plugins.python_envs import PythonSettings
 from ffd.plugins.runtime.exit_report import tail_of
-from ffd.plugins.runtime.kubernetes.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
+from ffd.plugins.runtime.kubernetes._client.health import Health
+from ffd.plugins.runtime.kubernetes._client.kubeconfig import find_access
+from ffd.plugins.runtime.kubernetes._client.objects import Pod
+from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
+from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
+from ffd.plugins.runtime.kubernetes._gangs.gang_ffd import Cluster, gang_name
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins.runtime.kubernetes.autoscaling import Placeholders
 from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
 from ffd.plugins.runtime.kubernetes.doctor import check_cluster
-from ffd.plugins.runtime.kubernetes.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes.gang_ffd import Cluster, gang_name
-from ffd.plugins.runtime.kubernetes.health import Health
-from ffd.plugins.runtime.kubernetes.kubeconfig import find_access
 from ffd.plugins.runtime.kubernetes.logs import LogCollector, Logs
 from ffd.plugins.runtime.kubernetes.nodes import Nodes
-from ffd.plugins.runtime.kubernetes.objects import Pod
 from ffd.plugins.runtime.kubernetes.ownership import SEPARATE, Ownership
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
 from ffd.plugins.runtime.kubernetes.pod_events import PodEvents
@@ -60,7 +61,6 @@ from ffd.plugins.runtime.kubernetes.pod_status import (
 from ffd.plugins.runtime.kubernetes.pod_streams import PodStreams
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_error
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
-from ffd.plugins.runtime.kubernetes.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.replica import Replica
 from ffd.plugins.runtime.kubernetes.resource_quota import QuotaLine
 from ffd.plugins.runtime.kubernetes.retries import Retries, gather_all

@@ -16,7 +16,7 @@ from decimal import Decimal
 from msgspec.structs import replace
 
 from ffd.core.spec import Resources, Task
-from ffd.plugins.runtime.kubernetes.objects import quantity
+from ffd.plugins.runtime.kubernetes._client.objects import quantity
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.tenant_policy import TENANT, expand_tenant
 

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
 
-from ffd.plugins.runtime.kubernetes.api import Api
-from ffd.plugins.runtime.kubernetes.objects import KubeStruct, Meta
-from ffd.plugins.runtime.kubernetes.reflector import Reflector
+from ffd.plugins.runtime.kubernetes._client.api import Api
+from ffd.plugins.runtime.kubernetes._client.objects import KubeStruct, Meta
+from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.plugins.runtime.kubernetes.task_resources import claim_key
 from ffd.plugins.tenant_policy import TENANT

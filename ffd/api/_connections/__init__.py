@@ -1,0 +1,1 @@
+"""Listeners, and the limits on connections and request rates."""

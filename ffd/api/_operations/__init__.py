@@ -1,0 +1,1 @@
+"""The operations that the gRPC and HTTP servers share, with one module for each feature."""

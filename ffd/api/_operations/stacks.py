@@ -1,0 +1,38 @@
+"""The operation behind `ffd stack`, for both gRPC and HTTP."""
+
+from __future__ import annotations
+
+import msgspec
+
+from ffd.api._operations.running_replicas import find_running
+from ffd.api._operations.stack_capture import capture
+from ffd.api.access import Access
+from ffd.protocol.stack_shapes import StackReport
+
+TIMEOUT_S = 15.0  # below the clients' default timeout
+
+
+async def stacks(
+    access: Access, ref: str, project: str = "", task: str = "", item: int = -1, attempt: int = 0, replica: int = -1
+) -> StackReport:
+    """Return the stacks of a running task, or of one of its replicas. See `find_running` for the other arguments."""
+    running = await find_running(access, ref, project, task, item, attempt)
+    if replica >= 0:
+        running.check_rank(replica)
+    runtime = access.engine.exec_runtime()
+    detail = f"task={running.attempt.task} item={running.attempt.item} attempt={running.attempt.attempt}"
+    await access.write({}, project=running.project, target=running.handle, detail=detail)
+    replicas = [replica] if replica >= 0 else range(len(running.nodes))
+    groups = await capture(runtime, running.attempt, replicas, TIMEOUT_S)
+    kept, room_bytes = [], access.limits.reply_bytes - len(msgspec.json.encode(running.nodes))
+    for group in groups:
+        if (size_bytes := len(msgspec.json.encode(group))) <= room_bytes:
+            kept.append(group)
+            room_bytes -= size_bytes
+    return StackReport(
+        ref=running.ref,
+        attempt=running.attempt.attempt,
+        nodes=running.nodes,
+        groups=tuple(kept),
+        omitted_count=len(groups) - len(kept),
+    )

@@ -1,0 +1,1 @@
+"""Compilation and validation of submitted workflows. Start with `submission`."""

@@ -1,0 +1,107 @@
+"""The engine's methods for the calls that running tasks make, such as setting outputs or waiting at a barrier."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any
+
+from msgspec.structs import asdict
+
+from ffd.core.model import AttemptId
+from ffd.core.reports import InputsRead
+from ffd.core.views import workflows
+from ffd.daemon._backend.staging import report_phase
+from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.series.curves import StoredBatch
+from ffd.errors import Refusal
+from ffd.protocol.series_shapes import PointBatch
+from ffd.protocol.shapes import BarrierState, StagingState, TaskInputs
+
+
+class TaskCalls(ABC):
+    """The part of `DaemonEngine` that serves tasks. Each call first checks that its attempt is still current."""
+
+    _deps: Dependencies
+
+    @abstractmethod
+    def require_leader(self) -> LeaderTerm: ...
+
+    async def check(self, attempt: AttemptId) -> None:
+        term = self.require_leader()
+        await term.commits.wait_readable()
+        if not term.state.is_live(attempt):
+            await term.commits.wait_durable()  # do not stop a running program for a decision that is not durable yet
+            raise _superseded(attempt)
+
+    async def project_of(self, attempt: AttemptId) -> str:
+        await self.check(attempt)
+        return self.require_leader().state.workflows[attempt.workflow].row.project
+
+    async def inputs(self, attempt: AttemptId) -> TaskInputs:
+        await self.check(attempt)
+        term = self.require_leader()
+        if workflows.is_first_input_read(term.state, attempt):
+            # Reading the inputs affects the cache key and manual retries, so record it before the task sees them.
+            await term.inbox.tell(InputsRead(attempt))
+        inputs = TaskInputs(**workflows.task_inputs(term.state, attempt))
+        await term.commits.wait_durable()
+        return inputs
+
+    async def checkpoint(self, attempt: AttemptId, restart: int = 0) -> dict[str, Any] | None:
+        await self.check(attempt)
+        term = self.require_leader()
+        current = term.state.current(attempt)
+        if current is None:
+            raise _superseded(attempt)
+        _, _, item, _ = current
+        saved = item.checkpoint
+        await term.commits.wait_durable()
+        return term.ephemeral.restart_checkpoint(attempt, restart, saved) if restart else saved
+
+    async def progress(self, attempt: AttemptId, rank: int, values: dict[str, Any]) -> None:
+        await self.check(attempt)
+        self.require_leader().ephemeral.progressed(attempt, rank, values, self._deps.clock.wall_ms())
+
+    async def record_points(self, attempt: AttemptId, rank: int, batch: PointBatch) -> None:
+        if self._deps.series is not None:
+            stored = StoredBatch(rank=rank, **asdict(batch))
+            stored.at_ms = batch.at_ms or self._deps.clock.wall_ms()
+            await self._deps.series.append(attempt, stored)
+
+    async def heartbeat(self, attempt: AttemptId, rank: int) -> str:
+        await self.check(attempt)
+        term = self.require_leader()
+        term.ephemeral.record_activity(attempt, self._deps.clock.wall_ms())
+        current = term.state.current(attempt)
+        if current is None:
+            return ""
+        _, _, _, running = current
+        cause = running.stop_cause
+        if cause is None:
+            return ""
+        await term.commits.wait_durable()
+        return cause.kind
+
+    async def report_phase(self, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str]) -> StagingState:
+        await self.check(attempt)
+        return await report_phase(self.require_leader(), attempt, rank, phase, parts, self._deps.clock.wall_ms())
+
+    async def barrier(self, attempt: AttemptId, rank: int, name: str) -> BarrierState:
+        await self.check(attempt)
+        term = self.require_leader()
+        current = term.state.current(attempt)
+        if current is None:
+            raise _superseded(attempt)
+        _, _, _, running = current
+        replicas = len(running.places)
+        if not 0 <= rank < replicas:
+            raise Refusal(f"rank {rank} is out of range: the gang's ranks are 0 to {replicas - 1}", field="rank")
+        barrier, is_new = term.ephemeral.arrive(attempt, rank, name, replicas, running.exited)
+        if is_new:  # waiting ranks repeat this call, and the repeats must not count as activity
+            term.ephemeral.record_activity(attempt, self._deps.clock.wall_ms())
+        return await barrier.passed()
+
+
+def _superseded(attempt: AttemptId) -> Refusal:
+    return Refusal(f"{attempt.label()} is no longer the current attempt", code="superseded")

@@ -1,0 +1,1 @@
+"""Periodic background jobs: retention, archiving, log shipping and schedules."""

@@ -1,0 +1,303 @@
+"""Ship task logs to the cold store, and delete the local and cold copies when they are no longer needed.
+
+The leader works in rounds. Each round ships the new output of running attempts, and ships and deletes the local logs of
+attempts that have ended. The log files themselves are the durable queue: a new leader scans its log directory for what
+is left. A standby with its own log directory ships what it had not shipped as the leader, and deletes nothing.
+
+Three kinds of records make the cleanup of cold logs survive crashes and outages:
+
+    logs/database          the random ID under which this database's logs are stored
+    logs/workflow/ID       a workflow that may have cold logs, written before the first of them
+    logs/deleted/ID        a deleted workflow whose cold logs are still to be deleted
+
+`log_sizes` adds a record for each finished log. Metric series are shipped and deleted with the logs (`series.cold`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Collection, Sequence
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from ffd.core.events import AttemptEnded, AttemptLaunching
+from ffd.core.model import AttemptId, Listing
+from ffd.daemon._backend.engine import DaemonEngine
+from ffd.daemon._jobs import log_sizes
+from ffd.daemon.dependencies import Dependencies
+from ffd.daemon.leader_term import LeaderTerm
+from ffd.daemon.series.cold import ShippedSeries
+from ffd.daemon.telemetry import Metrics
+from ffd.errors import FfdError, PluginError, Unavailable
+from ffd.plugins import optional
+from ffd.plugins.concurrency import for_each
+from ffd.plugins.logs import local_copy
+from ffd.plugins.logs.settings import ColdLogSettings
+from ffd.plugins.logs.tiered import TieredLogs
+from ffd.plugins.ports import Batch, ListQuery, Store
+from ffd.plugins.records import ROW_PREFIX
+
+DATABASE, WORKFLOW, DELETED = "logs/database", "logs/workflow/", "logs/deleted/"
+SHIPPERS_COUNT = 16  # attempts whose logs are shipped concurrently
+BATCH_COUNT = 500  # workflows that one round scans or expires, so that a backlog does not delay running tasks' logs
+MAX_PENDING_COUNT = 100_000  # ended attempts held in memory during an outage; a scan finds the others afterwards
+EXPIRY_INTERVAL_MS = 3_600_000
+CHECKS_PER_TTL = 10
+DELETE_TIMEOUT_S = 60.0  # retries wait while expired logs are deleted
+
+
+class Owner(msgspec.Struct, frozen=True):
+    """The value of a `logs/workflow/ID` record."""
+
+    project: str
+    accepted_at_ms: int
+
+
+async def read_database_id(store: Store) -> str:
+    """Return the ID under which cold logs are stored, or "" if there is none yet. This also works on a standby."""
+    return (await _read_record(store, DATABASE)).decode()
+
+
+async def _read_record(store: Store, key: str) -> bytes:
+    rows = await optional.read_meta(store, ROW_PREFIX + key, f"{ROW_PREFIX}{key}\x01", 1, False)
+    return rows[0][1] if rows else b""
+
+
+class LogShipper:
+    """The background job that moves logs from the local disk to the cold store."""
+
+    def __init__(self, parts: Dependencies, engine: DaemonEngine, logs: TieredLogs, metrics: Metrics) -> None:
+        self._deps = parts
+        self._engine = engine
+        self._logs = logs
+        self._series = parts.series if isinstance(parts.series, ShippedSeries) else None
+        logs.sizes = log_sizes.RecordedSizes(parts.store, engine)
+        self._settings: ColdLogSettings = parts.settings.plugins.get("cold_logs") or ColdLogSettings()
+        self._scope = anyio.CancelScope()
+        self._creating_id = asyncio.Lock()
+        self._ended: set[AttemptId] = set()  # attempts whose local logs are still to be shipped and deleted
+        self._unscanned: deque[int] | None = None  # workflow directories; None until they have been listed
+        self._registered: set[int] = set()  # workflows that are known to have their `logs/workflow/ID` record
+        self._expiry_due_ms = 0.0
+        self._expiry_cursor = ""
+        metrics.gauge("ffd_log_shipping_failing", "1 while logs cannot be shipped", lambda: int(logs.is_failing))
+
+    def change_term(self, term: LeaderTerm | None) -> None:
+        """Start afresh, because this daemon has just become the leader (`term`) or stopped being it (None)."""
+        self._logs.forget_term()
+        self._ended, self._registered, self._unscanned = set(), set(), None
+        self._scope.cancel()
+        if term is not None:
+            term.commit_listeners.append(self._committed)
+
+    def _committed(self, batch: Batch) -> None:
+        for event in batch.events:
+            if type(event) is AttemptLaunching:
+                self._logs.launched.add(event.attempt)
+            elif type(event) is AttemptEnded:
+                if len(self._ended) < MAX_PENDING_COUNT:
+                    self._ended.add(event.attempt)
+                else:
+                    self._logs.launched.discard(event.attempt)
+                    self._unscanned = None
+
+    async def run(self) -> None:
+        """Ship logs until cancelled."""
+        while True:
+            with anyio.CancelScope() as self._scope:
+                while True:
+                    has_more = await self._try_round()
+                    await self._deps.clock.sleep_ms(1 if has_more else self._settings.interval_ms)
+
+    async def _try_round(self) -> bool:
+        """Run one round, and return whether a backlog is left that the next round should start on at once."""
+        try:
+            term = self._engine.term
+            has_more = await (self._lead(term) if term is not None else self._ship_leftovers())
+        except (FfdError, OSError, ValueError) as error:
+            if not self._logs.is_failing:
+                reason = error.message if isinstance(error, FfdError) else str(error) or "timed out"
+                self._deps.log.warning("cannot ship logs; keeping them locally and retrying", reason=reason)
+            self._logs.is_failing = True
+            return False
+        if self._logs.is_failing:
+            self._deps.log.info("shipping logs again")
+        self._logs.is_failing = False
+        return has_more
+
+    async def _lead(self, term: LeaderTerm) -> bool:
+        await self._create_database_id(term)
+        await term.commits.wait_readable()
+        running = list(term.state.allocations)
+        problems = await self._ship(term, {*running, *self._ended})
+        scanned = await self._next_directories()
+        problems += await self._ship(term, await self._local_attempts(scanned))
+        self._mark_scanned(scanned)
+        has_deleted_more = await self._remove_deleted(term)
+        has_expired_more = await self._remove_expired(term)
+        if problems:
+            raise Unavailable(problems[0])
+        return bool(self._unscanned) or has_deleted_more or has_expired_more
+
+    async def _create_database_id(self, term: LeaderTerm) -> None:
+        async with self._creating_id:
+            if not await self._logs.database_id():
+                await term.records.write({DATABASE: self._deps.entropy.random_bytes(8).hex().encode()})
+
+    async def _ship_leftovers(self) -> bool:
+        """Ship the logs that are only on this standby's disk, which the leader cannot read."""
+        if not self._logs.hot.is_apart or self._engine.leader is None:
+            return False
+        store, scanned = self._deps.store, await self._next_directories()
+        attempts = await self._local_attempts(scanned)
+        kept = {  # the others have been deleted, so nothing would ever delete their cold logs
+            workflow
+            for workflow in {attempt.workflow for attempt in attempts}
+            if await _read_record(store, _key(WORKFLOW, workflow)) or await store.read_heads([workflow])
+        }
+        await for_each(self._ship_files, [attempt for attempt in attempts if attempt.workflow in kept], SHIPPERS_COUNT)
+        self._mark_scanned(scanned)
+        return bool(self._unscanned)
+
+    # ---------------------------------------------------------------------------------------------------- shipping
+
+    async def ship_all(self, term: LeaderTerm, workflows: Collection[int]) -> None:
+        """Ship every local log of these workflows now, so that their directories can be deleted. Raises on failure."""
+        await self._create_database_id(term)
+        try:
+            problems = await self._ship(term, await self._local_attempts(workflows))
+        except OSError as error:
+            problems = [str(error)]
+        if problems:
+            raise Unavailable(f"cannot ship logs: {problems[0]}")
+
+    async def _ship(self, term: LeaderTerm, attempts: Collection[AttemptId]) -> list[str]:
+        """Ship the logs of these attempts, and delete the local copies of those that have ended.
+
+        Return the problems with single logs, such as an unreadable file, which must not hold up the others.
+        """
+        known = await self._register(term, {attempt.workflow for attempt in attempts})
+        await term.commits.wait_readable()
+        ended = {attempt for attempt in attempts if not term.state.is_live(attempt)}
+        if ended and not await term.commits.wait_durable():
+            ended = set()
+        problems: list[str] = []
+
+        async def ship(attempt: AttemptId) -> None:
+            is_done = True
+            try:
+                if attempt.workflow in known:
+                    is_done = await self._ship_files(attempt, delete=attempt in ended)
+                else:
+                    self._logs.forget_attempt(attempt)
+            except (OSError, ValueError, PluginError) as error:
+                problems.append(f"{attempt.label()}: {error}")
+                is_done = False
+            if attempt in ended:
+                (self._ended.discard if is_done else self._ended.add)(attempt)
+
+        await for_each(ship, attempts, SHIPPERS_COUNT)
+        return problems
+
+    async def _ship_files(self, attempt: AttemptId, *, delete: bool = False) -> bool:
+        """Ship an attempt's logs and metric series. With `delete`, return whether no local copy is left."""
+        is_done = await self._logs.ship(attempt, delete=delete)
+        return (self._series is None or await self._series.ship(attempt, delete=delete)) and is_done
+
+    async def _register(self, term: LeaderTerm, workflows: set[int]) -> set[int]:
+        """Record that these workflows have cold logs. Return those of them that are stored or archived."""
+        new: dict[int, Owner] = {}
+
+        async def look_up(workflow: int) -> None:
+            if listing := await _listing(term, workflow):
+                new[workflow] = Owner(listing.project, listing.accepted_at_ms)
+
+        known = workflows & self._registered
+        await for_each(look_up, workflows - known, SHIPPERS_COUNT)
+        if new:
+            await term.records.write({_key(WORKFLOW, each): msgspec.json.encode(new[each]) for each in new})
+        await term.commits.wait_readable()
+        self._registered = {workflow for workflow in (*self._registered, *new) if workflow in term.state.workflows}
+        return known | new.keys()
+
+    async def _next_directories(self) -> list[int]:
+        if self._unscanned is None:
+            self._unscanned = deque(await anyio.to_thread.run_sync(local_copy.workflows, self._logs.hot.root))
+        return [self._unscanned[index] for index in range(min(BATCH_COUNT, len(self._unscanned)))]
+
+    def _mark_scanned(self, workflows: Sequence[int]) -> None:
+        while self._unscanned and workflows and self._unscanned[0] <= workflows[-1]:
+            self._unscanned.popleft()
+
+    async def _local_attempts(self, workflows: Collection[int]) -> list[AttemptId]:
+        def find() -> list[AttemptId]:
+            found = [each for workflow in workflows for each in local_copy.attempts(self._logs.hot.root, workflow)]
+            if self._series is not None:
+                found += [each for workflow in workflows for each in self._series.local_attempts(workflow)]
+            return list(dict.fromkeys(found))
+
+        return await anyio.to_thread.run_sync(find, abandon_on_cancel=True) if workflows else []
+
+    # ---------------------------------------------------------------------------------------------------- deletion
+
+    async def _remove_deleted(self, term: LeaderTerm) -> bool:
+        """Delete the cold logs of a batch of deleted workflows, and return whether there may be more."""
+        queued = await term.records.scan(DELETED, limit=BATCH_COUNT)
+        await self._remove(term, [int(key.removeprefix(DELETED)) for key, _ in queued], are_kept=False)
+        return len(queued) == BATCH_COUNT
+
+    async def _remove_expired(self, term: LeaderTerm) -> bool:
+        """Delete a batch of the logs whose TTL has passed since their workflows ended, and return whether to continue.
+
+        Workflows are checked in the order of their submission, up to the first that is younger than every TTL.
+        """
+        clock, shortest_ms = self._deps.clock, min(self._settings.ttls_ms, default=0)
+        if not shortest_ms or clock.monotonic_ms() < self._expiry_due_ms:
+            return False
+        now_ms, page = clock.wall_ms(), await term.records.scan(WORKFLOW, after=self._expiry_cursor, limit=BATCH_COUNT)
+        owners = {int(key.removeprefix(WORKFLOW)): msgspec.json.decode(value, type=Owner) for key, value in page}
+        ttls_ms = {workflow: self._settings.ttl_of(owner.project) for workflow, owner in owners.items()}
+        candidates = [each for each, ttl_ms in ttls_ms.items() if 0 < ttl_ms <= now_ms - owners[each].accepted_at_ms]
+        expired, gone = [], []
+        async with self._engine.sweeping if candidates else contextlib.nullcontext():  # a retry would add new logs
+            for workflow in candidates:
+                listing = await _listing(term, workflow)
+                if listing is None:
+                    gone.append(workflow)
+                elif not listing.live and listing.ended_at_ms + ttls_ms[workflow] <= now_ms:
+                    expired.append(workflow)
+            with anyio.fail_after(DELETE_TIMEOUT_S):
+                await self._remove(term, gone, are_kept=False)
+                await self._remove(term, expired, are_kept=True)
+        is_last = len(page) < BATCH_COUNT or all(now_ms - each.accepted_at_ms < shortest_ms for each in owners.values())
+        self._expiry_cursor = "" if is_last else page[-1][0]
+        if is_last:
+            self._expiry_due_ms = clock.monotonic_ms() + min(EXPIRY_INTERVAL_MS, shortest_ms / CHECKS_PER_TTL)
+        return not is_last
+
+    async def _remove(self, term: LeaderTerm, workflows: Sequence[int], *, are_kept: bool) -> None:
+        """Delete the cold logs of these workflows. If the workflows `are_kept`, their logs then read as expired."""
+        if workflows:
+            await log_sizes.retire(term.records, workflows, are_kept=are_kept)
+            await self._logs.remove_cold(workflows)
+            self._registered.difference_update(workflows)
+            kinds = (WORKFLOW,) if are_kept else (WORKFLOW, DELETED)
+            await term.records.write({_key(kind, each): None for each in workflows for kind in kinds})
+
+    async def queue_deletion(self, term: LeaderTerm, workflows: Sequence[int]) -> None:
+        """Note that these workflows are gone for good, so that a later round deletes their cold logs."""
+        if workflows:
+            await term.records.write({_key(DELETED, workflow): b"1" for workflow in workflows})
+
+
+def _key(kind: str, workflow: int) -> str:
+    return f"{kind}{workflow:019d}"
+
+
+async def _listing(term: LeaderTerm, workflow: int) -> Listing | None:
+    listings = await term.history.list_workflows(ListQuery(before=workflow + 1, limit=1))
+    return listings[0] if listings and listings[0].workflow == workflow else None

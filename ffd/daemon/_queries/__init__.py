@@ -1,0 +1,1 @@
+"""The read path: stored and archived workflows, event streams and trends."""

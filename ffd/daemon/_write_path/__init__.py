@@ -1,0 +1,1 @@
+"""The write path: inputs wait in the `inbox`, and the `controller` steps the core and commits the result."""
