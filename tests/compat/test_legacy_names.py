@@ -25,6 +25,17 @@ HAD_ALL = {
     "2f07827": ALWAYS_HAD_ALL | {"ffd.api.client"},
     "d9722ce": ALWAYS_HAD_ALL
     | {"ffd.cli.refs", "ffd.client.client", "ffd.protocol.address", "ffd.sdk.runs", "ffd.simulate.trace"},
+    "6702789": {
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+        for path in (ROOT / "ffd").rglob("*.py")
+        if "\n__all__ = " in path.read_text()
+    },
+}
+# The classes of these modules are public data types, whose names are stored or appear in schemas.
+WIRE_TYPES = {
+    *(f"ffd.core.{name}" for name in ("model", "spec", "commands", "effects", "reports", "events", "pages")),
+    *(f"ffd.protocol.{path.stem}" for path in (ROOT / "ffd/protocol").glob("*shapes.py")),
+    "ffd.core.document.raw",
 }
 
 
@@ -40,6 +51,7 @@ def released(release):
 
 def accepts(target, parameters):
     """Return whether every call that matched `parameters` still binds its arguments to the same names."""
+    parameters = [name for name in parameters if name != "self"]
     names = [name.rstrip("=") for name in parameters if not name.startswith("*")]
     positional = names[: next((index for index, name in enumerate(parameters) if name.startswith("*")), None)]
     if fields := getattr(target, "__struct_fields__", None):  # the order of fields is part of the stored format
@@ -63,7 +75,7 @@ def python(*arguments):
     return result.stdout
 
 
-@pytest.mark.parametrize("release", ["2f07827", "d9722ce"])
+@pytest.mark.parametrize("release", HAD_ALL)
 def test_released_names_and_signatures_still_work(release):
     """The signatures that changed after 2f07827 are covered by test_old_calls.py."""
     broken = []
@@ -95,11 +107,47 @@ def test_the_signature_check_detects_breaking_changes(function, expected):
     assert accepts(function, ["a", "b="]) is expected
 
 
+def unreleased_names(root):
+    """Yield the modules, functions and classes under `root` that are not private, released or in the public API."""
+    known = {f"{module}.{name}" for release in HAD_ALL for module, name, _ in released(release)}
+    snapshot = (ROOT / "tests/compat/golden/public_api.txt").read_text()
+    known |= set(re.findall(r"^[\w.]+", snapshot, re.MULTILINE))
+    for path in sorted((root / "ffd").rglob("*.py")):
+        module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        if "._" in module or module.startswith("ffd.proto."):
+            continue
+        if path.name != "__init__.py" and f"{module}.__name__" not in known:
+            yield module
+        for node in ast.parse(path.read_text()).body:
+            is_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+            is_class = isinstance(node, ast.ClassDef) and module not in WIRE_TYPES
+            if (is_function or is_class) and not node.name.startswith("_") and f"{module}.{node.name}" not in known:
+                yield f"{module}.{node.name}"
+
+
+def test_new_code_is_private():
+    """Start the name of a new module, function or class with an underscore (see docs/reference/stability.md)."""
+    assert not list(unreleased_names(ROOT))
+
+
+def test_the_privacy_check_finds_new_names(tmp_path):
+    files = {
+        "ffd/fresh.py": "",
+        "ffd/limits.py": "def fresh(): ...\ndef _hidden(): ...",
+        "ffd/feature/__init__.py": "class Fresh: ...",
+        "ffd/feature/_code.py": "def hidden(): ...",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    assert list(unreleased_names(tmp_path)) == ["ffd.feature.Fresh", "ffd.fresh", "ffd.limits.fresh"]
+
+
 def test_stored_and_wire_class_names_are_unchanged():
     """These class names are event tags, parts of idempotency keys, or schema names. An alias would not be enough."""
     frozen = {f"ffd.core.{name}" for name in ("commands", "reports", "events", "effects", "pages", "document.raw")}
     frozen |= {"ffd.api.http_shapes", "ffd.protocol.shapes", "ffd.core.model", "ffd.core.spec"}
-    for module, name, _ in released("d9722ce"):
+    for module, name, _ in (*released("d9722ce"), *released("6702789")):
         target = attrgetter(name)(importlib.import_module(module))
         if module in frozen and isinstance(target, type) and hasattr(target, "__struct_fields__"):
             assert target.__name__ == name
@@ -150,7 +198,7 @@ def test_an_old_module_is_found_through_its_package(statement):
     python("-c", "\n".join(lines))
 
 
-@pytest.mark.parametrize("release", ["2f07827", "d9722ce"])
+@pytest.mark.parametrize("release", HAD_ALL)
 def test_star_imports_include_old_names(release):
     expected = defaultdict(set)
     for module, name, _ in released(release):

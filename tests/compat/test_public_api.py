@@ -28,7 +28,7 @@ PUBLIC = (
     "ffd.testing.conformance.store",
 )
 DATA_TYPES = (
-    "ffd.protocol.shapes",
+    *(f"ffd.protocol.{path.stem}" for path in (ROOT / "ffd/protocol").glob("*shapes.py")),
     *(f"ffd.core.{name}" for name in ("model", "spec", "commands", "effects", "reports", "events", "pages")),
 )
 
