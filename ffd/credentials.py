@@ -108,7 +108,7 @@ class LoginFile:
         try:
             with open(self.path, "rb") as file:
                 fields = json.loads(file.read(MAX_LOGIN_BYTES))
-            login = Login(*(fields[name] for name in Login._fields))
+            login = Login(**{name: fields[name] for name in Login._fields if name in fields})
             kinds = ((int, float) if name.endswith("_s") else str for name in Login._fields)
             if login.address == self.address and all(map(isinstance, login, kinds)):
                 return login._replace(token=check_token(login.token))
