@@ -179,3 +179,36 @@ def test_secret_is_masked_in_the_name_of_a_metric(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setenv("FFD_SECRET_NAMES", "KEY")
     monkeypatch.setenv("KEY", VALUE)
     assert check_progress(1, 2, {f"calls/{VALUE}": 3, "loss": 0.5}) == (1, 2, {"calls/***": 3, "loss": 0.5})
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_every_url_encoding_of_a_secret_is_masked_however_the_stream_is_split(seed: int) -> None:
+    rng = Random(seed)
+    for _ in range(20):
+        value = f"k{''.join(rng.choices('a25%+/ ö', k=8))}z"
+        ways = [
+            (bytes([byte]), b"%%%02x" % byte, b"%%%02X" % byte, bytes([byte]).replace(b" ", b"+"))
+            for byte in value.encode()
+        ]
+        data = b"50%% a+b ?p=%s&q=%s%%" % tuple(b"".join(map(rng.choice, ways)) for _ in "pq")
+        cuts = sorted(rng.choices(range(len(data)), k=rng.randint(0, len(data))))
+        masker = Masker([value])
+        chunks = [masker.feed(data[start:end]) for start, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]
+        assert b"".join(chunks) + masker.finish() == b"50% a+b ?p=***&q=***%"
+
+
+@pytest.mark.parametrize(
+    ("secret", "printed"),
+    [
+        ("q7Lw/9ZkT+rVb2Xe8Hn", "q7Lw/9ZkT%2BrVb2Xe8Hn"),
+        ("correct horse&Battery9", "correct+horse%26Battery9"),
+        ("correct horse battery", "correct+horse+battery"),
+        ("postgresql://app:Tr0ub4dor-x91@db.example.com/main", "Tr0ub4dor-x91"),
+        ('{"url": "redis://:p%40ssw0rd@cache:6379"}', "p@ssw0rd"),
+    ],
+)
+def test_secret_from_a_url_is_masked_in_the_log(tmp_path: Path, secret: str, printed: str) -> None:
+    world = LocalWorld(tmp_path)
+    store_secret(world, secret)
+    asyncio.run(run(world, launch_of(A, argv=("echo", f"p={printed}"), secrets=SECRETS)))
+    assert log_of(world) == "p=***\n"

@@ -5,6 +5,7 @@
 $FFD_SECRET_NAMES lists the environment variables that hold secrets. This script is the replica's main process. It
 reads the program's stdout and stderr from a pipe, so a secret never reaches the log file, even while no daemon is
 running. When the program exits, the script also masks $FFD_OUTPUT and then exits with the program's status.
+Without secrets, it only copies the output (see `SupervisorClient.encode_start`).
 
 This script may import only the standard library.
 """
@@ -20,6 +21,7 @@ import select
 import signal
 import sys
 from collections.abc import Iterable
+from functools import cache, cached_property
 
 MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be masked.
 LOG_MASK = b"***"
@@ -28,6 +30,8 @@ OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Mus
 # output it counts unless it is part of a path or a longer name. In JSON, it can follow an escaped line break or tab.
 ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
 WHOLE_WORD = r"(?:(?<![\w/.-])|(?<=\\[nt]))%s(?![\w/-]|\.\w)"
+_URL_ESCAPE = re.compile(rb"%[0-9A-Fa-f]{2}")
+_URL_PASSWORD = re.compile(r"://[^\s/:]*:([^\s/]+)@")
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
 MAX_OUTPUT_BYTES = 256 << 20  # Far above `limits.output_bytes`, beyond which the outputs are discarded anyway.
@@ -48,7 +52,7 @@ def spellings(value: str) -> set[bytes]:
 
 
 def json_strings(value: str) -> list[str]:
-    """Return the string values in a secret that is a JSON object, which a program may print without their keys."""
+    """Return the parts of a secret that a program may print alone: the strings of a JSON object, and URL passwords."""
     strings: list[str] = []
 
     def collect(pairs: list[tuple[str, object]]) -> None:
@@ -57,7 +61,11 @@ def json_strings(value: str) -> list[str]:
 
     with contextlib.suppress(ValueError, RecursionError):
         json.loads(value, object_pairs_hook=collect)
-    return [string.encode(errors="replace").decode() for string in strings]  # JSON allows unpaired surrogates
+    strings = [string.encode(errors="replace").decode() for string in strings]  # JSON allows unpaired surrogates
+    for password in [password for text in (value, *strings) for password in _URL_PASSWORD.findall(text)]:
+        decoded = _URL_ESCAPE.sub(lambda match: bytes([int(match[0][1:], 16)]), os.fsencode(password))
+        strings += (password, decoded.decode(errors="replace"))
+    return strings
 
 
 class Masker:
@@ -65,11 +73,14 @@ class Masker:
 
     For the secret `hunter22`, the chunks `key=hun` and `ter22 ok` give `key=` and `*** ok`. The end of a chunk is held
     back only while it could be the start of a secret.
+
+    URL encoders disagree on which characters to escape. Each byte therefore also matches as `%XX`, and a space as `+`.
     """
 
     def __init__(self, values: Iterable[str], mask: bytes = LOG_MASK) -> None:
         self._forms = sorted({form for value in values for form in spellings(value)}, key=len, reverse=True)
         self._pattern = re.compile(b"|".join(map(re.escape, self._forms)) or rb"(?!)")
+        self._has_spaces = any(b" " in form for form in self._forms)
         self._mask = mask
         self._held = b""
 
@@ -77,7 +88,8 @@ class Masker:
         """Return the masked text that is safe to pass on after receiving `chunk`."""
         data, parts, position = self._held + chunk, [], 0
         undecided = self._partial_match(data, 0)
-        while (match := self._pattern.search(data, position)) and match.start() < undecided:
+        pattern = self._pattern_for(data)
+        while (match := pattern.search(data, position)) and match.start() < undecided:
             parts += [data[position : match.start()], self._mask]
             position = match.end()
             if position > undecided:
@@ -88,21 +100,52 @@ class Masker:
     def finish(self, chunk: bytes = b"") -> bytes:
         """Return the rest of the masked text at the end of the stream."""
         data, self._held = self._held + chunk, b""
-        return self._pattern.sub(self._mask, data)
+        return self._pattern_for(data).sub(self._mask, data)
+
+    def _pattern_for(self, data: bytes) -> re.Pattern[bytes]:
+        """Choose the literal pattern unless `data` may be URL-encoded, because the other one is slow to compile."""
+        may_be_encoded = _URL_ESCAPE.search(data) or (self._has_spaces and b"+" in data)
+        return self._url_pattern if self._forms and may_be_encoded else self._pattern
+
+    @cached_property
+    def _url_pattern(self) -> re.Pattern[bytes]:
+        choices = [b"(?:%s)" % b"|".join(map(re.escape, _url_spellings(byte))) for byte in range(256)]
+        return re.compile(b"|".join(b"".join(choices[byte] for byte in form) for form in self._forms))
 
     def _partial_match(self, data: bytes, start: int) -> int:
         """Return the first index at or after `start` from which the rest of `data` is an incomplete secret."""
         first = len(data)
         for form in self._forms:
-            index = data.find(form[:1], max(start, len(data) - len(form) + 1), first)
-            while index >= 0 and not form.startswith(data[index:]):
-                index = data.find(form[:1], index + 1, first)
-            first = first if index < 0 else index
+            for initial in {spelling[:1] for spelling in _url_spellings(form[0])}:
+                index = data.find(initial, max(start, len(data) - 3 * len(form) + 1), first)
+                while index >= 0 and not _is_incomplete(data[index:], form):
+                    index = data.find(initial, index + 1, first)
+                first = first if index < 0 else index
         return first
 
 
+@cache
+def _url_spellings(byte: int) -> tuple[bytes, ...]:
+    """Return the ways to write a byte in a URL, longest first."""
+    plus = [b"+"] if byte == ord(" ") else []
+    return tuple(dict.fromkeys((b"%%%02X" % byte, b"%%%02x" % byte, bytes([byte]), *plus)))
+
+
+def _is_incomplete(text: bytes, form: bytes) -> bool:
+    """Return whether more bytes could turn `text` into a spelling of `form`."""
+    ends = {0}  # where the spellings of the bytes so far end in `text`
+    for byte in form:
+        steps = [(end, spelling) for end in ends for spelling in _url_spellings(byte)]
+        if any(len(text) - end < len(spelling) and spelling.startswith(text[end:]) for end, spelling in steps):
+            return True
+        ends = {end + len(spelling) for end, spelling in steps if text.startswith(spelling, end)}
+        if not ends:
+            break
+    return False
+
+
 def main(program: str, *argv: str) -> None:
-    values = [os.environ[name] for name in os.environ["FFD_SECRET_NAMES"].split(",")]
+    values = [os.environ[name] for name in os.environ.get("FFD_SECRET_NAMES", "").split(",") if name]
     fields = [field for value in values for field in json_strings(value)]
     pipe, program_end = os.pipe()
     wakeup, wakeup_end = os.pipe()
@@ -120,7 +163,8 @@ def main(program: str, *argv: str) -> None:
         signal.signal(number, signal.SIG_IGN)
     # Some fields, such as a project's name, are legitimate in an output, so they are masked only in the log.
     code = _copy_until_exit(pid, pipe, wakeup, Masker([*values, *fields]))
-    _mask_file(os.environ["FFD_OUTPUT"], values)
+    if values:
+        _mask_file(os.environ["FFD_OUTPUT"], values)
     if code < 0:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
         if -code != signal.SIGKILL:
