@@ -1,8 +1,8 @@
-"""The local runtime: each replica is a process that has its own session and writes directly to its files.
+"""The local runtime: each replica is a process that has its own session and its own files.
 
-The daemon can crash at any time without affecting tasks. A separate process supervisor starts and signals the replicas
-and records their exits. The next daemon adopts the running replicas and reads the exit status of the others. Each
-replica goes through these stages:
+The daemon can crash at any time without affecting tasks. A separate process supervisor starts and signals the
+replicas, writes their logs and records their exits. The next daemon adopts the running replicas and reads the exit
+status of the others. Each replica goes through these stages:
 
     prepared -> started by the supervisor -> exited -> leftover processes killed -> reported -> record archived
 
@@ -65,7 +65,7 @@ from ffd.plugins.runtime.local.prepare import (
 from ffd.plugins.runtime.local.records import Key, RecordContents, Records, exit_of, name_of
 from ffd.plugins.runtime.local.replica import Replica
 from ffd.plugins.runtime.local.secret_files import secret_warning
-from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, SupervisorMessage, start_request
+from ffd.plugins.runtime.local.supervisor_client import SupervisorClient, SupervisorMessage
 from ffd.plugins.runtime.log_truncation import LogTruncator
 from ffd.plugins.tenant_policy import allowlist_errors
 
@@ -209,7 +209,7 @@ class LocalRuntime:
         try:
             self._check_disk_space()
             prepared = prepare(self._host, launch, rank, credentials(), self._records.path((launch.attempt, 0)))
-            replica.request = start_request(replica.name, prepared, self._boot_id)
+            replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))
         except FileInUse as in_use:
             self._waiting[replica.key] = (in_use.with_traceback(None), launch, credentials)
             return

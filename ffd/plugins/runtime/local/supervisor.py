@@ -4,7 +4,8 @@
 
 The supervisor starts commands, signals their process groups, writes their status to record files (see `records`) and
 notifies the connected daemons. A restarted daemon reconnects and queries the status. The daemon's event loop never
-waits for a process to start, and replicas need no wrapper process.
+waits for a process to start, and replicas need no wrapper process. The supervisor also copies the replicas' output to
+their logs (see `_log_pipes`).
 
 A lock file allows one supervisor per ROOT. The supervisor exits when it has no children and no connections. If it is
 killed, its replicas keep running but their exit status can no longer be collected, so the runtime kills them.
@@ -21,9 +22,9 @@ the supervisor therefore belongs either to an exited replica or to a running rep
 orphan's environment variable `MARK` identifies its replica. An orphan without that variable is not killed while any
 replica without GPUs is running.
 
-This script may import only the standard library. Its protocol is newline-delimited JSON (see `supervisor_client`). An
-upgraded daemon may connect to an older supervisor, so the file names, JSON keys, `do_*` method names and record format
-must not change within one PROTOCOL version.
+This script may import only the standard library and `_log_pipes`. Its protocol is newline-delimited JSON (see
+`supervisor_client`). An upgraded daemon may connect to an older supervisor, so the file names, JSON keys, `do_*` method
+names and record format must not change within one PROTOCOL version.
 """
 
 # ruff: noqa: SIM105 - `contextlib.suppress` costs three calls, so the code that runs for every replica avoids it
@@ -41,7 +42,13 @@ import signal
 import socket
 import sys
 import time
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING or __package__:
+    from ffd.plugins.runtime.local import _log_pipes
+else:  # As a script, this file has no package.
+    sys.path.append(os.path.dirname(os.path.abspath(__file__)))
+    import _log_pipes
 
 PROTOCOL = "1"
 LOCK, SOCKET, LOG = f"warden-{PROTOCOL}.lock", f"warden-{PROTOCOL}.sock", f"warden-{PROTOCOL}.log"
@@ -129,7 +136,9 @@ class Supervisor:
         self.ending: dict[str, Ending] = {}  # Exited replicas that may still have leftover processes.
         self.file_pool = FilePool()
         self.refill_at_s = 0.0  # The monotonic time after which the file pool may be refilled.
-        self.poll = select.poll()
+        self.poll = _log_pipes.Poller()
+        self._pipes = _log_pipes.LogPipes(self.poll)
+        self._logs: dict[str, str] = {}  # Log paths of the replicas whose exit is not reported yet, by record name.
         self.wakeup, write_end = os.pipe()
         for fd in (self.wakeup, write_end):
             os.set_blocking(fd, False)
@@ -153,7 +162,9 @@ class Supervisor:
             if not events and self.file_pool.needs_refill() and self.refill_at_s <= time.monotonic():
                 self.file_pool.make()
             for fd, _ in events:
-                if fd == self.listener.fileno():
+                if fd in self._pipes.logs:
+                    self._pipes.copy(fd)
+                elif fd == self.listener.fileno():
                     is_new = False
                     self.accept()
                 elif fd == self.wakeup:
@@ -228,13 +239,16 @@ class Supervisor:
         """
         name = str(request["name"])
         path = f"live/{name}"
-        is_from_pool, record = self.file_pool.link_to(path), -1
+        is_from_pool, record, output = self.file_pool.link_to(path), -1, -1
         try:
             record = claim(path, request["boot_id"])
             if record < 0:
                 connection.queue_message(name=name, told="known")
                 return
-            self.file_pool.link_to(request["log"])
+            if not self.file_pool.link_to(request["log"]):
+                os.close(os.open(request["log"], os.O_WRONLY | os.O_CREAT, 0o600))
+            if request.get("is_piped"):
+                output = request["output"] = self._pipes.open(request["log"])
             is_subreaper = self.adopts and request.get("adopts", False)
             try:
                 pid = self.fork(record, request, adopts=True) if is_subreaper else self.spawn(record, request)
@@ -246,7 +260,7 @@ class Supervisor:
                     os.unlink(path)
             connection.queue_message(name=name, told="failed", errno=getattr(error, "errno", errno.EINVAL))
         else:
-            self.pids[name], self.names[pid] = pid, name
+            self.pids[name], self.names[pid], self._logs[name] = pid, name, request["log"]
             if not is_subreaper:
                 self.marks[name] = MARK + os.fsencode(request["env"].get(MARK[:-1].decode(), ""))
             self.delay_refill(LOW_POOL_IDLE_MS)
@@ -256,20 +270,24 @@ class Supervisor:
             except OSError:
                 pass  # The recorded PID is only a debugging aid.
         finally:
-            if record >= 0:
-                os.close(record)
+            for fd in (record, output):
+                if fd >= 0:
+                    os.close(fd)
             self.file_pool.unlink_used()
 
     def spawn(self, record: int, request: dict[str, Any]) -> int:
         """Start a replica in a new session with posix_spawn, and return its PID.
 
         `record` is the descriptor of the replica's locked record (status) file, which the process inherits. The process
-        has no input and appends stdout and stderr to its log. It inherits no other descriptors and ignores no signals.
+        has no input. Its stdout and stderr are the descriptor `request["output"]`, or else its log file. It inherits no
+        other descriptors and ignores no signals.
         """
         actions = [
-            (os.POSIX_SPAWN_DUP2, record, RECORD_FD),
-            (os.POSIX_SPAWN_OPEN, 1, request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
+            (os.POSIX_SPAWN_DUP2, request["output"], 1)
+            if "output" in request
+            else (os.POSIX_SPAWN_OPEN, 1, request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
             (os.POSIX_SPAWN_DUP2, 1, 2),
+            (os.POSIX_SPAWN_DUP2, record, RECORD_FD),
         ]
         try:
             os.chdir(request["cwd"])
@@ -300,7 +318,7 @@ class Supervisor:
             try:
                 os.chdir(request["cwd"])
                 os.setsid()
-                log = os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+                log = request.get("output") or os.open(request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
                 for fd, number in ((log, 1), (log, 2), (record, RECORD_FD)):
                     os.dup2(fd, number)
                     os.set_inheritable(number, True)
@@ -372,6 +390,7 @@ class Supervisor:
             pass
         self.delay_refill(0)
         name = self.names.pop(ended.si_pid)
+        self._pipes.drain(self._logs.get(name, ""))  # Whoever sees the exit must also see the complete log.
         word = "exit" if ended.si_code == os.CLD_EXITED else "signal"
         is_free = append_to_record(f"live/{name}", f"{word} {ended.si_status}\n".encode())
         os.waitpid(ended.si_pid, 0)
@@ -398,6 +417,7 @@ class Supervisor:
             ending.rest = (ending.rest & orphans) | (orphans - known)  # A killed process may leave new orphans.
             if not ending.rest:
                 del self.ending[name]
+                self._pipes.drain(self._logs.pop(name, ""))
                 is_free = ending.is_free or is_unlocked(f"live/{name}")
                 outcome = f'"is_free":{"true" if is_free else "false"},"{ending.word}":{ending.status}'
                 for connection in self.connections.values():
@@ -669,6 +689,7 @@ def main(root: str) -> int:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return IN_USE
+    _log_pipes.announce_capacity()
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     with contextlib.suppress(FileNotFoundError):
         os.unlink(SOCKET)

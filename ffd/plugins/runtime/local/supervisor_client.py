@@ -13,6 +13,8 @@ import anyio.to_thread
 import msgspec
 
 from ffd.errors import PluginError, Unavailable
+from ffd.plugins.runtime.local import mask_secrets
+from ffd.plugins.runtime.local._log_pipes import read_capacity
 from ffd.plugins.runtime.local.prepare import INHERITED, Prepared
 from ffd.plugins.runtime.local.supervisor import IN_USE, LOG, SOCKET
 
@@ -74,6 +76,7 @@ class SupervisorClient(asyncio.Protocol):
         self._partial_line = b""  # The incomplete last line received.
         self._queries: dict[int, tuple[dict[str, object], QueryCallback]] = {}  # Unanswered queries by ID.
         self._query_count = 0
+        self._pipes_count = 0  # How many replicas' output the connected supervisor can copy.
 
     async def open(self) -> None:
         """Connect to the supervisor unless already connected. Raises Unavailable if the connection fails."""
@@ -85,6 +88,7 @@ class SupervisorClient(asyncio.Protocol):
                     await self._connect()
                 except OSError as error:
                     raise Unavailable(f"cannot connect to the process supervisor: {error.strerror or error}") from None
+                self._pipes_count = read_capacity(self._root)
                 for query, _ in self._queries.values():
                     self._send(query)
 
@@ -99,8 +103,21 @@ class SupervisorClient(asyncio.Protocol):
 
     # --------------------------------------------------------------------------------------------------- requests
 
+    def encode_start(self, name: str, prepared: Prepared, boot_id: str, running_count: int) -> bytes:
+        """Encode a request to start a replica that prints to a pipe, so that it cannot truncate its own log.
+
+        The supervisor reads the pipe if it can, given that `running_count` replicas already exist. Otherwise the
+        replica runs under `mask_secrets`, which has its own pipe but costs a process.
+        """
+        if mask_secrets.__file__ in prepared.argv[:4]:
+            return start_request(name, prepared, boot_id)
+        if running_count < self._pipes_count:
+            return start_request(name, prepared, boot_id, is_piped=True)
+        argv = (sys.executable, "-I", "-S", mask_secrets.__file__, prepared.program, *prepared.argv)
+        return start_request(name, msgspec.structs.replace(prepared, program=sys.executable, argv=argv), boot_id)
+
     def start(self, request: bytes) -> None:
-        """Ask the supervisor to start a replica. `request` is the result of `start_request`.
+        """Ask the supervisor to start a replica. `request` is the result of `encode_start`.
 
         The supervisor starts each replica at most once. It responds with `started`, `failed` or `known`. `known` means
         that the replica was started or stopped earlier, or that its record file is locked.
@@ -191,9 +208,10 @@ class SupervisorClient(asyncio.Protocol):
         self._transport, _ = await asyncio.get_running_loop().create_unix_connection(lambda: self, path)
 
 
-def start_request(name: str, prepared: Prepared, boot_id: str) -> bytes:
+def start_request(name: str, prepared: Prepared, boot_id: str, *, is_piped: bool = False) -> bytes:
     """Encode the supervisor request that starts a replica. `name` is the file name of the replica's record."""
-    return _encode({"do": "start", "name": name, "boot_id": boot_id, **msgspec.structs.asdict(prepared)}) + b"\n"
+    request = {"do": "start", "name": name, "boot_id": boot_id, "is_piped": is_piped}
+    return _encode(request | msgspec.structs.asdict(prepared)) + b"\n"
 
 
 def start_supervisor(root: str) -> None:

@@ -1,0 +1,107 @@
+"""A local task's log has everything that it printed, however it opened its output."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import resource
+from pathlib import Path
+
+import msgspec
+import pytest
+from runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of, run, supervisor_pid
+
+from ffd.core.spec import Resources
+from ffd.plugins.runtime.local import _log_pipes, supervisor_client
+from ffd.testing.conformance.runtime import Wish, attempt_of, opened
+
+THOUSAND = "".join(f"{number}\n" for number in range(1, 1001))
+# Each script prints the line `5`.
+REOPENINGS = (
+    "echo 5 > /dev/stderr",
+    "echo 5 > /dev/stdout",
+    "n=$(echo 5 | tee /dev/stderr)",
+    "echo 5 1<> /proc/self/fd/2",
+    "echo 5 | dd of=/dev/fd/1 status=none",
+)
+SCRIPT = "\n".join(("seq 1000", *REOPENINGS, "echo end"))
+EXPECTED = (THOUSAND + "5\n" * len(REOPENINGS) + "end\n").encode()
+
+
+def patch_supervisor(directory: Path, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
+    """Make the supervisor's process run `code` first."""
+    program = directory / "patched_supervisor.py"
+    program.write_text(f"{code}\nimport runpy\nrunpy.run_path({supervisor_client._PROGRAM!r}, run_name='__main__')\n")
+    monkeypatch.setattr(supervisor_client, "_PROGRAM", str(program))
+
+
+@pytest.mark.parametrize("gpu_count", [0, 1])  # A task with GPUs is started with fork.
+def test_reopening_the_output_loses_nothing(tmp_path: Path, gpu_count: int) -> None:
+    world = LocalWorld(tmp_path)
+    asyncio.run(run(world, launch_of(A, script=SCRIPT, resources=Resources(gpu_count=gpu_count))))
+    assert log_of(world) == EXPECTED
+
+
+@in_loop
+async def test_output_is_copied_while_no_daemon_runs(world: LocalWorld) -> None:
+    launch = world.order(A, Wish(waits=True))
+    script = launch.script.replace("exit 0", f"head -c 1000000 /dev/zero\n{SCRIPT}")  # more than a pipe holds
+    async with opened(world) as watched:
+        await watched.launch(msgspec.structs.replace(launch, script=script))
+        await world.ready(A, 0)
+        (found,) = await watched.runtime.list()
+    await world.finish(found)
+    async with opened(world) as watched:
+        await watched.runtime.list()
+        assert (await watched.exits(A))[0].exit_code == 0
+    assert log_of(world) == bytes(1_000_000) + EXPECTED
+
+
+def test_supervisor_of_an_earlier_version_loses_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Such a supervisor announces no pipes, although a later one may have left its file behind."""
+    old = f"""
+import sys
+sys.path.append({os.path.dirname(_log_pipes.__file__)!r})
+import _log_pipes
+_log_pipes.announce_capacity = lambda: print(1000, file=open(_log_pipes.CAPACITY_FILE, "w"), flush=True)
+del _log_pipes.LogPipes.open
+"""
+    patch_supervisor(tmp_path, monkeypatch, old)
+    world = LocalWorld(tmp_path)
+    exited = asyncio.run(run(world, launch_of(A, script=f"{SCRIPT}\nexit 3")))
+    assert (exited.exit_code, log_of(world)) == (3, EXPECTED)
+
+
+def test_replicas_can_outnumber_the_descriptor_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    patch_supervisor(tmp_path, monkeypatch, "import resource\nresource.setrlimit(resource.RLIMIT_NOFILE, (40, 104))")
+    world, attempts = LocalWorld(tmp_path), [attempt_of("a", item=item) for item in range(43)]
+
+    async def check() -> None:
+        async with opened(world) as watched:
+            for attempt in attempts:
+                launch = world.order(attempt, Wish(waits=True))
+                script = f"ulimit -n\necho 5 > /dev/stderr\n{launch.script}"
+                await watched.launch(msgspec.structs.replace(launch, script=script))
+                await world.ready(attempt, 0)
+            assert resource.prlimit(supervisor_pid(world), resource.RLIMIT_NOFILE) == (40, 104)
+            for found in await watched.runtime.list():
+                await world.finish(found)
+                await watched.exits(found.attempt)
+
+    asyncio.run(check())
+    assert {log_of(world, attempt) for attempt in attempts} == {b"40\n5\n"}
+
+
+def test_output_that_cannot_be_written_is_reported_in_the_log(tmp_path: Path) -> None:
+    log, pipes = tmp_path / "log", _log_pipes.LogPipes(_log_pipes.Poller())
+    log.symlink_to("/dev/full")
+    writer = pipes.open(str(log))
+    os.write(writer, b"lost\n")
+    pipes.drain(str(log))
+    log.unlink()
+    log.touch()
+    os.write(writer, b"kept\n")
+    os.close(writer)
+    pipes.drain(str(log))
+    assert log.read_text() == "\nffd: 5 bytes of output were lost because the log could not be written\nkept\n"
+    assert not pipes.logs
