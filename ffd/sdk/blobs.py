@@ -21,6 +21,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from typing import NamedTuple, Protocol, TypeVar
 
+from ffd._checkpoint_dir import CheckpointLink
 from ffd.errors import FfdError, Refusal
 from ffd.sdk.blob_manifest import (
     DIRECTORY,
@@ -95,9 +96,19 @@ def upload(client: Blobs, path: str | os.PathLike[str], progress: Callable[[int,
     `progress` receives the bytes done and the total. Raises `Refusal` if the content changes during the upload, or if
     it has a special file or a link that leaves the directory.
     """
-    root = os.path.realpath(path)
+    return _upload(client, path, progress, None)
+
+
+def _upload(
+    client: Blobs,
+    path: str | os.PathLike[str],
+    progress: Callable[[int, int], None] | None,
+    checkpoint: CheckpointLink | None,
+) -> Stored:
+    """Store a file or directory, in which the link `checkpoint` counts as an ordinary directory."""
+    root = checkpoint.resolve(os.fspath(path)) if checkpoint else os.path.realpath(path)
     with file_errors("read", root):
-        entries = _scan(root)
+        entries = _scan(root, checkpoint)
         total, hasher, is_plain = sum(entry.size for entry in entries), hashlib.sha256(), entries[0].kind == FILE
 
         def contents() -> Iterator[bytes]:
@@ -121,20 +132,20 @@ def upload(client: Blobs, path: str | os.PathLike[str], progress: Callable[[int,
     return Stored(digest, total, digest if entries[0].kind == DIRECTORY else hasher.hexdigest())
 
 
-def _scan(root: str) -> list[Entry]:
+def _scan(root: str, checkpoint: CheckpointLink | None = None) -> list[Entry]:
     """List a tree in a fixed order, with each directory before its contents."""
     entries, pending = [], [""]
     while pending:
         relative = pending.pop()
         path = os.path.join(root, relative) if relative else root
-        status = os.lstat(path)
+        status = os.stat(path) if checkpoint and path == checkpoint.path else os.lstat(path)
         if stat.S_ISDIR(status.st_mode):
             entries.append(Entry(relative, DIRECTORY))
             pending += [os.path.join(relative, name) for name in sorted(os.listdir(path), reverse=True)]
         elif stat.S_ISREG(status.st_mode):
             entries.append(Entry(relative, EXECUTABLE if status.st_mode & stat.S_IXUSR else FILE, status.st_size))
         elif stat.S_ISLNK(status.st_mode):
-            target = os.path.realpath(path)
+            target = checkpoint.resolve(path) if checkpoint else os.path.realpath(path)
             if not relative or os.path.commonpath((root, target)) != root:
                 hint = "replace the link with a copy of its target, or remove it"
                 raise Refusal(f"{path} is a link to {target}, outside the directory", hint=hint)

@@ -90,10 +90,15 @@ def _download_object(store: Any, key: str, path: str) -> bool:
 
 def upload(store: Any, key: str, path: str) -> dict[str, Any]:
     """Copy a file or directory, and return its `key`, `size` and `sha256`, as for an artifact that is not stored."""
+    return _upload(store, key, path, "")
+
+
+def _upload(store: Any, key: str, path: str, checkpoint: str) -> dict[str, Any]:
+    """Upload like `upload`, and follow the link to the directory `checkpoint`."""
     if os.path.isfile(path):
         key += os.path.basename(path) if key.endswith("/") else ""
         return {"key": key, "size": os.path.getsize(path), "sha256": _upload_file(store, key, path)}
-    prefix, names = f"{key.rstrip('/')}/", _files_in(path)
+    prefix, names = f"{key.rstrip('/')}/", _files_in(path, checkpoint)
     sums = _in_parallel(lambda name: _upload_file(store, prefix + name, f"{path}/{name}"), names)
     listing = sorted(os.fsencode(f"{checksum}  ./{name}\n") for checksum, name in zip(sums, names))
     _warn_of_other_objects(store, prefix, set(names))
@@ -101,14 +106,14 @@ def upload(store: Any, key: str, path: str) -> dict[str, Any]:
     return {"key": prefix, "size": size, "sha256": hashlib.sha256(b"".join(listing)).hexdigest()}
 
 
-def _files_in(root: str, relative: str = "") -> list[str]:
+def _files_in(root: str, checkpoint: str = "", relative: str = "") -> list[str]:
     names = []
     for name in (os.path.join(relative, entry) for entry in sorted(os.listdir(os.path.join(root, relative)))):
         path = os.path.join(root, name)
         if os.path.isfile(path):
             names.append(name)
-        elif os.path.isdir(path) and not os.path.islink(path):
-            names += _files_in(root, name)
+        elif os.path.isdir(path) and (not os.path.islink(path) or os.readlink(path) == checkpoint):
+            names += _files_in(root, checkpoint, name)
         else:
             raise Refusal(f"{path} is not a regular file, a directory or a link to a file")
     return names
@@ -150,7 +155,11 @@ def main() -> None:
     bucket, _, key = request["uri"].removeprefix("s3://").partition("/")
     try:
         store = open_bucket(bucket, request["config"], request["retry_s"])
-        result = (upload if request["is_upload"] else download)(store, key, request["path"]) or {}
+        result = {}
+        if request["is_upload"]:
+            result = _upload(store, key, request["path"], request.get("checkpoint", ""))
+        else:
+            download(store, key, request["path"])
     except Refusal as error:
         result = {"error": error.message, "code": error.code}
     except (BaseError, OSError, ValueError) as error:

@@ -34,8 +34,12 @@ def s3_config(env: dict[str, str], needs_keys: bool) -> dict[str, str]:
 
 def copy(python: str, env: dict[str, str], uri: str, path: str, *, is_upload: bool) -> dict[str, Any]:
     """Copy between `uri` and the absolute `path`. After an upload, return the `key`, `size` and `sha256`."""
+    return _copy(python, env, {"uri": uri, "path": path}, is_upload=is_upload)
+
+
+def _copy(python: str, env: dict[str, str], request: dict[str, Any], *, is_upload: bool) -> dict[str, Any]:
     config = s3_config(env, is_upload)
-    request = {"uri": uri, "path": path, "is_upload": is_upload, "config": config, "retry_s": read_env(env).deadline_s}
+    request = {**request, "is_upload": is_upload, "config": config, "retry_s": read_env(env).deadline_s}
     other_variables = {name: value for name, value in env.items() if not name.upper().startswith("AWS_")}
     command = (python, "-I", "-m", "ffd.sdk.s3_copy")
     done = subprocess.run(

@@ -11,11 +11,13 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypedDict
 
+from ffd._checkpoint_dir import CheckpointLink, is_inside
 from ffd.errors import FfdError
 from ffd.sdk import wrapper_s3
 from ffd.sdk.blobs import download, parse_uri
 from ffd.sdk.code_archive import unpack
 from ffd.sdk.errors import Superseded
+from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_daemon import DaemonLink
 
 if TYPE_CHECKING:
@@ -39,6 +41,8 @@ class Plan(TypedDict, total=False):
     shared: list[str] | None  # the directories that all replicas share, or None for all except the private one
     forwards_stop: bool  # SIGTERM reaches only the wrapper, and not its whole process group
     output_bytes: int  # the size above which the runtime cannot read $FFD_OUTPUT
+    checkpoint: str  # a relative `checkpoint.path` to link to $FFD_CHECKPOINT_DIR, or ""
+    checkpoint_files: dict[str, str]  # the task's `files` below that path, if the runtime has not written them
 
 
 class StagingError(Exception):
@@ -72,6 +76,8 @@ class Setup:
         directory: The private directory, which holds the code snapshot, or "".
         copies: The signature of each file that was copied from the snapshot or an input, by absolute path.
         s3_python: The interpreter that copies from and to S3, or "" if the task needs none.
+        checkpoint: The link from a relative `checkpoint.path` to the checkpoint directory, or None.
+        fills_checkpoint: Whether this replica provides the checkpoint directory's initial files.
     """
 
     def __init__(self, plan: Plan, env: dict[str, str], daemon: DaemonLink) -> None:
@@ -81,6 +87,8 @@ class Setup:
         self.directory = plan["directory"] and os.path.realpath(plan["directory"])
         self.s3_python = ""
         self.copies: dict[str, tuple[int, ...]] = {}
+        self.checkpoint: CheckpointLink | None = None
+        self.fills_checkpoint = False
 
     def temporary_path(self, name: str) -> str:
         os.makedirs(self.plan["scratch"], mode=0o700, exist_ok=True)
@@ -178,6 +186,8 @@ def prepare_s3(setup: Setup) -> None:
 def fetch_inputs(setup: Setup) -> None:
     uris: dict[str, str] = {}
     for path, value in setup.plan["inputs"].items():
+        if setup.checkpoint and not setup.fills_checkpoint and is_inside(_place_of(path), setup.checkpoint.path):
+            continue
         if isinstance(value, str):
             uris[path] = value
             continue
@@ -196,6 +206,11 @@ def fetch_inputs(setup: Setup) -> None:
             setup.copies.update(signatures(os.path.abspath(path)))
 
 
+def _place_of(path: str) -> str:
+    """Resolve the parents of a path. A link at the path itself is not followed, because an input replaces it."""
+    return os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
+
+
 def _clear(setup: Setup, path: str) -> None:
     """Make room for an input, by removing what the snapshot has at its path."""
     parent = os.path.realpath(os.path.dirname(path))
@@ -208,4 +223,46 @@ def _clear(setup: Setup, path: str) -> None:
         os.unlink(path)
 
 
-STEPS: tuple[Callable[[Setup], None], ...] = (unpack_code, provide_python, enter_directory, prepare_s3, fetch_inputs)
+def _inspect_checkpoint(setup: Setup) -> None:
+    """Find out whether the inputs below a relative `checkpoint.path` are needed."""
+    if path := setup.plan.get("checkpoint"):
+        link = CheckpointLink.at(path, setup.env["FFD_CHECKPOINT_DIR"])
+        if any(is_inside(link.path, directory) for directory in setup.plan["shared"] or ()):
+            return  # The path is on a volume, so it outlives the attempt as it is.
+        setup.checkpoint = link
+        with failing_as("cannot read the checkpoint directory"):
+            setup.fills_checkpoint = setup.env["FFD_RANK"] == "0" and not link.is_intact() and link.recover()
+
+
+def _link_checkpoint(setup: Setup) -> None:
+    if setup.checkpoint is None:
+        return
+    path, phase = setup.plan["checkpoint"], {"rank": 0, "phase": "filling the checkpoint directory"}
+    link = setup.checkpoint = CheckpointLink.at(path, setup.checkpoint.directory)  # An input may have replaced a link.
+    try:
+        with failing_as(f"cannot set up the checkpoint directory {path}"):
+            for name, content in setup.plan.get("checkpoint_files", {}).items():
+                os.makedirs(os.path.dirname(name) or ".", exist_ok=True)
+                with suppress(FileNotFoundError):
+                    os.unlink(name)
+                with open(name, "w", encoding="utf-8", newline="") as file:
+                    file.write(content)
+            link.create(setup.fills_checkpoint, setup.env["FFD_ATTEMPT"], lambda: setup.daemon.post("phase", phase))
+    except StagingError as error:
+        if setup.directory:
+            raise
+        setup.checkpoint = None  # An image's directory may be read-only, and the program can use the variable instead.
+        notice(f"{error}; only the files in $FFD_CHECKPOINT_DIR outlive this attempt")
+    if setup.env["FFD_RANK"] != "0":
+        setup.daemon.wait_for_gang("ready")  # Rank 0 may still be moving files, such as the program itself.
+
+
+STEPS: tuple[Callable[[Setup], None], ...] = (
+    unpack_code,
+    provide_python,
+    enter_directory,
+    prepare_s3,
+    _inspect_checkpoint,
+    fetch_inputs,
+    _link_checkpoint,
+)

@@ -17,8 +17,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
+from ffd._checkpoint_dir import is_inside as is_inside
 from ffd.sdk import wrapper_s3
-from ffd.sdk.blobs import download, upload, uri_of
+from ffd.sdk.blobs import _upload, download, upload, uri_of
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_setup import Setup, StagingError, failing_as, merge, signatures
 
@@ -52,9 +53,15 @@ def locate_artifacts(setup: Setup) -> list[Artifact]:
         with failing_as(f"artifact {name}: cannot read {path}"):
             # Other replicas may be writing already, and the lock of a Python environment is written during set-up.
             is_untouched = setup.plan["ranks"] == 1 and "request" not in (setup.plan["python"] or ())
-            before = signatures(path) if is_untouched else {}
+            before = signatures(path) if is_untouched and not _has_checkpoint(setup, path) else {}
         artifacts.append(Artifact(name, path, destination, before))
     return artifacts
+
+
+def _has_checkpoint(setup: Setup, path: str) -> bool:
+    """Return whether `path` overlaps the checkpoint directory, where an earlier attempt may have done the work."""
+    link = setup.checkpoint
+    return link is not None and (is_inside(link.resolve(path), link.path) or is_inside(link.path, link.resolve(path)))
 
 
 def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
@@ -83,18 +90,23 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
 
 def _copy(setup: Setup, artifact: Artifact) -> str:
     """Copy an artifact to its destination, and return its size, checksum and URI."""
+    link = setup.checkpoint if setup.checkpoint and setup.checkpoint.is_intact() else None
     if not artifact.destination:
-        stored = upload(setup.daemon.blobs, artifact.path)
+        stored = _upload(setup.daemon.blobs, artifact.path, None, link)
         return f"{stored.size} {stored.sha256} {uri_of(setup.daemon.blobs.project, stored.digest)}"
-    copied = wrapper_s3.copy(setup.s3_python, setup.env, artifact.destination, artifact.path, is_upload=True)
+    request = {"uri": artifact.destination, "path": artifact.path, "checkpoint": link.directory if link else ""}
+    copied = wrapper_s3._copy(setup.s3_python, setup.env, request, is_upload=True)
     bucket = artifact.destination.removeprefix(wrapper_s3.S3).partition("/")[0]
     return f"{copied['size']} {copied['sha256']} {wrapper_s3.S3}{bucket}/{copied['key']}"
 
 
 def _upload_parts(setup: Setup, artifacts: list[Artifact]) -> dict[str, str]:
     parts = {}
+    artifacts = [artifact for artifact in artifacts if not _is_shared(setup, os.path.realpath(artifact.path))]
+    if artifacts and setup.checkpoint and setup.checkpoint.is_intact():
+        os.unlink(setup.checkpoint.path)  # Rank 0 stores the checkpoint directory, which all replicas share.
     for name, path, _, _ in artifacts:
-        if os.path.exists(path) and not _is_shared(setup, os.path.realpath(path)):
+        if os.path.exists(path):
             with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
                 parts[name] = upload(setup.daemon.blobs, path).digest
     return parts
@@ -105,10 +117,6 @@ def _is_shared(setup: Setup, path: str) -> bool:
     if shared is None:
         return not (setup.directory and is_inside(path, setup.directory))
     return any(is_inside(path, directory) for directory in shared)
-
-
-def is_inside(path: str, directory: str) -> bool:
-    return f"{path}/".startswith(f"{directory.rstrip('/')}/")
 
 
 def _add_parts(setup: Setup, artifact: Artifact, digests: list[str]) -> None:

@@ -47,7 +47,7 @@ from ffd.plugins.runtime.artifacts import (
     wrap_with_artifacts,
     writing_ranks,
 )
-from ffd.plugins.runtime.kubernetes import inline_files
+from ffd.plugins.runtime.kubernetes import _checkpoint_link, inline_files
 from ffd.plugins.runtime.kubernetes.gpu_labels import slice_profile
 from ffd.plugins.runtime.kubernetes.pod_status import CONTAINER, OUTPUT_BYTES, TOMBSTONE
 from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
@@ -167,9 +167,13 @@ def pod_of(
     pod["metadata"]["annotations"] = {**DO_NOT_DISRUPT, **pod["metadata"]["annotations"], RUN: order.handle}
     order = _with_default_env(settings.env | template.env, order)
     volumes, mounts = _volumes(settings, order)
-    command, plan = _command(settings, order), dict[str, str]()
+    link = "" if _checkpoint_path(settings, order) else _checkpoint_link.path_to_link(order)
+    order, checkpoint_files = _checkpoint_link.split_files(order, link)
+    link_script = "" if order.staging else _checkpoint_link.link_script(order, link, checkpoint_files)
+    command, plan = _command(settings, order, link_script), dict[str, str]()
     if order.staging:
-        command, plan = _stage(settings, order, command, credentials, python or PythonSettings())
+        checkpoint = {"checkpoint": link, "checkpoint_files": checkpoint_files}
+        command, plan = _stage(settings, order, command, credentials, python or PythonSettings(), checkpoint)
     container = {
         "name": CONTAINER,
         "image": image,
@@ -284,7 +288,7 @@ def container_security_context(user_id: int, added_capabilities: tuple[str, ...]
 # ----------------------------------------------------------------------------------------------------------- command
 
 
-def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
+def _command(settings: KubernetesSettings, launch: Launch, link_script: str = "") -> list[str]:
     torchrun = ("torchrun",) if launch.launcher == "torchrun" else ()
     if launch.launcher == "mpi" and len(launch.places) > 1:
         raise Unstartable("`launcher: mpi` supports only one node on Kubernetes; use torchrun for multi-node tasks")
@@ -304,7 +308,7 @@ def _command(settings: KubernetesSettings, launch: Launch) -> list[str]:
             "the task has too many artifacts for a pod's 4 KiB output limit; combine files into one directory artifact"
         )
     shared_dirs = _persistent_dirs(settings, launch)
-    setup = _setup_script(launch, shared_dirs)
+    setup = _setup_script(launch, shared_dirs) + link_script
     options = _wrapper_options(settings, launch, has_shell=bool(setup or declared_places(launch) or argv[0] in SHELLS))
     argv = wrap_with_artifacts(argv, declared_places(launch), launch.idle_ms, shared_dirs, options)
     if setup or argv[0] in SHELLS:
@@ -324,6 +328,7 @@ def _stage(
     command: list[str],
     credentials: dict[str, str],
     python: PythonSettings,
+    checkpoint: dict[str, Any],
 ) -> tuple[list[str], dict[str, str]]:
     """Return the command that runs `command` in the task wrapper, and the variables that hold the wrapper's plan."""
     assert launch.staging is not None
@@ -349,6 +354,7 @@ def _stage(
             launch.image or settings.image,
             is_on_node=_mounts_envs(settings, launch),
         ),
+        **checkpoint,
     )
     if exports := _exports(launch):  # They come first, so that the wrapper can put its own directories before them.
         wrapper = ("/bin/sh", "-euc", "\n".join((*exports, 'exec "$@"')), "sh", *wrapper)

@@ -27,6 +27,7 @@ from pathlib import Path
 
 import msgspec
 
+from ffd._checkpoint_dir import CheckpointLink, can_link
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
 from ffd.core.spec import SCHEME, WHOLE_MILLIS
@@ -154,10 +155,14 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if here.sdk.has_loader:
         here.sdk.extend_python_path(pool.root, variables)
     cwd = _working_directory(pool, order, prefix)
-    if order.checkpoint_path and _is_scratch(cwd, prefix):
-        variables["FFD_CHECKPOINT_DIR"] = _persist_checkpoint_path(pool, order, prefix, cwd)
+    checkpoint = ""
+    if order.checkpoint_path and _is_scratch(cwd, prefix) and _is_relative(order.checkpoint_path):
+        variables["FFD_CHECKPOINT_DIR"] = _checkpoint_dir(pool, order)  # The next attempt has a new scratch directory.
+        checkpoint = order.checkpoint_path if can_link(order.checkpoint_path, order.workdir) else ""
     if order.files:
         _provide_files(here, order, prefix, cwd)
+    if checkpoint and not (order.staging and order.staging.is_private):  # Otherwise the wrapper has files to add first.
+        _link_checkpoint(order, os.path.join(cwd, checkpoint), variables["FFD_CHECKPOINT_DIR"])
     command = _command(order, rank, here, prefix, variables, leader_record)
     if not command or "\0" in "".join(command):
         raise Unstartable("the command contains a NUL character" if command else "the task has no command to run")
@@ -173,7 +178,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
         program = command[0]
     if order.staging:
-        command = _stage(here, order, rank, prefix, command, variables)
+        command = _stage(here, order, rank, prefix, command, variables, checkpoint)
         program = command[0]
     if order.secrets:
         command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
@@ -242,20 +247,17 @@ def _is_scratch(path: str, prefix: str) -> bool:
     return f"{os.path.normpath(path)}/".startswith(f"{prefix}.work/")
 
 
-def _persist_checkpoint_path(pool: DirectoryPool, launch: Launch, prefix: str, cwd: str) -> str:
-    """Return the checkpoint directory of a replica that starts in a scratch directory.
+def _is_relative(path: str) -> bool:
+    return not (SCHEME.match(path) or os.path.isabs(path))
 
-    The next attempt gets a new scratch directory. A relative `checkpoint.path` is therefore made a symlink to the
-    directory that all attempts of the item share.
-    """
-    link = os.path.normpath(os.path.join(cwd, launch.checkpoint_path))
-    if SCHEME.match(launch.checkpoint_path) or os.path.isabs(launch.checkpoint_path):
-        return launch.checkpoint_path
-    directory = _checkpoint_dir(pool, launch)
-    if _is_scratch(link, prefix) and not os.path.lexists(link):
-        os.makedirs(os.path.dirname(link), exist_ok=True)
-        os.symlink(directory, link)
-    return directory
+
+def _link_checkpoint(launch: Launch, path: str, directory: str) -> None:
+    """Replace `path` by a link to the checkpoint directory. The task's `files` below it are its initial content."""
+    link = CheckpointLink.at(path, directory)
+    try:
+        link.create(os.path.isdir(path) and link.recover(), str(launch.attempt.attempt))
+    except Refusal as error:
+        raise Unstartable(f"{error.message}; {error.hint}") from None
 
 
 def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> None:
@@ -285,12 +287,18 @@ def _command(
 
 
 def _stage(
-    host: HostContext, launch: Launch, rank: int, prefix: str, command: tuple[str, ...], env: dict[str, str]
+    host: HostContext,
+    launch: Launch,
+    rank: int,
+    prefix: str,
+    command: tuple[str, ...],
+    env: dict[str, str],
+    checkpoint: str,
 ) -> tuple[str, ...]:
     """Return the command that runs `command` in the task wrapper, and add the wrapper's plan to `env`."""
     assert launch.staging is not None
     if rank and launch.launcher == "mpi":  # This replica is only a placeholder.
-        launch = msgspec.structs.replace(launch, staging=Staging())
+        launch, checkpoint = msgspec.structs.replace(launch, staging=Staging()), ""
     assert launch.staging is not None
     command, plan = wrap(
         launch,
@@ -300,6 +308,7 @@ def _stage(
         directory=f"{prefix}.work" if launch.staging.is_private else "",
         scratch=f"{prefix}.staging",
         shared=None,
+        checkpoint=checkpoint,
         python_host=local_host(host.python, f"{os.path.dirname(host.folders.root)}/envs", host.envs_bytes),
     )
     env |= plan
