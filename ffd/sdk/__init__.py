@@ -30,6 +30,17 @@ Modules of the workflow client:
     runs, aruns: The public blocking and asyncio interfaces, such as `ffd.submit`.
     run_calls: Builds the API requests.
     calls: Sends and retries requests, using the HTTP client in `http1`.
+    authoring, placeholders: Build workflows from Python functions.
+
+Modules of the task wrapper, which prepares a task and stores its results:
+    wrapper: Runs the program between the steps in `wrapper_setup`, `wrapper_store` and `wrapper_s3`.
+    wrapper_daemon: Reports the wrapper's phase, and waits for the other replicas.
+    python_lock, python_setup, env_store: Resolve, install and share Python environments.
+
+Shared modules:
+    blobs, blob_client, blob_manifest: Transfer files and directories through the blob store.
+    code_tree, code_archive, code_upload: Select, pack and upload a code snapshot.
+    target, retry, _problems, _blocking_retries: Follow the leader, decode errors and retry.
 """
 
 from ffd.sdk.errors import Superseded

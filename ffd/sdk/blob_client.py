@@ -7,32 +7,28 @@ from __future__ import annotations
 
 import hashlib
 import http.client
-import json
 import math
 import socket
-import ssl
 import threading
-import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
 
-from ffd.contexts import add_authority
 from ffd.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
+from ffd.sdk import _blocking_retries
+from ffd.sdk._blocking_retries import NEEDS_REPAIR, BlockingRetries
+from ffd.sdk._problems import error_of, parse_problem
+from ffd.sdk._tls import client_context
 from ffd.sdk.blob_manifest import MAX_BLOB_BYTES, check_digest
 from ffd.sdk.context import content_of, read_env
-from ffd.sdk.lines import notice
-from ffd.sdk.retry import delays_s
-from ffd.sdk.retry_after import delay_after, rate_limit_error
 from ffd.sdk.target import Target
 
 SILENCE_S = 120.0  # timeout for each read from or write to a connection
 CONNECT_S = 10.0
 SEND_BYTES = 1 << 20
-OUTAGE_NOTICE_S = 5.0
-_NEEDS_REPAIR = ("storage_full", "plugin", "internal")  # error codes of problems that only the operator can fix
+OUTAGE_NOTICE_S = _blocking_retries.OUTAGE_NOTICE_S  # compat: 0.2.0 defined it here
 _CONNECTION_ERRORS = (OSError, http.client.HTTPException)
 
 
@@ -57,15 +53,11 @@ class BlobClient:
     def __init__(self, address: str, token: str | Callable[[], str], project: str, patience_s: float = 30.0) -> None:
         self.project = project
         self.sent_bytes = 0
-        self._home = address if "://" in address or address.startswith("unix:") else f"grpc://{address}"
-        self._leader = self._home  # where the next request goes
+        home = address if "://" in address or address.startswith("unix:") else f"grpc://{address}"
+        self._retries = BlockingRetries(home, patience_s, repair_s=0.0, has_connected=False)
         self._tokens = TokenSource(address, token) if isinstance(token, str) else TokenSource("")
         self._token = self._tokens.token if isinstance(token, str) else token
-        self._patience_s = patience_s
-        self._repair_s = 0.0  # how long to wait for the operator to fix a full or misconfigured blob store
-        self._has_connected = False
         self._may_redirect = True
-        self._has_warned = False
         self._lock = threading.Lock()
 
     @classmethod
@@ -75,7 +67,7 @@ class BlobClient:
         if not env.connected:
             raise Refusal("this task cannot transfer blobs, because it has no daemon address and token")
         client = cls(env.address, lambda: content_of(env.token_path) or env.token, env.project, math.inf)
-        client._has_connected, client._repair_s = True, env.deadline_s
+        client._retries.has_connected, client._retries.repair_s = True, env.deadline_s
         return client
 
     def has(self, digest: str) -> bool:
@@ -115,26 +107,7 @@ class BlobClient:
         return self._request("GET", route, query).body
 
     def _request(self, method: str, route: str, query: Mapping[str, str], body: bytes | None = None) -> _Response:
-        """Send a request until it succeeds, is refused, or has been retried for too long."""
-        delays = delays_s()
-        first_failures: dict[bool, float] = {}  # waiting for a daemon does not use up the time for a repair
-        while True:
-            target = Target(self._home)  # one for each try, so that threads do not undo each other's redirects
-            target.address = self._leader
-            try:
-                return self._try(target, method, route, query, body)
-            except Unavailable as error:
-                self._leader = target.address
-                now_s, needs_repair = time.monotonic(), error.code in _NEEDS_REPAIR
-                delay_s = delay_after(error, next(delays))
-                failed_at_s = first_failures.setdefault(needs_repair, now_s)
-                patience_s = self._repair_s if needs_repair else self._patience_s
-                if not self._has_connected or now_s + delay_s - failed_at_s > patience_s:
-                    raise Refusal(error.message, code=error.code, hint=error.hint) if needs_repair else error from None
-                if not self._has_warned and now_s - failed_at_s >= OUTAGE_NOTICE_S:
-                    self._has_warned = True
-                    notice(f"{error.message}; retrying the transfer")
-                time.sleep(delay_s)
+        return self._retries.run(lambda target: self._try(target, method, route, query, body))
 
     def _try(self, target: Target, method: str, route: str, query: Mapping[str, str], body: bytes | None) -> _Response:
         may_redirect = self._may_redirect or method != "GET"
@@ -161,27 +134,23 @@ class BlobClient:
             response = exchange(target.address, method, path, body, token)
         except _CONNECTION_ERRORS as error:
             raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
-        self._has_connected = True
+        self._retries.has_connected = True
         is_rejected = response.status == 401 or (response.status == 429 and b'"unauthenticated"' in response.body)
         if is_rejected and may_renew and self._tokens.renew(token):
             return self._ask_daemon(target, method, path, body, may_renew=False)
         return response
 
     def _error_of(self, target: Target, response: _Response) -> FfdError:
-        problem = {"code": "unavailable", "detail": f"HTTP status {response.status}", "hint": "", "field": ""}
-        with suppress(ValueError, TypeError):
-            problem.update(json.loads(response.body))
-        if limited := rate_limit_error(problem):
-            return limited
+        problem = parse_problem(response.status, response.body)
         code, message, hint = problem["code"], problem["detail"], problem["hint"]
         if hint == "see /openapi.json":
             return Refusal("this daemon is too old to transfer files", code="unsupported", hint="upgrade the daemon")
         if response.status == 413:  # also sent by proxies, without details
             hint = hint or f"allow request bodies of {MAX_BLOB_BYTES >> 20} MiB in the proxy in front of the daemon"
             return Refusal(message, code="limit", hint=hint, field=problem["field"])
-        if code in _NEEDS_REPAIR:
+        if code in NEEDS_REPAIR:
             return Unavailable(message, code=code, hint=hint)
-        return target.fault(response.status < 500 or code == "unsupported", code, message, hint, problem["field"])
+        return error_of(target, problem, response.status < 500)
 
 
 def _route(digest: str) -> str:
@@ -231,10 +200,7 @@ def _connect(address: str) -> socket.socket:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if not is_tls:
             return connection
-        context = ssl.create_default_context()
-        add_authority(context)
-        context.set_alpn_protocols(["http/1.1"])
-        return context.wrap_socket(connection, server_hostname=parts.hostname)
+        return client_context("http/1.1").wrap_socket(connection, server_hostname=parts.hostname)
     except BaseException:
         connection.close()
         raise

@@ -24,12 +24,12 @@ from urllib.parse import urlencode
 from ffd.contexts import check_token, resolve
 from ffd.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
+from ffd.sdk._problems import error_of, parse_problem
 from ffd.sdk.blob_client import BlobClient
 from ffd.sdk.http1 import Answer, BadAnswer, Event, Http
-from ffd.sdk.json_transport import read_problem
 from ffd.sdk.lines import notice
 from ffd.sdk.retry import delays_s, within
-from ffd.sdk.retry_after import delay_after, rate_limit_error
+from ffd.sdk.retry_after import RateLimited, delay_after
 from ffd.sdk.target import Target
 from ffd.sdk.thread import LoopThread
 
@@ -159,18 +159,15 @@ class Calls:
         return json.loads(response.body) if response.body else None
 
     def _handle_error_response(self, response: Answer) -> FfdError:
-        problem = read_problem(response)
-        if limited := rate_limit_error(problem):
-            return limited
-        is_final = response.status < 500 or problem["code"] == "unsupported"
-        message, hint = problem["detail"], problem["hint"]
+        problem = parse_problem(response.status, response.body)
         if problem.get("faults"):
-            message = "\n".join(_format_validation_error(error) for error in problem["faults"])
-            hint = ""
+            problem.update(detail="\n".join(_format_validation_error(error) for error in problem["faults"]), hint="")
         if problem["code"] == "unauthenticated" and os.environ.get("FFD_TASK"):
-            hint = "a task token cannot be used to manage workflows; pass a user's token to ffd.connect(token=...)"
-        error = self._target.fault(is_final, problem["code"], message, hint, problem["field"])
-        if isinstance(error, Unavailable):
+            problem["hint"] = (
+                "a task token cannot be used to manage workflows; pass a user's token to ffd.connect(token=...)"
+            )
+        error = error_of(self._target, problem, response.status < 500)
+        if isinstance(error, Unavailable) and not isinstance(error, RateLimited):
             self.cut()
         return error
 

@@ -7,12 +7,11 @@ event loop. Callers are responsible for interpreting error responses and for ret
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from ffd.contexts import add_authority
+from ffd.sdk._tls import client_context
 from ffd.sdk.retry import within
 
 IDLE_COUNT = 4  # maximum number of idle connections in the pool
@@ -140,11 +139,7 @@ class Http:
             transport, _ = await loop.create_unix_connection(protocol, path[2:] if path.startswith("//") else path)
         else:
             parts = urlsplit(self._address)
-            context = None
-            if parts.scheme == "grpcs":
-                context = ssl.create_default_context()  # honors SSL_CERT_FILE, for a private CA
-                add_authority(context)
-                context.set_alpn_protocols(["http/1.1"])
+            context = client_context("http/1.1") if parts.scheme == "grpcs" else None
             transport, _ = await loop.create_connection(protocol, parts.hostname or "", parts.port or 0, ssl=context)
         connection = _Connection(reader, transport)
         self._in_flight.add(connection)

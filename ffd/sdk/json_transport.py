@@ -11,9 +11,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.sdk._problems import error_of, parse_problem
 from ffd.sdk.errors import NotYet
 from ffd.sdk.http1 import Answer, BadAnswer, Http
 from ffd.sdk.retry import within
+from ffd.sdk.retry_after import RateLimited
 from ffd.sdk.session import Inputs
 from ffd.sdk.target import Target
 from ffd.sdk.values import Progress
@@ -110,10 +112,8 @@ class JsonTransport:
         return json.loads(response.body) if response.body else None
 
     def _handle_error_response(self, response: Answer) -> FfdError:
-        problem = read_problem(response)
-        is_final = response.status < 500 or problem["code"] == "unsupported"
-        error = self._target.fault(is_final, problem["code"], problem["detail"], problem["hint"], problem["field"])
-        if isinstance(error, Unavailable):
+        error = error_of(self._target, read_problem(response), response.status < 500)
+        if isinstance(error, Unavailable) and not isinstance(error, RateLimited):
             self._disconnect()
         return error
 
@@ -125,12 +125,7 @@ class JsonTransport:
 
 def read_problem(answer: Answer) -> Mapping[str, Any]:
     """Parse the RFC 9457 problem details of an error response, using generic defaults for missing fields."""
-    defaults = {"code": "unavailable", "detail": f"HTTP status {answer.status}", "hint": "", "field": ""}
-    try:
-        problem = json.loads(answer.body)
-    except ValueError:
-        return defaults
-    return {**defaults, **problem} if isinstance(problem, dict) else defaults
+    return parse_problem(answer.status, answer.body)
 
 
 def _encode_json(value: Any) -> str:

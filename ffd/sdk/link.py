@@ -13,6 +13,7 @@ from ffd.sdk.context import TaskEnv, content_of
 from ffd.sdk.errors import Superseded
 from ffd.sdk.lines import notice
 from ffd.sdk.retry import Clock, delays_s
+from ffd.sdk.retry_after import delay_after
 from ffd.sdk.session import Inputs, importing
 from ffd.sdk.stop import StopNotice
 from ffd.sdk.values import Progress
@@ -121,7 +122,7 @@ class Link:
                 self._stop.tell("superseded")
                 raise
             except Unavailable as error:
-                delay_s = next(delays)
+                delay_s = delay_after(error, next(delays))
                 self._record_failure(error)
                 if self._clock.now_s() + delay_s > deadline_s:
                     self.away = self.away or can_retry

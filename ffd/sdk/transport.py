@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import ssl
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -22,12 +21,14 @@ from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from h2.exceptions import H2Error
 
-from ffd.contexts import add_authority
 from ffd.errors import FfdError, Unavailable
 from ffd.proto.ffd.v1 import errors_pb2, tasks_pb2
 from ffd.proto.ffd.v1.tasks_grpc import TasksStub
+from ffd.sdk._problems import error_of
+from ffd.sdk._tls import client_context
 from ffd.sdk.errors import NotYet
 from ffd.sdk.retry import within
+from ffd.sdk.retry_after import RateLimited
 from ffd.sdk.session import Inputs
 from ffd.sdk.target import Target
 from ffd.sdk.values import Progress
@@ -202,9 +203,15 @@ class Transport:
         code = detail.code or _NON_RETRYABLE.get(grpc_error.status, "unavailable")
         if grpc_error.status is Status.DEADLINE_EXCEEDED:
             code = "deadline"
-        message = detail.message or grpc_error.message or grpc_error.status.name
-        error = self._target.fault(grpc_error.status in _NON_RETRYABLE, code, message, detail.hint, detail.field)
-        if isinstance(error, Unavailable):
+        problem = {
+            "code": code,
+            "detail": detail.message or grpc_error.message or grpc_error.status.name,
+            "hint": detail.hint,
+            "field": detail.field,
+            "retry_after_ms": detail.retry_after_ms,
+        }
+        error = error_of(self._target, problem, grpc_error.status in _NON_RETRYABLE)
+        if isinstance(error, Unavailable) and not isinstance(error, RateLimited):
             self._disconnect()
         return error
 
@@ -225,9 +232,5 @@ def _open_channel(address: str) -> _Channel:
     if address.startswith("unix:"):
         return _Channel(path=address.removeprefix("unix:").removeprefix("//"), **codecs)
     parts = urlsplit(address)
-    context = None
-    if parts.scheme == "grpcs":
-        context = ssl.create_default_context()
-        add_authority(context)
-        context.set_alpn_protocols(["h2"])
+    context = client_context("h2") if parts.scheme == "grpcs" else None
     return _Channel(parts.hostname, parts.port, ssl=context, **codecs)

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import http.client
 import json
+import math
 import time
 from contextlib import suppress
 from typing import Any
 
-from ffd.errors import FfdError, Unavailable, why_unreachable
+from ffd.errors import FfdError, why_unreachable
+from ffd.sdk import _blocking_retries
+from ffd.sdk._blocking_retries import BlockingRetries
+from ffd.sdk._problems import error_of, parse_problem
 from ffd.sdk.blob_client import BlobClient, exchange
 from ffd.sdk.context import content_of, read_env
-from ffd.sdk.lines import notice
-from ffd.sdk.retry import delays_s
 from ffd.sdk.target import Target
 
 FIRST_POLL_S, MAX_POLL_S = 0.02, 0.5
-OUTAGE_NOTICE_S = 5.0
+OUTAGE_NOTICE_S = _blocking_retries.OUTAGE_NOTICE_S  # compat: 0.2.0 defined it here
 PHASE_CHARS = 120
 
 
@@ -30,12 +32,13 @@ class DaemonLink:
     def __init__(self) -> None:
         self.blobs = BlobClient.for_task()
         self._env = read_env()
-        self._target = Target(self._env.address)
+        self._retries = BlockingRetries(self._env.address, math.inf, math.inf, has_connected=True)
 
     def phase(self, text: str) -> None:
         """Say what the wrapper is doing, for `ffd why`. This counts as activity. It is tried only once."""
+        body = {"rank": self._env.rank, "phase": text[:PHASE_CHARS]}
         with suppress(FfdError):
-            self._try("phase", {"rank": self._env.rank, "phase": text[:PHASE_CHARS]})
+            self._retries.run_once(lambda target: self._try(target, "phase", body))
 
     def wait_for_gang(self, phase: str, parts: dict[str, str] | None = None) -> list[dict[str, str]]:
         """Report "ready" or "finished", and wait until the replica may proceed (see `ffd.daemon._backend.staging`).
@@ -50,24 +53,14 @@ class DaemonLink:
 
     def post(self, route: str, body: dict[str, Any]) -> Any:
         """Call a route of the task API, and return its response. Raise `Refusal` if the daemon rejects the call."""
-        delays, notice_at_s = delays_s(), time.monotonic() + OUTAGE_NOTICE_S
-        while True:
-            try:
-                return self._try(route, body)
-            except Unavailable as error:
-                if time.monotonic() > notice_at_s:
-                    notice_at_s = float("inf")
-                    notice(f"{error.message}; waiting for the daemon")
-                time.sleep(next(delays))
+        return self._retries.run(lambda target: self._try(target, route, body))
 
-    def _try(self, route: str, body: dict[str, Any]) -> Any:
+    def _try(self, target: Target, route: str, body: dict[str, Any]) -> Any:
         token, data = content_of(self._env.token_path) or self._env.token, json.dumps(body).encode()
         try:
-            response = exchange(self._target.address, "POST", f"/api/v1/task/{route}", data, token, "application/json")
-            fields = json.loads(response.body or b"{}")
+            response = exchange(target.address, "POST", f"/api/v1/task/{route}", data, token, "application/json")
+            if response.status < 300:
+                return json.loads(response.body or b"{}")
         except (OSError, ValueError, http.client.HTTPException) as error:
-            raise self._target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
-        if response.status < 300:
-            return fields
-        code, detail = fields.get("code", "unavailable"), fields.get("detail", f"HTTP status {response.status}")
-        raise self._target.fault(response.status < 500, code, detail, fields.get("hint", ""), fields.get("field", ""))
+            raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
+        raise error_of(target, parse_problem(response.status, response.body), response.status < 500)

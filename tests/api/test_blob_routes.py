@@ -26,7 +26,7 @@ from ffd.daemon.blob_collector import UNUSED_COUNT
 from ffd.daemon.bootstrap import running
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.auth.tokens import add_token
-from ffd.sdk import blob_client
+from ffd.sdk import _blocking_retries, blob_client
 from ffd.sdk.blob_client import BlobClient, exchange
 from ffd.sdk.blob_manifest import Chunk, Entry, Manifest
 from ffd.sdk.blobs import download, upload
@@ -180,7 +180,7 @@ def test_a_task_waits_for_a_daemon_but_a_new_client_does_not(tmp_path, monkeypat
     address, has_failed, results = f"unix:{tmp_path}/s", threading.Event(), []
     with pytest.raises(Unavailable, match="the socket does not exist"):
         BlobClient(address, "", "a").has("0" * 64)
-    monkeypatch.setattr(blob_client, "delays_s", lambda: iter(lambda: has_failed.set() or 0.05, None))
+    monkeypatch.setattr(_blocking_retries, "delays_s", lambda: iter(lambda: has_failed.set() or 0.05, None))
     for name, value in (("FFD_ADDRESS", address), ("FFD_TASK", "t"), ("FFD_TOKEN", "outdated")):
         monkeypatch.setenv(name, value)
     task = threading.Thread(target=lambda: results.append(refusal(BlobClient.for_task().has, "0" * 64)), daemon=True)

@@ -1,17 +1,20 @@
 """Run the same outage cases against every client.
 
-Retries are implemented three times: for `Client`, for `ffd.connect` and for tasks, which have two transports. Each test
-is one outage case, and runs once per entry of CLIENTS against the real API server with a scripted engine.
+There are four retry loops: for `Client`, for `ffd.connect`, for tasks, which have two transports, and for the blocking
+clients of the task wrapper and of blobs. Each test is one outage case, and runs once per entry of CLIENTS against the
+real API server with a scripted engine.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
 
 import anyio
@@ -26,12 +29,13 @@ from ffd.api._auth.authz import TokenMinter
 from ffd.client.client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk import calls, link, run_calls
+from ffd.sdk import blob_client, calls, link, run_calls
 from ffd.sdk.context import read_env
 from ffd.sdk.json_transport import JsonTransport
 from ffd.sdk.retry import SystemClock
 from ffd.sdk.stop import StopNotice
 from ffd.sdk.transport import Transport
+from ffd.sdk.wrapper_daemon import DaemonLink
 
 LONG_S = 20.0  # a deadline that a passing test never reaches
 SHORT_S = 0.5  # a deadline that the test waits for
@@ -56,10 +60,14 @@ async def http_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
         client.cut()
 
 
+def task_env(address: str) -> dict[str, str]:
+    token = TokenMinter(KEY, time.time).mint(AttemptId(1, "hi", 0, 1), time.time() + 600)
+    return {"FFD_ADDRESS": address, "FFD_TOKEN": token, "FFD_TASK": "hi"}
+
+
 @asynccontextmanager
 async def task_client(transport: type[link.Wire], address: str, deadline_s: float) -> AsyncIterator[Write]:
-    token = TokenMinter(KEY, time.time).mint(AttemptId(1, "hi", 0, 1), time.time() + 600)
-    env, clock = read_env({"FFD_ADDRESS": address, "FFD_TOKEN": token}), SystemClock()
+    env, clock = read_env(task_env(address)), SystemClock()
     client = link.Link(env, clock, StopNotice(""), try_timeout_s=deadline_s)
     try:
         with patch.object(link, "kind_of_wire", return_value=transport):
@@ -70,11 +78,37 @@ async def task_client(transport: type[link.Wire], address: str, deadline_s: floa
         await client.close()
 
 
+@asynccontextmanager
+async def wrapper_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
+    with patch.dict(os.environ, task_env(address)), patch.object(blob_client, "SILENCE_S", deadline_s):
+        client = DaemonLink()
+        client._retries.patience_s = deadline_s  # a real wrapper waits forever
+        yield lambda: asyncio.to_thread(client.post, "outputs", {"outputs": {"loss": 0.5}})
+
+
+@asynccontextmanager
+async def blobs_client(address: str, deadline_s: float) -> AsyncIterator[Write]:
+    async def write(engine, project, digest, size, pieces):
+        await engine.tell(SimpleNamespace(attempt=AttemptId(1, "hi", 0, 1), data=[each async for each in pieces]))
+
+    def project_blobs(engine):
+        return SimpleNamespace(write=partial(write, engine), mark_manifest=AsyncMock())
+
+    client = blob_client.BlobClient(address, "", "default", deadline_s)
+    with (
+        patch.object(ScriptedEngine, "project_blobs", project_blobs, create=True),
+        patch.object(blob_client, "SILENCE_S", deadline_s),
+    ):
+        yield lambda: asyncio.to_thread(client.put, b"data", is_manifest=True)
+
+
 CLIENTS: dict[str, Connect] = {
     "Client": grpc_client,
     "ffd.connect": http_client,
     "task-grpc": partial(task_client, Transport),
     "task-json": partial(task_client, JsonTransport),
+    "wrapper": wrapper_client,
+    "blobs": blobs_client,
 }
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("connect", CLIENTS.values(), ids=CLIENTS)]
@@ -162,6 +196,21 @@ async def test_a_permanent_error_is_not_retried(connect: Connect, daemon: Served
             await write()
     assert (raised.value.code, raised.value.field, raised.value.hint) == ("limit", "size", "send less")
     assert writes.await_count == 1
+
+
+async def test_a_retry_waits_for_as_long_as_the_daemon_asks(connect: Connect, daemon: Served) -> None:
+    limited, times = Unavailable("too many requests"), []
+    limited.retry_after_ms = 300
+
+    async def reject_once(*arguments: object) -> None:
+        times.append(time.monotonic())
+        raise limited if len(times) == 1 else Refusal("enough")
+
+    intercept_writes(daemon.engine, reject_once)
+    async with connect(daemon.unix, LONG_S) as write:
+        with pytest.raises(Refusal, match="enough"):
+            await write()
+    assert times[1] - times[0] >= 0.29
 
 
 async def never_answer(*arguments: object) -> None:
