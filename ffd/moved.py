@@ -783,7 +783,8 @@ RENAMED: dict[str, dict[str, str]] = {
         "QuotaBlock.is_hopeless": "is_permanent",
         "closed_by": "disabled_by",
         "hopeless": "permanent_quota_block",
-        "is_due": "is_within_nominal_quota",
+        "is_due": "ffd.compat.removed:is_within_nominal_quota",
+        "is_within_nominal_quota": "ffd.compat.removed:is_within_nominal_quota",
     },
     "ffd.core.quota.tenant_tree": {
         "NOTED_TICKS": "SNAPSHOT_INTERVAL_TICKS",
@@ -1019,6 +1020,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "WORDS": "BASIS_TEXTS",
     },
     "ffd.core.views.workflows": {
+        "retry_page": "ffd.compat.removed:retry_page",
         "TELLING": "ffd.core.model:STATE_PRECEDENCE",
         "has_cache": "is_first_input_read",
         "task_counts": "ffd.compat.removed:task_counts",
@@ -1884,7 +1886,8 @@ RENAMED: dict[str, dict[str, str]] = {
         "ended_how": "exit_description",
         "log_of": "log_ref",
         "marked": "node_results",
-        "settled": "finished_ratio",
+        "finished_ratio": "ffd.compat.removed:finished_ratio",
+        "settled": "ffd.compat.removed:finished_ratio",
         "shown": "state_label",
         "some": "truncated_list",
         "stands_for": "subworkflow_hint",

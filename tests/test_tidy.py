@@ -150,6 +150,24 @@ def test_there_is_no_dead_code() -> None:
     assert not unused
 
 
+def test_the_product_uses_its_own_functions() -> None:
+    """A released function that only tests or old programs call belongs in `ffd/compat/removed.py`."""
+    legacy = [FFD / "moved.py", *sources(FFD / "compat")]
+    product = [path for path in sources(FFD) if path not in legacy]
+    users = (*product, *sources(ROOT / "bench", ROOT / "docs"))
+    used = {name for path in users for name in references(parsed(path))}
+    used.add("is_audited")  # states the rule that the permission tests check for every operation
+    unused = [
+        f"{where(path, node)} {node.name}"
+        for path in product
+        if path.relative_to(FFD).parts[0] not in ("testing", "sdk")  # the standalone SDK has no import hook
+        for node in parsed(path).body
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef) and not node.decorator_list
+        if node.name not in used and not node.name.startswith(CALLED_BY_NAME)
+    ]
+    assert not unused
+
+
 def test_no_file_contains_an_absolute_path_into_this_checkout() -> None:
     prefixes = [f"{ROOT}/{name}/" for name in (".venv", "bench", "config", "docs", "ffd", "tests")]
     directories = [ROOT / name for name in ("ffd", "tests", "bench", "docs", "config")]

@@ -57,11 +57,6 @@ def succeeded(of: Mapping[str, int]) -> str:
     return f"{of.get('succeeded', 0)}/{sum(of.values())}"
 
 
-def finished_ratio(of: Mapping[str, int]) -> str:
-    """Format the number of finished task instances out of the total, e.g. `3/5`. `of` maps states to counts."""
-    return f"{sum(of.get(name, 0) for name in TERMINAL)}/{sum(of.values())}"
-
-
 def node_results(marked: NodesMarked, word: str) -> list[str]:
     """Return one result line per node after a cordon, uncordon or drain, e.g. `n1 open`.
 

@@ -67,16 +67,6 @@ class QuotaBlock(msgspec.Struct, frozen=True):
         return f"{owner} uses {used} of its quota of {bound} {self.resource}{kept}, and the task needs {ask}"
 
 
-def is_within_nominal_quota(level: Tenant, asked: Amounts) -> bool:
-    """Return whether the tenant `level` could allocate `asked` from its own (nominal) quotas, without borrowing.
-
-    Return False if the tenant has no quota for any of the requested resources.
-    """
-    quotas = level.row.quotas
-    limited = {resource: ask for resource, ask in asked.items() if resource in quotas}
-    return bool(limited) and all(level.usage.get(r, 0) + ask <= quotas[r].nominal for r, ask in limited.items())
-
-
 def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
     """Return the first quota that prevents `tenant` from allocating `asked`, or None if all quotas allow it."""
     if not tenant.has_quota:
