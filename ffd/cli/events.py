@@ -5,7 +5,6 @@ The stable export format is defined in `ffd.core.views.public_events`.
 
 from __future__ import annotations
 
-import os
 import re
 import time
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ffd._atomic_file import replace_file
 from ffd.cli import output, refs
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.errors import Refusal
@@ -132,10 +132,8 @@ def _write_mark(path: Path, token: str) -> None:
 
     Call this after printing the events, so that a crash can repeat events but never skip them.
     """
-    temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        temporary.write_text(f"{token}\n")
-        temporary.replace(path)
+        replace_file(path, f"{token}\n".encode(), durable=False)
     except OSError as error:
         raise Refusal(f"cannot write the --mark file {path}: {error.strerror}", field="mark") from None
 

@@ -22,7 +22,8 @@ import hashlib
 import os
 import stat
 import sys
-import threading
+
+from ffd._atomic_file import replace_file
 
 MIN_RECORDED_BYTES = 1 << 20  # Reading a smaller file is as fast as looking up its record.
 
@@ -51,9 +52,7 @@ def is_intact(path: str, size: int, sha256: str, records: str = "") -> bool:
         return False
     with contextlib.suppress(OSError):
         os.makedirs(records, mode=0o700, exist_ok=True)
-        with open(temp_path := f"{record}.{threading.get_native_id()}", "wb") as new_file:
-            new_file.write(os.fsencode(f"{current} {checksum}\n{path}\n") + listing)
-        os.replace(temp_path, record)
+        replace_file(record, os.fsencode(f"{current} {checksum}\n{path}\n") + listing, durable=False)
     return checksum == sha256
 
 

@@ -16,6 +16,7 @@ import secrets
 from pathlib import Path
 from typing import NamedTuple
 
+from ffd._atomic_file import replace_file
 from ffd.errors import Refusal
 
 SECRET_KEYS_FILE = "secret.keys"  # in the state directory
@@ -90,19 +91,8 @@ class KeyFile(NamedTuple):
         if len(content) > KEY_FILE_BYTES:
             raise _unusable(f"the key file {self.path} is full", "remove the keys that no backup needs any more")
         path = self.path.resolve()
-        temporary = path.with_name(f"{path.name}.new")
         try:
-            temporary.unlink(missing_ok=True)
-            with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-                file.write(content)
-                file.flush()
-                os.fsync(file)
-            temporary.replace(path)
-            directory = os.open(path.parent, os.O_RDONLY)
-            try:
-                os.fsync(directory)
-            finally:
-                os.close(directory)
+            replace_file(path, content, durable=True, mode=0o600)
         except OSError as error:
             raise _unusable(f"cannot write the key file {path}: {error.strerror}", "") from None
 

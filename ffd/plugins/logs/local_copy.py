@@ -15,6 +15,7 @@ import stat
 from pathlib import Path
 from typing import NamedTuple
 
+from ffd._atomic_file import replace_file
 from ffd.core.model import AttemptId
 from ffd.plugins.cold_logs import Content, Segment
 from ffd.plugins.logs import files
@@ -66,8 +67,8 @@ def start_from(path: str, last: Segment, content: Content, dropped: tuple[int, i
     }
     for suffix, text in notes.items():
         if text:
-            _replace(f"{path}.{suffix}", text.encode())
-    _replace(f"{path}.log", content.data, last.start)
+            replace_file(f"{path}.{suffix}", text.encode(), durable=True)
+    replace_file(f"{path}.log", content.data, durable=True, offset=last.start)
     os.utime(f"{path}.log", ns=(last.before_at_ms * 1_000_000,) * 2)
 
 
@@ -110,12 +111,3 @@ def _text(path: str) -> str:
         return Path(path).read_text(encoding="ascii", errors="replace")
     except (FileNotFoundError, NotADirectoryError):
         return ""
-
-
-def _replace(path: str, data: bytes, offset: int = 0) -> None:
-    with open(f"{path}.new", "wb") as file:
-        file.seek(offset)
-        file.write(data)
-        file.flush()
-        os.fsync(file)
-    os.replace(f"{path}.new", path)

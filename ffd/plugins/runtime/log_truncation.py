@@ -21,6 +21,7 @@ import time
 import anyio.to_thread
 import msgspec
 
+from ffd._atomic_file import replace_file
 from ffd.plugins.runtime.sparse_files import punch_hole
 
 MIN_CHECK_INTERVAL_S, MAX_CHECK_INTERVAL_S = 0.05, 0.5
@@ -126,9 +127,7 @@ def _downsample(path: str) -> None:
     with open(path, encoding="ascii") as file:
         lines = file.readlines()
     half = len(lines) // 2
-    with open(f"{path}.new", "w", encoding="ascii") as file:
-        file.writelines(lines[:half:2] + lines[half:])
-    os.replace(f"{path}.new", path)
+    replace_file(path, "".join(lines[:half:2] + lines[half:]).encode(), durable=False)
 
 
 def trim(log: str, log_bytes: int) -> int:
@@ -156,8 +155,6 @@ def _drop_range(log: str, start: int, end: int) -> None:
     the file system cannot free part of a file, the log stays intact and the `.dropped` file is removed.
     """
     dropped_path = f"{log.removesuffix('.log')}.dropped"
-    with open(f"{dropped_path}.new", "w", encoding="ascii") as file:
-        file.write(f"{start} {end}")
-    os.replace(f"{dropped_path}.new", dropped_path)
+    replace_file(dropped_path, f"{start} {end}".encode(), durable=False)
     if not punch_hole(log, start, end):
         os.unlink(dropped_path)

@@ -10,6 +10,7 @@ import fcntl
 import os
 from pathlib import Path
 
+from ffd._atomic_file import replace_file
 from ffd.errors import PluginError, WrongSettings
 from ffd.plugins.ports import Head
 
@@ -188,10 +189,4 @@ class HighWater:
 
     def write(self, head: Head) -> None:
         """Atomically overwrite the high-water mark file with the commit `head`."""
-        temp_path = self._path.with_name(f"{self._path.name}.{os.getpid()}")  # Several daemons may share the directory.
-        descriptor = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, FILE_MODE)
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(f"{head.number} {head.digest.hex()}\n".encode())
-            file.flush()
-            os.fsync(descriptor)
-        temp_path.replace(self._path)
+        replace_file(self._path, f"{head.number} {head.digest.hex()}\n".encode(), durable=True, mode=FILE_MODE)

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -20,6 +19,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from ffd._atomic_file import replace_file
 from ffd.errors import PluginError
 from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
 from ffd.plugins.runtime.kubernetes._client.objects import Pod
@@ -116,6 +116,4 @@ def _read(path: Path) -> list[str]:
 
 def _write(path: Path, rules: list[str]) -> None:
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    temp_path = path.with_suffix(f".{os.getpid()}")
-    temp_path.write_text("".join(f"{rule}\n" for rule in rules), encoding="utf-8")
-    temp_path.replace(path)
+    replace_file(path, "".join(f"{rule}\n" for rule in rules).encode(), durable=True)

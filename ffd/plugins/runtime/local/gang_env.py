@@ -5,12 +5,12 @@ All replicas run on this machine, even if they are placed on simulated (`pretend
 
 from __future__ import annotations
 
-import os
 import socket
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
+from ffd._atomic_file import replace_file
 from ffd.core.effects import Launch
 
 HOST = "127.0.0.1"
@@ -58,9 +58,7 @@ def _read_or_create(path: str, make: Callable[[], str]) -> str:
     except FileNotFoundError:
         pass
     text = make()
-    with open(f"{path}.new", "w", encoding="ascii") as file:
-        file.write(text)
-    os.replace(f"{path}.new", path)
+    replace_file(path, text.encode("ascii"), durable=False)
     return text
 
 

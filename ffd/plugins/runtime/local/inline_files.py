@@ -31,6 +31,7 @@ from hashlib import sha256
 
 import msgspec
 
+from ffd._atomic_file import replace_file
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.plugins.runtime.launch import Unstartable
@@ -242,11 +243,4 @@ def write_file(path: str, content: bytes, cwd: str) -> None:
 
 
 def write_atomically(path: str, content: bytes) -> None:
-    temp_path = f"{path}.{os.getpid()}.new"
-    with open(temp_path, "wb") as file:
-        file.write(content)
-    try:
-        os.replace(temp_path, path)
-    except OSError:
-        os.unlink(temp_path)
-        raise
+    replace_file(path, content, durable=False)

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import signal
 from functools import partial
 
 import msgspec
 
+from ffd._atomic_file import replace_file
 from ffd.plugins.runtime.local.prepare import STOP
 from ffd.plugins.runtime.local.records import Key
 from ffd.plugins.runtime.local.supervisor_client import SupervisorClient
@@ -69,11 +69,8 @@ class Replica(msgspec.Struct, eq=False):
 
         Write errors are ignored, so that a full disk cannot prevent the stop.
         """
-        path = f"{self.own}{STOP}"
         with contextlib.suppress(OSError):
-            with open(f"{path}.new", "w", encoding="utf-8") as file:
-                file.write(reason)
-            os.replace(f"{path}.new", path)
+            replace_file(f"{self.own}{STOP}", reason.encode(), durable=False)
 
     def close(self) -> None:
         """Cancel the replica's timers without stopping its processes."""

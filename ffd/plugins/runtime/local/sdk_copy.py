@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from ffd._atomic_file import replace_file
 from ffd.installation import bundle_dir
 from ffd.sdk_files import sdk_files
 
@@ -40,9 +41,7 @@ class SdkCopy:
             if path.exists() and path.read_bytes() == content:  # A crash may have left a file incomplete.
                 continue
             path.parent.mkdir(parents=True, exist_ok=True)
-            temporary = path.with_suffix(f".{os.getpid()}.new")
-            temporary.write_bytes(content)
-            temporary.replace(path)
+            replace_file(path, content, durable=False)
             path.chmod(0o444)
         self._verified = package
         return package

@@ -1,0 +1,43 @@
+"""Replace a file in one step, so that a reader sees either its old or its new content.
+
+The SDK and the process supervisor cannot import this module, because they run without the rest of ffd.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+
+def replace_file(
+    path: str | os.PathLike[str], content: bytes, *, durable: bool, mode: int = 0o666, offset: int = 0
+) -> None:
+    """Write `content` to a temporary file, and rename that to `path`.
+
+    Args:
+        durable: Whether the new content must survive a power failure. If not, such a failure may empty the file.
+        mode: The file's permissions, before the umask is applied.
+        offset: The size of a hole before `content`.
+    """
+    directory = os.path.dirname(path) or "."
+    temporary = f"{directory}/.{os.urandom(8).hex()}.new"  # several threads or machines may write at once
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    try:
+        with open(descriptor, "wb") as file:
+            if offset:
+                file.seek(offset)
+            file.write(content)
+            if durable:
+                file.flush()
+                os.fsync(descriptor)
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(temporary)
+        raise
+    if durable:
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
