@@ -112,6 +112,8 @@ EPILOG = {
     "0 success, 1 workflow failed, 2 usage error, 3 invalid workflow file,\n"
     "4 permission denied, 5 daemon unavailable, 6 not found, 7 request rejected,\n"
     "8 timed out, 9 cancelled, 130 interrupted.",
+    "Documentation": "The tutorial, guides and reference are in ffd's source tree, starting at docs/README.md. "
+    "To search them in a browser, run `./dev docs serve` there.",
 }
 
 

@@ -1,0 +1,100 @@
+"""MkDocs hooks that turn the repository's Markdown, which is written for GitHub, into a self-contained site.
+
+The navigation is the order of the links in docs/README.md, with a section for each `##` heading. A link to another
+README.md in docs/, such as that of the decision records, becomes a subsection with the pages of that directory.
+
+A linked file outside docs/ is copied into the site. For example, `../CHANGELOG.md` becomes the page
+`repository/CHANGELOG.md`, and `../ffd/moved.py` becomes `repository/ffd/moved.py.txt`, which a browser displays.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files
+from mkdocs.structure.pages import Page
+
+DOCS = Path(__file__).resolve().parent
+ROOT = DOCS.parent
+LINK = re.compile(r"(?<=\]\()[^):#\s]+(?=[#)])")  # the path of a relative link
+FENCE = re.compile(r"(^```.*?^```$)", re.MULTILINE | re.DOTALL)
+# Where Python-Markdown differs from GitHub: (pattern, replacement).
+DIALECT = [
+    (r"^ {2,3}(?=\S)", "    "),  # A nested block is indented by four spaces.
+    (r"^( {4}.*\n)(?=\d+\. )", r"\1\n"),  # A blank line ends it.
+    (r"`[^`\n]*`", lambda code: code[0].replace(r"\|", "|")),  # Code in a table needs no escapes.
+]
+# Browsers refuse to load anything from another host, even if a page or a later version of the theme asks for it.
+POLICY = """<meta http-equiv="Content-Security-Policy" content="default-src 'self' 'unsafe-inline' data:">"""
+
+
+def site_path(path: Path) -> str:
+    """Return the path that a file of the repository has in the site."""
+    if path.is_relative_to(DOCS):
+        return path.relative_to(DOCS).as_posix()
+    return f"repository/{path.relative_to(ROOT).as_posix()}{'' if path.suffix == '.md' else '.txt'}"
+
+
+def linked_files(page: Path, text: str) -> list[Path]:
+    """Return the existing files that `text` links to, in order. MkDocs reports the links to missing files."""
+    paths = ((page.parent / link).resolve() for link in LINK.findall(FENCE.sub("", text)))
+    return [path for path in dict.fromkeys(paths) if path.is_file()]
+
+
+def nav_entry(path: Path) -> str | dict[str, list[str]]:
+    if path.name != "README.md" or not path.is_relative_to(DOCS):
+        return site_path(path)
+    text = path.read_text()
+    pages = [page for page in linked_files(path, text) if page.parent == path.parent]
+    return {text.partition("\n")[0].removeprefix("# "): [site_path(page) for page in (path, *pages)]}
+
+
+def on_config(config: MkDocsConfig) -> None:
+    """Build the navigation."""
+    index = DOCS / "README.md"
+    introduction, *sections = re.split(r"^## ", index.read_text(), flags=re.MULTILINE)
+    config.nav = [{"Contents": "README.md"}, *map(nav_entry, linked_files(index, introduction))]
+    for section in sections:
+        config.nav.append({section.partition("\n")[0]: [nav_entry(path) for path in linked_files(index, section)]})
+
+
+def on_files(files: Files, config: MkDocsConfig) -> None:
+    """Add the files outside docs/ that a page links to."""
+    pages = [Path(file.abs_src_path).resolve() for file in files.documentation_pages()]
+    while pages:
+        page = pages.pop()
+        for path in linked_files(page, page.read_text()):
+            if not path.is_relative_to(DOCS) and site_path(path) not in files.src_uris:
+                files.append(File.generated(config, site_path(path), abs_src_path=str(path)))
+                if path.suffix == ".md":
+                    pages.append(path)
+
+
+def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> str:
+    """Adapt a page's links, lists and code blocks to the site."""
+    source = Path(page.file.abs_src_path).resolve()
+
+    def relink(link: re.Match[str]) -> str:
+        target = (source.parent / link[0]).resolve()
+        if not target.is_relative_to(ROOT):
+            return link[0]
+        return os.path.relpath(site_path(target), os.path.dirname(page.file.src_uri) or ".")
+
+    parts = []
+    for part in FENCE.split(markdown):
+        if part.startswith("```mermaid"):
+            continue  # Drawing it needs a script from another host. A table with the same content follows it.
+        if part.startswith("```"):
+            parts.append(re.sub(r"\A(```\w*).*", r"\1", part))  # drop options for the tests, such as `file=x`
+        else:
+            for pattern, replacement in DIALECT:
+                part = re.sub(pattern, replacement, part, flags=re.MULTILINE)
+            parts.append(LINK.sub(relink, part))
+    return "".join(parts)
+
+
+def on_post_page(output: str, page: Page, config: MkDocsConfig) -> str:
+    return output.replace("<head>", f"<head>{POLICY}", 1)
