@@ -6,6 +6,8 @@ import signal
 
 import pytest
 
+pytest_plugins = ["leftover_processes"]
+
 SLOW_TIMEOUT_S = 3_600
 
 # A shell starts background jobs with SIGINT ignored, and children inherit that. Some tests send it, so restore it.
