@@ -118,6 +118,8 @@ def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[Event
     )
     table = output.table(ordered[:TASKS_SHOWN], show.task_columns(), indent="  ") if tasks else ""
     text += _section("Tasks", table + _truncation_note(TASKS_SHOWN, len(tasks), "tasks"))
+    warnings = [f"  {terminal.cell(f'{task.name}: {task.warning}')}\n" for task in tasks if task.warning]
+    text += _section("Warnings", "".join(warnings[:TASKS_SHOWN]))
     return text + _section("Last events", "".join(f"  {event_commands.event_line(event)}" for event in events))
 
 

@@ -42,6 +42,10 @@ tasks:
     run: {run}
     # resources: {{gpus: 1, cpus: 4, memory: 16Gi}}
     #
+    # A restarted task, e.g. after a preemption, gets a new copy of the code. To let it resume,
+    # name the directory in which the program saves its checkpoints.
+    # checkpoint: {{path: out}}
+    #
     # Keep a file that the task writes. Download it with `ffd artifact get {name}/main model`.
     # artifacts:
     #   model: {{path: model.bin, store: true}}

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+_LOST_PROGRESS = "a restart loses progress"  # the key of that warning, and the start of its text
+
 
 def counted(count: int, word: str) -> str:
     """Format a count with a regular English noun, e.g. `1 gang` or `2 gangs`."""

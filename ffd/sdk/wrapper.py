@@ -21,6 +21,7 @@ from itertools import count, takewhile
 from typing import NoReturn
 
 from ffd.errors import FfdError
+from ffd.sdk._progress_watch import ProgressWatch
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_daemon import DaemonLink
 from ffd.sdk.wrapper_setup import STEPS, Plan, Setup, StagingError, failing_as
@@ -76,8 +77,12 @@ def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
             env["FFD_OUTPUT"] = setup.temporary_path("output")
         env.pop("FFD_OUTPUT_BYTES", None)
     program = _find_program(command[0], env)
+    progress = ProgressWatch(setup)
     setup.daemon.wait_for_gang("ready")
-    code, was_stopped = _run(program, command, env, plan.get("forwards_stop", False))
+    with progress.watching():
+        code, was_stopped = _run(program, command, env, plan.get("forwards_stop", False))
+    if code or was_stopped:
+        progress.check(has_ended=True)
     with failing_as("cannot pass on $FFD_OUTPUT"):
         content = _read_end(env["FFD_OUTPUT"])
         if "output_bytes" in plan:

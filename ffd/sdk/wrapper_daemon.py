@@ -40,6 +40,12 @@ class DaemonLink:
         with suppress(FfdError):
             self._retries.run_once(lambda target: self._try(target, "phase", body))
 
+    def _warn_of_lost_progress(self, text: str) -> None:
+        """Send a warning for `ffd describe`. It is tried only once, so that it never delays the attempt's exit."""
+        body = {"rank": self._env.rank, "phase": "unsaved", "parts": {"warning": text}}
+        with suppress(FfdError):
+            self._retries.run_once(lambda target: self._try(target, "phase", body))
+
     def wait_for_gang(self, phase: str, parts: dict[str, str] | None = None) -> list[dict[str, str]]:
         """Report "ready" or "finished", and wait until the replica may proceed (see `ffd.daemon._backend.staging`).
 

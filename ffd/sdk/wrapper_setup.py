@@ -41,6 +41,7 @@ class Plan(TypedDict, total=False):
     shared: list[str] | None  # the directories that all replicas share, or None for all except the private one
     forwards_stop: bool  # SIGTERM reaches only the wrapper, and not its whole process group
     output_bytes: int  # the size above which the runtime cannot read $FFD_OUTPUT
+    keeps_checkpoint: bool  # the task has `checkpoint`
     checkpoint: str  # a relative `checkpoint.path` to link to $FFD_CHECKPOINT_DIR, or ""
     checkpoint_files: dict[str, str]  # the task's `files` below that path, if the runtime has not written them
 

@@ -14,7 +14,7 @@ import msgspec
 from ffd.core.event_text import any_of
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause
 from ffd.core.pages import PublicEvent, TaskPage
-from ffd.core.text import counted
+from ffd.core.text import _LOST_PROGRESS, counted
 from ffd.view.formatting import ENDING, subworkflow_hint
 
 ITEM_STATES = {
@@ -147,6 +147,8 @@ class WorkflowTracker:
             return self._task(event)
         if event.type in ("task.unapproved", "task.approved"):
             return self._approval(event)
+        if event.type == "attempt.outputs" and (event.data.get("warning") or "").startswith(_LOST_PROGRESS):
+            return _first_warning(self._row(event.task), event)
         if event.type == "replica.moved":
             self.rows[event.task].placed[event.data["rank"]] = event.data["place"]["node"]
             return []
@@ -284,6 +286,13 @@ def _cause(data: dict[str, Any]) -> Cause | None:
     return msgspec.convert(cause, Cause) if cause else None
 
 
+def _first_warning(row: Row, event: PublicEvent) -> list[Change]:
+    if row.has_warned:
+        return []
+    row.has_warned = True
+    return [Change(WARNED, row, event.item or 0 if row.fanout else -1, event.attempt, event.data["warning"])]
+
+
 def _item_changes(row: Row, event: PublicEvent, state: str, cause: Cause | None) -> list[Change]:
     """Decide which progress lines to print for an event about one task instance (item).
 
@@ -295,8 +304,7 @@ def _item_changes(row: Row, event: PublicEvent, state: str, cause: Cause | None)
     Only the first warning of each task is printed.
     """
     if event.type == "attempt.ended" and event.data.get("warning") and not row.has_warned:
-        row.has_warned = True
-        return [Change(WARNED, row, event.item or 0 if row.fanout else -1, event.attempt, event.data["warning"])]
+        return _first_warning(row, event)
     if not row.fanout:
         if state in ("running", "stopping", "backoff"):
             detail = f"on {', '.join(row.nodes[:4])}" if state == "running" and row.nodes else ""

@@ -30,12 +30,15 @@ from ffd.core.pages import (
 from ffd.core.scheduler.pending_item import gang_text
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 from ffd.core.state.apply import State
+from ffd.core.text import _LOST_PROGRESS
 from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core.workflow.fanout import binding
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.retry_plan import not_finished_error
 from ffd.core.workflow.retry_review import review_retry
 from ffd.core.workflow.subworkflows import failed_inner_task
+
+_MAX_WARNED_ITEMS = 1_000  # A larger unfinished fan-out shows warnings only for its items, to keep task lists cheap.
 
 
 def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
@@ -154,15 +157,22 @@ def _approval_page(task: LiveTask) -> ApprovalPage:
 
 
 def _first_warning(task: LiveTask) -> str:
-    """Return the output warnings of a successful task, or "" if it has none.
+    """Return the warnings of a task, or "" if it has none.
 
     For a fan-out, return the warnings of the first item that has any, followed by e.g. `(and 2 more items)`.
     """
-    if task.row.state != "succeeded":
+    has_succeeded = task.row.state == "succeeded"
+    if not has_succeeded and not (task.row.state in ("open", "failed") and len(task.items) <= _MAX_WARNED_ITEMS):
         return ""
-    warned = [item for item in task.items if item.warnings]
+    warned = [item for item in task.items if (item.warnings if has_succeeded else _lost_progress(item))]
     more = f" (and {len(warned) - 1} more items)" if len(warned) > 1 else ""
-    return warning_text(warned[0].warnings) + more if warned else ""
+    return (warning_text(warned[0].warnings) if has_succeeded else _lost_progress(warned[0])) + more if warned else ""
+
+
+def _lost_progress(item: Item) -> str:
+    """Return the warning that a restart loses the item's progress, or "" if there is none."""
+    warnings = (item.live.warnings if item.live else None) or {}
+    return warnings.get(_LOST_PROGRESS) or (item.warnings or {}).get(_LOST_PROGRESS, "")
 
 
 def _started_at_ms(task: LiveTask) -> int:
@@ -241,7 +251,7 @@ def item_pages(
             progress=(progress or {}).get(AttemptId(workflow, task, number, item.number), {}),
             cause=item.cause,
             values=binding(spec, foreach, number),
-            warning=warning_text(item.warnings),
+            warning=warning_text(item.warnings) or _lost_progress(item),
             reused_from=item.origin.ref if item.origin else "",
         )
         for number, item in enumerate(items[after + 1 : after + 1 + limit], start=after + 1)

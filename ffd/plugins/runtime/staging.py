@@ -45,6 +45,7 @@ def wrap(
         "workdir": launch.workdir,
         "ranks": writing_ranks(launch),
         "idle_s": launch.idle_ms / 1000,
+        "keeps_checkpoint": launch.keeps_checkpoint,
         **extra,
     }
     text = json.dumps(plan, separators=(",", ":"))
