@@ -140,7 +140,7 @@ def progress(step: int, total: int | None = None, **metrics: float) -> None:
     """Report the task's progress without blocking.
 
     This function is cheap enough to call on every step. A background thread sends the reports once per second, and the
-    daemon keeps every point for `ffd metrics`. If several replicas or processes report, only the lowest rank is kept.
+    daemon keeps every point for `ffd metrics`. If several processes report a metric, only the lowest rank is kept.
 
     Args:
         step: The number of completed steps.

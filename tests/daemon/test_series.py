@@ -12,6 +12,7 @@ import pytest
 import structlog
 
 from ffd.core.model import AttemptId
+from ffd.daemon._execution.ephemeral import Ephemeral
 from ffd.daemon.series import cold
 from ffd.daemon.series.curves import AttemptCurves, Curve, StoredBatch, downsample, join
 from ffd.daemon.series.files import SeriesFiles
@@ -234,3 +235,38 @@ async def test_head_nodes_without_a_shared_directory_complete_each_other(
     assert len(await tiers[2].cold.ranks("db", AttemptId(7, "train-metrics", 0, 2))) == 1
     await tiers[2].remove_cold([7])
     assert await third.version(ATTEMPT) is None
+
+
+@pytest.mark.parametrize("seed", range(15))
+async def test_each_metric_comes_from_the_lowest_rank_that_reports_it(tmp_path: Path, seed: int) -> None:
+    rng = random.Random(seed)
+    store = SeriesFiles(FileLogs(tmp_path), Limits(), structlog.get_logger())
+    reported: dict[str, dict[int, list[int]]] = {}
+    numbers = [0] * 4
+    for step in range(30):
+        rank = rng.randrange(4)
+        names = rng.sample(["memory", "loss", "accuracy", "norm"][: rank + 1], rng.randint(1, rank + 1))
+        values = {name: [float(rank)] for name in names}
+        fields = {"writer": f"w{rank}", "number": numbers[rank], "rank": rank, "at_ms": step + 1}
+        for _ in range(rng.randint(1, 2)):  # a batch can arrive twice
+            await store.append(ATTEMPT, StoredBatch(steps=[step], offsets_ms=[0], values=values, **fields))
+        numbers[rank] += 1
+        for name in names:
+            reported.setdefault(name, {}).setdefault(rank, []).append(step)
+    expected = {name: (ranks[min(ranks)], {min(ranks)}, []) for name, ranks in reported.items()}
+    read = await store.read(ATTEMPT)
+    for found in (read.by_name, curves(*read.compacted(1_000))):
+        assert {name: (list(curve.steps), set(curve.values), curve.gaps) for name, curve in found.items()} == expected
+
+
+def test_metrics_of_higher_ranks_do_not_crowd_out_those_of_rank_0() -> None:
+    own = [StoredBatch(at_ms=1, steps=[1], offsets_ms=[0], values={f"memory{n}": [1.0]}, rank=n) for n in (1, 2, 3)]
+    found = AttemptCurves([*own, batch(0, [1])], 3)
+    assert (list(found.by_name), found.has_more_names) == (["memory1", "memory2", "loss"], True)
+
+
+def test_latest_metrics_come_from_the_lowest_rank_that_reports_each() -> None:
+    ephemeral = Ephemeral(barriers_count=1)
+    ephemeral.progressed(ATTEMPT, 1, {"step": 2, "loss": 0.5, "memory_gb": 60}, 1)
+    ephemeral.progressed(ATTEMPT, 0, {"step": 1, "memory_gb": 70}, 1)
+    assert ephemeral.metrics(ATTEMPT) == ephemeral.progress(7)[ATTEMPT] == {"step": 1, "memory_gb": 70, "loss": 0.5}

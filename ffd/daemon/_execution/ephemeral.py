@@ -129,14 +129,10 @@ class Ephemeral:
     def progress(self, workflow: int) -> dict[AttemptId, dict[str, Any]]:
         """Return the latest progress metrics of each running attempt in a workflow.
 
-        If several replicas of an attempt report metrics, the replica with the lowest rank is used.
+        If several replicas of an attempt report a metric, the replica with the lowest rank is used.
         """
         attempts = self._workflows.get(workflow, {})
-        return {
-            attempt: liveness.progress[min(liveness.progress)]
-            for attempt, liveness in attempts.items()
-            if liveness.progress
-        }
+        return {attempt: _merge_ranks(liveness.progress) for attempt, liveness in attempts.items() if liveness.progress}
 
     def phases(self, workflow: int) -> dict[AttemptId, str]:
         """Return what the task wrapper of each attempt is doing. In a gang, the lowest busy rank is used."""
@@ -146,10 +142,10 @@ class Ephemeral:
     def metrics(self, attempt: AttemptId) -> dict[str, Any]:
         """Return the attempt's latest progress metrics, or {} if it has reported none.
 
-        If several replicas report metrics, the replica with the lowest rank is used.
+        If several replicas report a metric, the replica with the lowest rank is used.
         """
         liveness = self._workflows.get(attempt.workflow, {}).get(attempt)
-        return liveness.progress[min(liveness.progress)] if liveness is not None and liveness.progress else {}
+        return _merge_ranks(liveness.progress) if liveness is not None else {}
 
     def arrive(
         self, attempt: AttemptId, rank: int, name: str, replicas: int, exited: Mapping[int, int] = NO_EXITS
@@ -238,3 +234,14 @@ def _evict_completed_barrier(barriers: dict[str, Barrier]) -> None:
         field="limits.barriers_count",
         hint="use fewer barrier names at the same time",
     )
+
+
+def _merge_ranks(progress: dict[int, dict[str, Any]]) -> dict[str, Any]:
+    """Return the latest value of each metric from the lowest rank that has reported it."""
+    merged: dict[str, Any] = {}
+    for rank in sorted(progress):
+        if not merged:
+            merged = progress[rank]
+        elif not progress[rank].keys() <= merged.keys() and len(merged | progress[rank]) <= MAX_PROGRESS_METRICS:
+            merged = merged | {name: value for name, value in progress[rank].items() if name not in merged}
+    return merged

@@ -19,6 +19,7 @@ from collections.abc import Iterable, Sequence
 from itertools import accumulate, compress, count, pairwise, repeat
 from operator import sub
 
+from ffd.daemon.series._sources import MetricSources, Source
 from ffd.protocol.series_shapes import PointBatch
 
 MAX_WRITERS_COUNT = 1_000  # writers whose batch numbers survive a compaction
@@ -27,10 +28,10 @@ MAX_WRITERS_COUNT = 1_000  # writers whose batch numbers survive a compaction
 class StoredBatch(PointBatch, kw_only=True, omit_defaults=True):
     """A batch as it is stored.
 
-    Only compaction sets the last three fields. It writes one batch per metric.
+    Only compaction sets the last two fields. It writes one batch per metric.
 
     Attributes:
-        numbers: The last number of each writer whose batches were compacted.
+        numbers: The last number of each writer whose batches were compacted, or not stored because they did not count.
         gaps: As in `Curve`.
         skipped_count: As in `Curve`.
     """
@@ -120,7 +121,7 @@ def downsample(curve: Curve, limit: int) -> Curve:
 
 
 class AttemptCurves:
-    """The curves of one attempt, from the process with the lowest rank that reported any.
+    """The curves of one attempt, each from the process with the lowest rank that reported that metric.
 
     Attributes:
         by_name: The curve of each of the first `names_count` metrics.
@@ -128,35 +129,35 @@ class AttemptCurves:
     """
 
     def __init__(self, batches: Iterable[StoredBatch], names_count: int) -> None:
-        self._names_count = names_count
-        self._reset(None)
-        for batch in batches:
-            self._add(batch)
-
-    def _reset(self, source: tuple[int, int] | None) -> None:
         self.by_name: dict[str, Curve] = {}
-        self.has_more_names = False
-        self._source = source
+        self._sources = MetricSources(names_count, self._discard)
         self._restarts: dict[str, int] = {}  # the latest restart in which each metric was reported
         self._numbers: dict[str, int] = {}
-        self._unnumbered: object = None  # the contents of the previous batch, if it had no number
-        self._has_lost_start = False
+        self._unnumbered: dict[Source, object] = {}  # the contents of each source's previous batch without a number
+        self._started: set[Source] = set()  # the sources that have reported a metric
+        self._lost_start: set[Source] = set()
         self._before_gap: set[str] = set()  # the metrics whose next point follows a gap
+        for batch in batches:
+            self._add(batch)
+        self.has_more_names = self._sources.has_more_names
+
+    def _discard(self, name: str) -> None:
+        del self.by_name[name]
+        self._restarts.pop(name, None)
+        self._before_gap.discard(name)
 
     def _add(self, batch: StoredBatch) -> None:
         source = (batch.rank, batch.process)
-        if self._source is None or source < self._source:
-            self._reset(source)
-        if source != self._source or self._is_repeat(batch):
+        if self._is_repeat(batch, source):
             return
         for name, column in batch.values.items():
+            self._started.add(source)
+            if not self._sources.accepts(name, source):
+                continue
             curve = self.by_name.get(name)
             if curve is None:
-                if len(self.by_name) >= self._names_count:
-                    self.has_more_names = True
-                    continue
                 curve = self.by_name[name] = Curve()
-                if self._has_lost_start:
+                if source in self._lost_start:
                     self._before_gap.add(name)
             rows = [row for row, value in enumerate(column) if value is not None]
             if rows and batch.restart > self._restarts.get(name, 0):
@@ -171,30 +172,32 @@ class AttemptCurves:
             curve.times_ms.extend([batch.at_ms + batch.offsets_ms[row] for row in rows])
             curve.values.extend([float(value) for value in column if value is not None])
 
-    def _is_repeat(self, batch: StoredBatch) -> bool:
+    def _is_repeat(self, batch: StoredBatch, source: Source) -> bool:
         """Return whether the batch has been added before. Otherwise, note any batches that are missing before it."""
+        for writer, number in batch.numbers.items():
+            self._numbers[writer] = max(number, self._numbers.get(writer, -1))
         if not batch.writer:
-            self._numbers |= batch.numbers
-            previous, self._unnumbered = self._unnumbered, (batch.steps, batch.values)
-            return previous == self._unnumbered
+            previous, self._unnumbered[source] = self._unnumbered.get(source), (batch.steps, batch.values)
+            return previous == self._unnumbered[source]
         expected = self._numbers.get(batch.writer, -1) + 1
         if batch.number < expected:
             return True
         if batch.number > expected:
-            self._has_lost_start = self._has_lost_start or not self.by_name
-            self._before_gap.update(self.by_name)
+            if source not in self._started:
+                self._lost_start.add(source)
+            self._before_gap.update(name for name, other in self._sources.by_name.items() if other == source)
         self._numbers[batch.writer] = batch.number
         return False
 
     def compacted(self, points_count: int) -> list[StoredBatch]:
         """Return batches that reproduce these curves, downsampled to about `points_count` points in total."""
-        rank, process = self._source or (0, 0)
         numbers = dict(list(self._numbers.items())[-MAX_WRITERS_COUNT:])
         curves = sorted((len(curve), name) for name, curve in self.by_name.items() if curve)
         batches = {}
         for done, (_, name) in enumerate(curves):  # what a short curve does not need goes to the longer ones
             curve = downsample(self.by_name[name], max(7, points_count // (len(curves) - done)))
             points_count -= len(curve)
+            rank, process = self._sources.by_name[name]
             batches[name] = StoredBatch(
                 rank=rank,
                 process=process,

@@ -23,6 +23,7 @@ import anyio.to_thread
 import msgspec
 
 from ffd.core.model import AttemptId
+from ffd.daemon.series._sources import MetricSources
 from ffd.daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.errors import PluginError
 from ffd.limits import Limits
@@ -32,7 +33,7 @@ from ffd.plugins.ports import LogStore
 FORMAT = 1
 SUFFIX = ".metrics"
 POINT_BYTES = 50  # an upper estimate of the size of a point in a compacted file
-MAX_SOURCES_COUNT = 100_000  # attempts whose lowest reporting rank is remembered
+MAX_SOURCES_COUNT = 10_000  # attempts for which the source of each metric is remembered
 MAX_REPLACED_COUNT = 100
 FLAGS = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK  # local tasks can create links and pipes in this directory
 
@@ -77,7 +78,7 @@ class SeriesFiles:
         self._limits = limits
         self._log = log
         self._is_failing = False
-        self._lowest: dict[AttemptId, tuple[int, int]] = {}  # only saves space, because readers also select by rank
+        self._sources: dict[AttemptId, MetricSources] = {}  # only saves space, because readers also select by rank
         self._locks: WeakValueDictionary[AttemptId, asyncio.Lock] = WeakValueDictionary()
 
     @property
@@ -90,16 +91,13 @@ class SeriesFiles:
 
     async def append(self, attempt: AttemptId, batch: StoredBatch) -> None:
         """Append a batch. If the disk fails, the batch becomes a gap, so that the task is not affected."""
-        source = (batch.rank, batch.process)
-        if source > self._lowest.get(attempt, source):
+        kept = self._select(attempt, batch)
+        if kept is None:
             return
-        self._lowest[attempt] = source
-        if len(self._lowest) > MAX_SOURCES_COUNT:
-            self._lowest.clear()
         path = self._path(attempt)
         try:
             async with self._lock(attempt):
-                if await self._logs.disk.run(_append, path, msgspec.json.encode(batch)) > self._limits.series_bytes:
+                if await self._logs.disk.run(_append, path, msgspec.json.encode(kept)) > self._limits.series_bytes:
                     await anyio.to_thread.run_sync(_compact, path, self._limits)
         except (OSError, PluginError) as error:
             if not self._is_failing:
@@ -107,6 +105,23 @@ class SeriesFiles:
             self._is_failing = True
         else:
             self._is_failing = False
+
+    def _select(self, attempt: AttemptId, batch: StoredBatch) -> StoredBatch | None:
+        """Return the batch without the metrics that a lower rank reports, or None if its process has no others.
+
+        All batches of a process that has a metric of its own are stored, because a missing number would read as a gap.
+        """
+        if attempt not in self._sources:
+            if len(self._sources) >= MAX_SOURCES_COUNT:
+                self._sources.clear()
+            self._sources[attempt] = MetricSources(self._limits.metrics_count + 1)  # one more, so that readers warn
+        sources, source = self._sources[attempt], (batch.rank, batch.process)
+        was_skipped = source not in sources.by_name.values() and source > min(sources.by_name.values(), default=source)
+        values = {name: column for name, column in batch.values.items() if sources.accepts(name, source)}
+        if was_skipped and not values:
+            return None
+        numbers = {batch.writer: batch.number - 1} if was_skipped and batch.writer else batch.numbers
+        return msgspec.structs.replace(batch, values=values, numbers=numbers)
 
     async def version(self, attempt: AttemptId) -> object:
         return await self._logs.disk.run(_version, self._path(attempt))
