@@ -93,6 +93,7 @@ class Tree:
         outside_links: The target of each link that leaves the tree. `check` refuses these.
         unmatched: The `include` patterns that matched nothing.
         commit: The git commit, followed by "-dirty" if `root` has uncommitted changes. Empty outside a repository.
+        is_managed_by_git: Whether git's ignore rules were applied.
     """
 
     def __init__(self, root: str, exclude: Sequence[str] = (), include: Sequence[str] = (), document: str = "") -> None:
@@ -106,6 +107,7 @@ class Tree:
         self._links: dict[str, str] = {}
         self._hidden_in_home = os.path.join(home_directory(), ".")
         known = _known_to_git(self.root, "") if repository_of(self.root) else None
+        self.is_managed_by_git = known is not None
         self.commit = "" if known is None else _commit(self.root)
         pending: list[tuple[str, set[str] | None, str]] = [("", known, "")]
         try:
@@ -135,6 +137,12 @@ class Tree:
         """Return the ignored paths that a task might miss: those that are not hidden, the shallowest first."""
         paths = [path for path, reason in self.left_out.items() if reason == IGNORED and "/." not in f"/{path}"]
         return tuple(sorted(paths, key=lambda path: (path.rstrip("/").count("/"), not path.endswith("/"), path)))
+
+    def is_included(self, path: str) -> bool:
+        """Return whether `include` matches a file or one of its directories."""
+        return any(
+            pattern.matches(each, each != path) for each in (path, *_parents([path])) for pattern in self._include
+        )
 
     def _visit(self, prefix: str, known: set[str] | None, inherited: str) -> list[tuple[str, set[str] | None, str]]:
         """Sort the entries of one directory, and return the arguments for visiting its subdirectories.

@@ -17,6 +17,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd.errors import Refusal
+from ffd.sdk._tree_warnings import checkout_warnings
 from ffd.sdk.code_archive import ARCHIVE_BYTES, PENDING, ArchiveTooLarge, pack
 from ffd.sdk.code_tree import Tree, home_directory, is_inside, read_error, repository_of, size_text, too_large_error
 from ffd.sdk.lines import notice
@@ -134,10 +135,11 @@ def select_tree(code: Mapping[str, Any], filename: str, directory: str = "") -> 
 
 
 def tree_warnings(tree: Tree) -> tuple[str, ...]:
-    return tuple(
+    unmatched = (
         f"{pattern} in `code.include` matches nothing; inside a directory that is left out, give the full path"
         for pattern in tree.unmatched
     )
+    return (*unmatched, *checkout_warnings(tree))
 
 
 def warn_of_missing_code(accepted: Mapping[str, Any], filename: str) -> None:

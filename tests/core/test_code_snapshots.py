@@ -184,3 +184,12 @@ def test_results_of_an_older_snapshot_never_reach_a_new_submission(seed: int) ->
     ran(cluster, submit(spec(6), **snapshot(f"v{version}", f=str(version))))
     tasks = State.load(cluster.ledger.rows_of(2)).workflows[2].tasks
     assert {item.outputs["v"] for task in tasks.values() for item in task.items} == {version}
+
+
+@pytest.mark.parametrize("commit", ["", "a" * 40, "a" * 40 + "-dirty"])
+def test_task_gets_the_commit_of_its_snapshot(commit: str) -> None:
+    cluster = Cluster(nodes(1))
+    cluster.send(submit(from_yaml(f"code: .\n{TASK}"), code="c" * 64, code_commit=commit))
+    cluster.run()
+    (launch,) = cluster.launch_requests.values()
+    assert launch.env.get("FFD_CODE_COMMIT") == (commit or None)

@@ -12,7 +12,7 @@ import pytest
 from ffd.errors import Refusal
 from ffd.sdk import code_archive, code_tree
 from ffd.sdk.code_tree import IGNORED, Pattern, Tree
-from ffd.sdk.code_upload import local_module_warnings, select_tree, take_snapshot
+from ffd.sdk.code_upload import local_module_warnings, select_tree, take_snapshot, tree_warnings
 
 CODE = {"path": ".", "max_bytes": 1 << 20}
 
@@ -188,3 +188,35 @@ def test_home_directory_is_not_a_project(tmp_path: Path, monkeypatch: pytest.Mon
     repository(tmp_path)
     with pytest.raises(Refusal, match="outside"):
         select_tree({"path": ".."}, str(tmp_path / "project/w.yaml"))
+
+
+def test_ignored_files_outside_a_repository_cause_a_warning(tmp_path: Path) -> None:
+    write(tmp_path, "train.py", "secrets.yaml", "a.log", "keep.log", "data/x", "pkg/data", "pkg/local.cfg", "local.cfg")
+    write(tmp_path, ".gitignore", content="# private\nsecrets.yaml\n*.log\n!keep.log\ndata/\n")
+    write(tmp_path, "pkg/.gitignore", content="/local.cfg\n")
+    (warning,) = tree_warnings(Tree(str(tmp_path)))
+    assert "lists: a.log, data/x, pkg/local.cfg, secrets.yaml;" in warning
+    assert tree_warnings(Tree(str(tmp_path), exclude=["secrets.yaml", "*.cfg"], include=["data/", "a.log"])) == ()
+    git(tmp_path, "init", "-q")
+    git(tmp_path, "add", "-f", "a.log")
+    assert tree_warnings(Tree(str(tmp_path))) == ()
+
+
+def test_submodule_that_is_not_checked_out_causes_a_warning(tmp_path: Path) -> None:
+    write(tmp_path, "library/lib.py", "origin/app/train.py")
+    repository(tmp_path / "library")
+    repository(tmp_path / "origin")
+    git(tmp_path / "origin", "-c", "protocol.file.allow=always", "submodule", "add", "-q", "../library", "app/lib")
+    git(tmp_path / "origin", "commit", "-qm", "second")
+    git(tmp_path, "clone", "-q", "origin", "clone")
+    assert tree_warnings(Tree(str(tmp_path / "origin"))) == ()
+    for root, path in (("clone", "app/lib"), ("clone/app", "lib")):
+        (warning,) = tree_warnings(Tree(str(tmp_path / root)))
+        assert f"not checked out: {path};" in warning
+
+
+def test_lfs_pointer_causes_a_warning(tmp_path: Path) -> None:
+    write(tmp_path, "vocab.bin", content=f"version https://git-lfs.github.com/spec/v1\noid sha256:{'a' * 64}\nsize 9\n")
+    write(tmp_path, "notes.txt", content="x" * 130)
+    (warning,) = tree_warnings(Tree(str(tmp_path)))
+    assert "pointers in place of files: vocab.bin;" in warning

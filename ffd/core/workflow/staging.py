@@ -45,6 +45,8 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
             env[name] = value
     if inputs and launch.workdir.startswith("/"):
         raise ExprError(f"a task with `inputs` needs a relative `workdir`, got {launch.workdir[:SHOWN_CHARS]}")
+    if live.row.code_commit:
+        env["FFD_CODE_COMMIT"] = live.row.code_commit
     staging = Staging(live.row.code, inputs, stored, python)
     if staging.is_private and not launch.workdir.startswith("/") and ".." in launch.workdir.split("/"):
         raise ExprError(f"`workdir` leaves the task's private directory: {launch.workdir[:SHOWN_CHARS]}")
