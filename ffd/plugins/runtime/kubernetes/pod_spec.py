@@ -585,6 +585,7 @@ def _volumes(settings: KubernetesSettings, launch: Launch) -> tuple[list[dict[st
     """Build the pod's volumes and the container's mounts.
 
     Each claim gets one volume, however often it is mounted. The kubelet never starts a pod that lists a claim twice.
+    If all its mounts are read-only, so is the volume. Otherwise the kubelet would apply `fsGroup` to its files.
     """
     volumes: dict[str, dict[str, Any]] = {}
     claim_volumes: dict[str, str] = {}
@@ -594,6 +595,8 @@ def _volumes(settings: KubernetesSettings, launch: Launch) -> tuple[list[dict[st
         name = claim_volumes.setdefault(claim, preferred_name) if claim else preferred_name
         volumes[name] = {"name": name, **source}
         mounts.append({"name": name, "mountPath": path, **options})
+    for name in set(claim_volumes.values()) - {mount["name"] for mount in mounts if not mount.get("readOnly")}:
+        volumes[name]["persistentVolumeClaim"]["readOnly"] = True
     return list(volumes.values()), mounts
 
 

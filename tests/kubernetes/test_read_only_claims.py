@@ -1,0 +1,20 @@
+"""The kubelet applies `fsGroup` to the files of every volume whose source is writable."""
+
+import pytest
+from test_kubernetes_pure import make_launch
+
+from ffd.core.spec import Volume
+from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
+from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+
+
+@pytest.mark.parametrize(
+    ("flags", "run_claim", "expected"),
+    [((True,), "", True), ((True, True), "", True), ((True, False), "", False), ((True,), "data", False)],
+)
+def test_claim_is_read_only_if_all_its_mounts_are(flags, run_claim, expected):
+    volumes = tuple(Volume("data", f"/data{number}", read_only=flag) for number, flag in enumerate(flags))
+    settings = KubernetesSettings(image="x", claims=("data",), run_claim=run_claim)
+    pod = pod_of(settings, make_launch(volumes=volumes), 0, {})["spec"]
+    (claim,) = [volume["persistentVolumeClaim"] for volume in pod["volumes"] if "persistentVolumeClaim" in volume]
+    assert claim.get("readOnly", False) == expected
