@@ -24,6 +24,7 @@ import click
 
 from ffd import installation
 from ffd.cli import embedded, exit_codes, output
+from ffd.cli._quota_checks import fetch_quota_warnings
 from ffd.cli.daemon import settings_of
 from ffd.cli.doctor_blobs import check_blobs
 from ffd.cli.output import Column
@@ -81,6 +82,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
         ]
         findings += [*_check_store(settings), *check_blobs(settings)]
     findings.append(_check_daemon(session, daemon_config, has_settings=settings is not None))
+    findings += _check_quotas(session, daemon_config)
     columns = [
         Column("CHECK", lambda finding: finding.check),
         Column("VERDICT", lambda finding: finding.verdict, state=True),
@@ -118,6 +120,18 @@ def _fetch_projects(session: Session, config: Config) -> tuple[str, ...]:
         return run_async(fetch) if embedded.is_listening(config.address.text) else ()
     except FfdError:  # `_check_daemon` reports connection errors
         return ()
+
+
+def _check_quotas(session: Session, config: Config) -> list[Finding]:
+    async def fetch() -> list[str]:
+        async with session.client(config) as client:
+            return await fetch_quota_warnings(client)
+
+    try:
+        warnings = run_async(fetch) if embedded.is_listening(config.address.text) else []
+    except FfdError:  # `_check_daemon` reports connection errors
+        return []
+    return [Finding("quotas", WARN, text, "lower the nominal quotas or raise the limit") for text in warnings]
 
 
 def _check_paths(settings: Settings) -> list[Finding]:
@@ -406,7 +420,10 @@ def _check_gpus(config: Config) -> Finding:
         )
     lines = result.stdout.splitlines()
     count = sum(line.startswith(b"GPU ") for line in lines)  # the other lines describe MIG slices
-    return Finding("gpus", OK, f"{count} GPUs" + (f", {len(lines) - count} MIG slices" if len(lines) > count else ""))
+    detail = f"{count} GPUs" + (f", {len(lines) - count} MIG slices" if len(lines) > count else "")
+    if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
+        detail += f"; ffd uses only those in CUDA_VISIBLE_DEVICES={visible}"
+    return Finding("gpus", OK, detail)
 
 
 def _check_daemon(session: Session, config: Config, *, has_settings: bool = False) -> Finding:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ffd.cli import output
+from ffd.cli._quota_checks import fetch_quota_warnings
 from ffd.cli.output import Column
 from ffd.cli.session import KEY, ClientCommand, DurationType, Session, pass_session
 from ffd.core.quota.parsing import UNBOUNDED, quota_changes
@@ -33,6 +34,12 @@ TENANT = click.argument("name", metavar="TENANT")
 def _update_tenant(session: Session, act: Callable[[Client], Awaitable[TenantSet]], message: str) -> None:
     done = session.call(act)
     output.write(terminal.cell(f"{done.tenant} {message}") + "\n")
+
+
+def _warn_of_quotas(session: Session, name: str) -> None:
+    with suppress(FfdError):  # the change is already made
+        for warning in session.call(lambda client: fetch_quota_warnings(client, "/" if name == "-" else name)):
+            terminal.say(f"warning: {warning}")
 
 
 def _filter_by_tenant(pages: list[Any], name: str) -> list[Any]:
@@ -151,6 +158,7 @@ def tenant_move(session: Session, name: str, parent: str, key: str) -> None:
     Tenant names do not change.
     """
     _update_tenant(session, lambda client: client.set_tenant(name, parent=parent, key=key), f"moved under {parent}")
+    _warn_of_quotas(session, name)
 
 
 @tenant.command("rm", cls=ClientCommand)
@@ -263,12 +271,13 @@ def quota_set(session: Session, name: str, changes: tuple[str, ...], key: str) -
     """
     parsed = read_changes(changes)
     _update_tenant(session, lambda client: client.set_quota(name, parsed, key=key), "set")
+    _warn_of_quotas(session, name)
 
 
 def read_changes(changes: tuple[str, ...]) -> dict[str, Any]:
     """Convert arguments such as `gpus=64 gpus.borrow=16 pods=none` to quota changes for the API.
 
-    Later arguments override earlier ones. Raise `click.BadParameter` if an argument is malformed.
+    Raise `click.BadParameter` if an argument is malformed, or if a later one would undo it.
     """
     pairs = []
     for change in changes:
@@ -278,6 +287,17 @@ def read_changes(changes: tuple[str, ...]) -> dict[str, Any]:
                 f'"{change}": expected RESOURCE=AMOUNT or RESOURCE.FIELD=AMOUNT, e.g. gpus.borrow=16'
             )
         pairs.append((name, value))
+    parsed = _changes_of(pairs)
+    for name, value in pairs:
+        ((resource, own),) = _changes_of([(name, value)]).items()
+        final = parsed[resource]
+        stated = ["nominal"] if name == resource else list(own or ())  # `gpus=4` only implies its other two fields
+        if own != final and (own is None or final is None or any(own[field] != final[field] for field in stated)):
+            raise click.BadParameter(f'"{name}={value}" conflicts with a later argument for {resource}; remove one')
+    return parsed
+
+
+def _changes_of(pairs: list[tuple[str, str]]) -> dict[str, dict[str, Any] | None]:
     return quota_changes(pairs, lambda resource, field, value: _parse_amount(value))
 
 

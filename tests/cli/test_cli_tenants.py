@@ -64,3 +64,11 @@ def test_removing_a_tenant_warns_of_what_its_project_keeps(ffd: Ffd, network: Ne
     assert "warning: project lab still has roles (`ffd role ls`)\n" in ffd("tenant", "rm", "lab").stderr
     network.fail["roles"] = Refusal("unknown method", code="unsupported")
     assert ffd("tenant", "rm", "lab").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "words", ["gpus=4 gpus.nominal=8", "gpus.nominal=8 gpus=4", "gpus=4 gpus=none", "gpus.borrow=16 gpus=64"]
+)
+def test_contradictory_quota_changes_are_a_usage_error(words: str) -> None:
+    with pytest.raises(click.BadParameter, match="conflicts with a later argument"):
+        read_changes(tuple(words.split()))
