@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from ffd.core.pages import ItemPage
 
 # For tasks with up to this many items, read the event log to find the nodes that finished items ran on.
+_DIGEST_CHARS = 12
 MAX_ITEMS_WITH_HISTORY = 10_000
 NON_FINITE = ("nan", "inf", "-inf")  # how the SDK sends the numbers that JSON cannot represent
 SORTED_BY: dict[str, Callable[[ItemPage], Any]] = {
@@ -42,7 +43,8 @@ def outputs_and_metrics(page: ItemPage) -> dict[str, Any]:
 def columns(pages: Sequence[ItemPage], is_wide: bool = False) -> list[Column]:
     """Return the columns of the `ffd items` table, including one for each fan-out variable and each output.
 
-    Unless `is_wide` is true, outputs are abbreviated: numbers to six significant digits, artifacts to their file names.
+    Unless `is_wide` is true, outputs are abbreviated: numbers to six significant digits, artifacts to their file names,
+    and stored artifacts to the start of their digests.
     """
     values = list(dict.fromkeys(name for page in pages for name in formatting.values_of(page)))
     outputs = list(dict.fromkeys(name for page in pages for name in formatting.outputs(page)))
@@ -86,7 +88,9 @@ def _value_column(name: str, get_values: Callable[[ItemPage], dict[str, Any]], i
         if not is_exact and isinstance(value, float) and abs(value) < 1e6:
             value = float(f"{value:.6g}")
         elif not is_exact and formatting.artifact(value):
-            value = {**value, "uri": posixpath.basename(str(value["uri"]).rstrip("/"))}
+            file = posixpath.basename(str(value["uri"]).rstrip("/"))
+            is_digest = str(value["uri"]).startswith("ffd://")
+            value = {**value, "uri": file[:_DIGEST_CHARS] if is_digest else file}
         return value if isinstance(value, str) else formatting.artifact(value) or output.encode(value)
 
     return Column(name, text, right=True)

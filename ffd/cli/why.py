@@ -16,6 +16,7 @@ from ffd.cli import output, refs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.view import explanation, terminal
+from ffd.view._log_excerpt import excerpt_lines
 
 if TYPE_CHECKING:
     from ffd.core.pages import Explain
@@ -52,7 +53,7 @@ def text(page: Explain, is_whole: bool = True) -> str:
         if entries:
             lines += ["", title, *(line for entry in entries for line in _bullet(entry))]
     if answer.tail:
-        lines += ["", "Last log lines:", *(f"  | {line}" for line in terminal.sanitise(answer.tail).splitlines())]
+        lines += ["", "Last log lines:", *excerpt_lines(answer.tail)]
     if is_whole and page.checks:
         columns = [
             Column("CHECK", lambda check: check.name),

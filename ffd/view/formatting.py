@@ -28,6 +28,7 @@ from ffd.core.pages import (
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 from ffd.core.text import counted
 from ffd.view import refs, terminal
+from ffd.view._log_excerpt import excerpt_lines
 
 ENDING = {"cancelled": "cancelling", "failed": "failing"}  # final state -> label shown until the workflow reaches it
 MAX_LISTED_NAMES = 12  # maximum number of names listed on one line
@@ -136,7 +137,7 @@ def cause_block(subject: refs.Target, cause: Cause, task: TaskPage | None = None
 
 def tail(cause: Cause) -> list[str]:
     """Return the last log lines of the first replica that failed, with control characters escaped."""
-    return [f"  | {line}" for line in terminal.sanitise(cause.tail).splitlines()]
+    return excerpt_lines(cause.tail)
 
 
 def log_ref(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> str:

@@ -35,3 +35,11 @@ def test_outputs_are_abbreviated_unless_the_table_is_wide() -> None:
     short, wide = (output.table(pages, columns(pages, is_wide)).split() for is_wide in (False, True))
     assert {"0.12345678", "0.3", "model.bin"} <= set(short)
     assert {"0.12345678", "0.30000000000000004", "/data/run/model.bin"} <= set(wide)
+
+
+def test_stored_artifact_is_abbreviated_unless_the_table_is_wide() -> None:
+    uri = f"ffd://default/{'ab' * 32}"
+    pages = [item(0, outputs={"model": {"uri": uri, "size": 5200, "sha256": "c" * 64}})]
+    short, wide = (output.table(pages, columns(pages, is_wide)).split() for is_wide in (False, True))
+    assert "ab" * 6 in short and "ab" * 32 not in short
+    assert uri in wide

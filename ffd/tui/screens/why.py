@@ -14,7 +14,8 @@ from ffd.tui import state_styles
 from ffd.tui.actions import Remedy, remedies
 from ffd.tui.screens.report import Report, table, title
 from ffd.tui.widgets.table import Column
-from ffd.view import explanation, formatting, refs, terminal
+from ffd.view import explanation, formatting, refs
+from ffd.view._log_excerpt import excerpt_lines
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -103,7 +104,7 @@ def explanation_lines(
         yield from (state_styles.line("  - ", detail) for detail in answer.details)
     if answer.tail:
         yield from title("Last log lines:")
-        yield from (Text(f"  | {line}") for line in terminal.sanitise(answer.tail).splitlines())
+        yield from map(Text, excerpt_lines(answer.tail))
     for rows, columns in ((page.checks, CHECKS), (page.groups, GROUPS)):
         if is_whole and rows:
             yield Text("")
