@@ -96,6 +96,7 @@ class Resources(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     node_labels: tuple[tuple[str, str], ...] = ()  # labels that the node must have, sorted by key
     tolerate: tuple[str, ...] = ()  # tolerated taints, sorted
     claims: tuple[str, ...] = ()  # volume claims that the node must be able to mount, as named by the runtime
+    is_cpu_only: bool = False  # the workflow file says `gpus: 0` instead of omitting it, so the replica sees no GPUs
 
     @property
     def held_memory_bytes(self) -> int:

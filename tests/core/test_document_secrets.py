@@ -42,3 +42,8 @@ def test_default_secrets_apply_to_all_tasks() -> None:
 def test_invalid_secrets_are_rejected(secrets: dict[str, Any], message: str) -> None:
     (error,) = compiled(secrets, env={"TAKEN": "x"}).faults
     assert error.message.startswith(message)
+
+
+def test_hint_names_the_underscore() -> None:
+    (error,) = compiled({"HF_TOKEN": "hf_token/HF_TOKEN"}).faults
+    assert "no underscores" in error.hint

@@ -174,3 +174,21 @@ def test_a_default_that_needs_retries_is_warned_about():
     defaults = {"resources": {"memory": "${{ 1 + run.oom_count }}Gi"}}
     compiled = compile_document({"defaults": defaults, "tasks": {"t": {"run": "a"}}})
     assert compiled.spec and "is not retried" in compiled.warnings[0].message
+
+
+def test_only_an_explicit_zero_hides_the_gpus() -> None:
+    tasks = {
+        "omitted": {"run": "x", "resources": {"cpus": 1}},
+        "zero": {"run": "x", "resources": {"gpus": 0}},
+        "t": {"run": "x", "foreach": [0, 1], "resources": {"gpus": "${{ item }}"}},
+    }
+    cluster = run(workflow(tasks))
+    hidden = {name: [launch.resources.is_cpu_only for launch in launched(cluster, name)] for name in tasks}
+    assert hidden == {"omitted": [False], "zero": [True], "t": [True, False]}
+
+
+def test_explicit_zero_gpus_keeps_the_cache_key() -> None:
+    cluster = run(workflow({"t": {"run": "x", "cache": True}}))
+    cluster.send(submit(workflow({"t": {"run": "x", "cache": True, "resources": {"gpus": 0}}})))
+    cluster.run()
+    assert (len(cluster.of(ev.ItemEnded)), len(launched(cluster))) == (2, 1)

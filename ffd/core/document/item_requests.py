@@ -105,7 +105,8 @@ def _with_value(task: Task, request: Request, field: str, value: Any) -> Request
             raise InvalidScalar(f"the GPU model is set in both `gpu_type` and `gpus: {value}`: remove one of them")
         resources = task.resources_by_gpus[count] if task.resources_by_gpus else resources
         gpu_types = (model,) if model else resources.gpu_types
-        return Request(replace(resources, gpu_count=count, gpu_millis=millis, gpu_types=gpu_types), gang)
+        resources = replace(resources, gpu_count=count, gpu_millis=millis, gpu_types=gpu_types)
+        return Request(replace(resources, is_cpu_only=False) if count else resources, gang)
     if field == "gpu_type":
         if not isinstance(value, str) or not GPU_TYPE.fullmatch(value):
             raise InvalidScalar(f"expected a GPU model such as H100, got {quote(value)}")

@@ -65,6 +65,7 @@ class ResourceReader:
                 gpu_millis=gpu_millis,
                 node_labels=self._node_labels(raw, (*path, "labels")),
                 tolerate=() if raw.tolerate is UNSET else tuple(sorted(dict.fromkeys(raw.tolerate))),
+                is_cpu_only=raw.gpus is not UNSET and not gpu_count and not mig_count,
             )
         )
 

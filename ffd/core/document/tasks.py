@@ -44,6 +44,10 @@ from ffd.core.spec import (
 )
 
 _EMPTY: dict[str, Any] = {}
+_SECRET_HINT = (
+    "a secret's name has only lowercase letters, digits, dots and dashes, and no underscores; "
+    "never put the secret's value in a workflow file"
+)
 _RESOURCES, _GANG, _RETRY, _TIMEOUTS = Resources(), Gang(), Retry(), Timeouts()
 SDK_DEADLINE = "FFD_SDK_DEADLINE_S"  # How long the SDK waits for the daemon. Users may set no other FFD_*.
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)")  # A shell variable reference.
@@ -155,7 +159,7 @@ class TaskReader:
         if resources.has_gpus:
             self._resources.warn_of_unusable_gpus(resources, gang, path)
         if "gpus" in fields:
-            resources = replace(resources, gpu_count=0)
+            resources = replace(resources, gpu_count=0, is_cpu_only=True)
         if "gpu_type" in fields:
             resources = replace(resources, gpu_types=())
         return resources, gang, fields or _EMPTY
@@ -281,7 +285,7 @@ class TaskReader:
                 self.faults.add((*path, key), f"{key} is set in both `env` and `secrets`: remove one of them", key=True)
             if not is_secret_reference(secret):
                 message = f"expected the name of a secret, such as wandb or wandb/api-key, got {quote(secret)}"
-                self.faults.add((*path, key), message, hint="do not put the secret's value in a workflow file")
+                self.faults.add((*path, key), message, hint=_SECRET_HINT)
             secrets[key] = secret if "/" in secret else f"{secret}/{key}"
         return secrets
 

@@ -1,6 +1,7 @@
 """Hardware detection: describe this machine as a node.
 
 CPU and memory are capped by cgroup limits. GPUs, MIG slices and NUMA nodes come from nvidia-smi and the kernel.
+Devices that this process's CUDA_VISIBLE_DEVICES excludes are left out.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import msgspec
 from ffd.core.model import Node, Place
 from ffd.errors import Unavailable
 from ffd.plugins.runtime.gpu_models import short_model
-from ffd.plugins.runtime.local import cgroup
+from ffd.plugins.runtime.local import _visible_gpus, cgroup
 
 SMI_TIMEOUT_S = 120.0  # Without the NVIDIA persistence daemon, each GPU takes several seconds to initialize.
 SMI = ("--query-gpu=name,memory.total,index,pci.bus_id,mig.mode.current,uuid", "--format=csv,noheader,nounits")
@@ -32,6 +33,7 @@ MAX_ERROR_CHARS = 300
 _log = logging.getLogger(__name__)
 # Matches a GPU line in the output of `nvidia-smi -L` or `nvidia-smi --query-gpu`.
 _GPU = re.compile(r"^GPU \d+:|^[^,\n]+, *(\d|\[N/A)", re.MULTILINE)
+_GPU_UUID = re.compile(r"\(UUID:\s*([^\s)]+)\)")
 _SLICE = re.compile(r"\s+MIG\s+(\S+)\s+Device\s+\d+:\s+\(UUID:\s*([^\s)]+)\)")
 
 
@@ -83,8 +85,7 @@ def this_machine(root: Path, slot_count: int = 0) -> tuple[Node, Devices]:
     memory_bytes = min(memory_bytes, cgroup.memory_bytes() or memory_bytes)
     error_message, slices, all_gpus = "", {}, []
     try:
-        all_gpus = _keep_main_model(gpus(memory_bytes))
-        slices = mig_slices() if any(gpu.is_cut for gpu in all_gpus) else {}
+        all_gpus, slices = _usable_devices(gpus(memory_bytes))
     except Unavailable as error:
         error_message = error.message
     whole = [gpu for gpu in all_gpus if not gpu.is_cut]
@@ -118,6 +119,34 @@ def gpus(shared_bytes: int) -> list[Gpu]:
     return detected
 
 
+def _usable_devices(all_gpus: list[Gpu]) -> tuple[list[Gpu], dict[str, tuple[str, ...]]]:
+    """Return the GPUs that tasks may use, whole or in slices, and those slices by profile."""
+    slices = _list_slices() if any(gpu.is_cut for gpu in all_gpus) else []
+    allowed = _allowed_devices(all_gpus, slices)
+    if allowed is not None:
+        slices = [(gpu, profile, uuid) for gpu, profile, uuid in slices if gpu in allowed or uuid in allowed]
+        allowed.update(gpu for gpu, _, _ in slices)
+        all_gpus = [gpu for gpu in all_gpus if gpu.uuid in allowed]
+    all_gpus = _keep_main_model(all_gpus)
+    return all_gpus, _by_profile(slices) if any(gpu.is_cut for gpu in all_gpus) else {}
+
+
+def _allowed_devices(all_gpus: list[Gpu], slices: list[tuple[str, str, str]]) -> set[str] | None:
+    """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, or None if it is not set."""
+    entries = _visible_gpus.allowed_entries()
+    if entries is None:
+        return None
+    is_mixed = len({gpu.model for gpu in all_gpus}) > 1
+    if is_mixed and os.environ.get(_visible_gpus.ORDER) != "PCI_BUS_ID" and any(map(str.isdecimal, entries)):
+        _log.warning(
+            "CUDA numbers the fastest GPU first, and ffd assumes that it has the most memory; "
+            "to be certain, put UUIDs in CUDA_VISIBLE_DEVICES or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
+        )
+        fastest = max(all_gpus, key=lambda gpu: gpu.memory_bytes).model
+        all_gpus = sorted(all_gpus, key=lambda gpu: gpu.model != fastest)
+    return _visible_gpus.resolve(entries, [gpu.uuid for gpu in all_gpus], [uuid for _, _, uuid in slices])
+
+
 def _keep_main_model(all_gpus: list[Gpu]) -> list[Gpu]:
     """Keep only the GPUs of the model that has the most total memory.
 
@@ -136,12 +165,22 @@ def _keep_main_model(all_gpus: list[Gpu]) -> list[Gpu]:
 
 def mig_slices() -> dict[str, tuple[str, ...]]:
     """Return the UUIDs of this machine's MIG slices by profile, in driver order."""
-    slices: dict[str, tuple[str, ...]] = {}
+    return _by_profile(_list_slices())
+
+
+def _list_slices() -> list[tuple[str, str, str]]:
+    """Return the GPU's UUID, the profile and the UUID of each MIG slice."""
+    slices, gpu = [], ""
     for line in _run_nvidia_smi("-L"):
-        match = _SLICE.match(line)
-        if match:
-            slices[match[1]] = (*slices.get(match[1], ()), match[2])
+        if match := _SLICE.match(line):
+            slices.append((gpu, match[1], match[2]))
+        elif match := _GPU_UUID.search(line):
+            gpu = match[1]
     return slices
+
+
+def _by_profile(slices: list[tuple[str, str, str]]) -> dict[str, tuple[str, ...]]:
+    return {profile: tuple(uuid for _, other, uuid in slices if other == profile) for _, profile, _ in slices}
 
 
 def _run_nvidia_smi(*options: str) -> list[str]:

@@ -47,6 +47,7 @@ from ffd.plugins.replica_access import Command, Connection, Process, not_running
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
+from ffd.plugins.runtime.local._visible_gpus import GpuVisibility
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
 from ffd.plugins.runtime.local.exec_process import run_in_replica
 from ffd.plugins.runtime.local.inline_files import WRITTEN_DIR, FileInUse
@@ -98,6 +99,7 @@ class LocalRuntime:
         envs_bytes: The size above which unused Python environments are deleted.
         python: The `[python]` settings.
         secrets: The patterns of the secret files that workflows may use.
+        hide_unrequested_gpus: Whether a task that omits `gpus` sees no GPUs.
 
     Raises:
         PluginError: The state directory is not usable.
@@ -126,6 +128,7 @@ class LocalRuntime:
         envs_bytes: int = ENVS_BYTES,
         python: PythonSettings | None = None,
         secrets: tuple[str, ...] = ("*",),
+        hide_unrequested_gpus: bool = False,
     ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
         self._records = Records(self._root)
@@ -139,6 +142,7 @@ class LocalRuntime:
             envs_bytes=envs_bytes,
             secrets=secrets,
         )
+        self._gpus = GpuVisibility(hide_unrequested_gpus, is_pretend=bool(pretend))
         self._slot_count = slot_count
         self._output_bytes = output_bytes
         self._tail_bytes = tail_bytes
@@ -190,6 +194,7 @@ class LocalRuntime:
         replica = self._replicas.get(name_of(key))
         snapshot = None if replica else self._records.read_record(key)
         if replica is not None:
+            self._gpus.hold(replica.name, launch)  # It may have been adopted from the previous daemon.
             self._report_started(replica)
         elif snapshot is not None and snapshot.facts.is_spent:
             self._reconcile([key], self._report_started)
@@ -209,6 +214,8 @@ class LocalRuntime:
         try:
             self._check_disk_space()
             prepared = prepare(self._host, launch, rank, credentials(), self._records.path((launch.attempt, 0)))
+            self._gpus.restrict(launch, prepared.env)
+            self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
             replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))
         except FileInUse as in_use:
             self._waiting[replica.key] = (in_use.with_traceback(None), launch, credentials)
@@ -222,6 +229,7 @@ class LocalRuntime:
             self._report(exit_report.launch_failed(replica.key, error.errno or 0, _now_ms()))
         else:
             self._replicas[replica.name] = replica
+            self._gpus.hold(replica.name, launch)
             self._supervisor.start(replica.request)
         finally:
             if not replica.request:
@@ -419,6 +427,7 @@ class LocalRuntime:
     def _drop(self, replica: Replica) -> None:
         replica.close()
         del self._replicas[replica.name]
+        self._gpus.release(replica.name)
         self._release_files(replica)
 
     def _exit_report(self, key: Key, prefix: str, record: RecordContents) -> ReplicaExited:

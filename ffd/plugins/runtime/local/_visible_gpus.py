@@ -1,0 +1,109 @@
+"""Decide which GPUs a local replica sees, through its CUDA_VISIBLE_DEVICES.
+
+| The task           | Its replicas see                                                                    |
+|--------------------|-------------------------------------------------------------------------------------|
+| requests GPUs      | Those that the scheduler assigned, which the daemon's own variable always allows    |
+| has `gpus: 0`      | None                                                                                |
+| omits `gpus`       | None with `local.hide_unrequested_gpus`. Otherwise, the same ones as the daemon     |
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections.abc import Sequence
+
+from ffd.core.effects import Launch
+
+VARIABLE, ORDER = "CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"
+WARNED_COUNT = 10_000  # tasks that are remembered, so that a fan-out causes one warning in the daemon's log
+SHARING_WARNING = (
+    "does not set `resources.gpus`, so it can use GPUs that other tasks hold; "
+    "request GPUs, set `gpus: 0`, or turn on local.hide_unrequested_gpus"
+)
+_ENTRY = re.compile(r"[0-9]{1,9}|(GPU|MIG)-\S+")
+
+_log = logging.getLogger(__name__)
+
+
+def allowed_entries() -> list[str] | None:
+    """Return the indexes and UUID prefixes in this process's CUDA_VISIBLE_DEVICES, or None if it is not set.
+
+    As in CUDA, an invalid entry such as `-1` ends the list.
+    """
+    if VARIABLE not in os.environ:
+        return None
+    entries = []
+    for entry in map(str.strip, os.environ[VARIABLE].split(",")):
+        if not _ENTRY.fullmatch(entry):
+            break
+        entries.append(entry)
+    return entries
+
+
+def resolve(entries: Sequence[str], gpus: Sequence[str], slices: Sequence[str]) -> set[str]:
+    """Return the UUIDs that `entries` name, up to the first entry that does not name exactly one device.
+
+    `gpus` are in CUDA's order.
+    """
+    found = set()
+    for entry in entries:
+        by_prefix = [uuid for uuid in (*gpus, *slices) if uuid.startswith(entry)]
+        matches = gpus[int(entry) : int(entry) + 1] if entry.isdecimal() else by_prefix
+        if len(matches) != 1:
+            break
+        found.add(matches[0])
+    return found
+
+
+class GpuVisibility:
+    """Applies the table above, and warns of replicas that can use other tasks' GPUs.
+
+    Args:
+        hides_unrequested: The setting `local.hide_unrequested_gpus`.
+        is_pretend: Whether the scheduler assigns simulated GPUs, whose numbers say nothing about this machine's.
+    """
+
+    def __init__(self, hides_unrequested: bool, is_pretend: bool) -> None:
+        self._hides_unrequested = hides_unrequested
+        self._is_pretend = is_pretend
+        self._allowed = allowed_entries()
+        self._inherited = {name: os.environ[name] for name in (VARIABLE, ORDER) if name in os.environ}
+        self._holders: set[str] = set()  # the replicas that hold real GPUs
+        self._warned: set[tuple[int, str]] = set()
+
+    def restrict(self, launch: Launch, env: dict[str, str]) -> None:
+        """Update the variables of a replica. `env` already names the GPUs that were assigned to it."""
+        if not launch.resources.has_gpus and (launch.resources.is_cpu_only or self._hides_unrequested):
+            env[VARIABLE] = ""
+        elif self._allowed is None:
+            return
+        elif not launch.resources.has_gpus:
+            if VARIABLE not in env:
+                env |= self._inherited
+        elif self._is_pretend:
+            numbers = [int(entry) for entry in env[VARIABLE].split(",") if entry.isdecimal() and self._allowed]
+            real = dict.fromkeys(self._allowed[number % len(self._allowed)] for number in numbers)
+            env |= {**self._inherited, VARIABLE: ",".join(real)}
+
+    def hold(self, replica: str, launch: Launch) -> None:
+        """Note the GPUs of a replica that is starting or running, until `release`."""
+        if launch.resources.has_gpus and not self._is_pretend:
+            self._holders.add(replica)
+
+    def release(self, replica: str) -> None:
+        self._holders.discard(replica)
+
+    def warn_of_sharing(self, launch: Launch, env: dict[str, str], log: str) -> None:
+        """Warn in the replica's log and in the daemon's if a starting replica can use GPUs that others hold."""
+        if not self._holders or launch.resources.has_gpus or env.get(VARIABLE) == "":
+            return
+        with open(log, "a", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+            file.write(f"ffd: warning: this task {SHARING_WARNING}\n")
+        task = (launch.attempt.workflow, launch.attempt.task)
+        if task not in self._warned:
+            if len(self._warned) >= WARNED_COUNT:
+                self._warned.clear()
+            self._warned.add(task)
+            _log.warning("task %s/%s %s", launch.handle, launch.attempt.task, SHARING_WARNING)
