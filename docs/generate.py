@@ -201,6 +201,7 @@ def document() -> str:
         "checkpoint",
         "cache",
         "artifact",
+        "secret",
         "python",
         "volume",
         "code",

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from ffd.core.model import AttemptId, Place, Timer
-from ffd.core.spec import ARTIFACT, Gang, Resources, Volume
+from ffd.core.spec import ARTIFACT, NOT_CONFIDENTIAL, Gang, Resources, Volume
 
 _VARIABLE = re.compile(r"\$(\w+|{\w+})", re.ASCII)
 
@@ -44,6 +44,16 @@ class Artifact(msgspec.Struct, frozen=True, gc=False):
     sha256: str  # empty if no checksum was recorded
     may_be_missing: bool = False  # as an input, it is verified only if it still exists
     is_literal: bool = False  # the task names the path literally, so it is verified only if it is a regular file
+    changed_by: str = ""  # the upstream task that last changed it, and that `size` and `sha256` come from
+
+
+class RunDirExchange(msgspec.Struct, frozen=True, gc=False):
+    """Files to bring into one run directory before a task starts. Names are shell patterns."""
+
+    subdir: str  # the directory, like `Launch.run_subdir`
+    collects: tuple[str, ...] = ()  # link the files of the subdirectories NAME and NAME_<number>
+    inherits: tuple[str, ...] = ()  # copy these entries of the parent directory
+    written: tuple[str, ...] = ()  # leave out these entries, because the directory's own tasks write them
 
 
 class Staging(msgspec.Struct, frozen=True, gc=False):
@@ -53,6 +63,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     inputs: dict[str, str | list[str]] = {}  # path in the working directory -> URI, or URIs for PATH/0, PATH/1, ...
     stored: dict[str, str] = {}  # artifact name -> its `to` URI, or "" for the blob store
     python: dict[str, Any] | None = None  # the Python environment
+    checksums: dict[str, str] = {}  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
 
     @property
     def is_private(self) -> bool:
@@ -113,6 +124,15 @@ class Launch(Effect, frozen=True, gc=False):
     # The values of the variables in `secrets` that name a stored secret (`Capabilities.delivers_secrets`). The daemon
     # adds them just before it calls the runtime, so the core never sees them.
     secret_values: dict[str, str] = {}
+    watches_inputs: bool = False  # later tasks may read `inputs`, so the runtime reports those that the program changes
+    rewritten_artifacts: tuple[Artifact, ...] = ()  # the content that upstream tasks left in the inputs they changed
+    sharing_group: str = ""  # the workflow's attempts with this value may fill an artifact directory together
+    run_dir_exchanges: tuple[RunDirExchange, ...] = ()
+
+    def confidential_secrets(self) -> list[str]:
+        """Return the variables in `secrets` whose values must be kept out of logs and outputs."""
+        others = self.env.get(NOT_CONFIDENTIAL, "").split(",")
+        return [variable for variable in self.secrets if variable not in others]
 
     @property
     def is_gang(self) -> bool:

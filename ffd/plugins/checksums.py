@@ -22,10 +22,10 @@ import hashlib
 import os
 import stat
 import sys
-
-from ffd._atomic_file import replace_file
+import time
 
 MIN_RECORDED_BYTES = 1 << 20  # Reading a smaller file is as fast as looking up its record.
+_OPEN_RECORD_S = 90 * 86_400  # The record of a running attempt must outlast it, even if the artifact is not there yet.
 
 Files = dict[bytes, os.stat_result]  # By path relative to the artifact, as `find` prints it. b"" for a single file.
 
@@ -50,6 +50,8 @@ def is_intact(path: str, size: int, sha256: str, records: str = "") -> bool:
         checksum, listing = _checksum(path, files)
     except (OSError, ValueError):  # ValueError: the path contains a NUL character.
         return False
+    from ffd._atomic_file import replace_file  # not at the top, because this file also runs as a script
+
     with contextlib.suppress(OSError):
         os.makedirs(records, mode=0o700, exist_ok=True)
         replace_file(record, os.fsencode(f"{current} {checksum}\n{path}\n") + listing, durable=False)
@@ -61,7 +63,8 @@ def prune_records(records: str) -> None:
     for record in glob.glob(f"{glob.escape(records)}/*"):
         with contextlib.suppress(OSError, ValueError), open(record, "rb") as file:
             _, path = file.readline(), file.readline()
-            if path.endswith(b"\n") and not os.path.lexists(path[:-1]):
+            is_recent = record.endswith(".open") and time.time() - os.fstat(file.fileno()).st_mtime < _OPEN_RECORD_S
+            if path.endswith(b"\n") and not is_recent and not os.path.lexists(path[:-1]):
                 os.unlink(record)
 
 

@@ -81,7 +81,7 @@ def warn_of_shared_path(
         )
         if is_fixed and isinstance(workdir, str):
             message = f"all items of this fan-out task write to the same path, {quote(location)}"
-            hint = "make the path unique to each item, e.g. model-${{ item }}.bin"
+            hint = "make the path unique to each item, e.g. model-${{ item }}.bin, unless the items fill one directory"
             texts.faults.add((*path, name, "path"), message, hint=hint, warning=True)
 
 

@@ -122,6 +122,13 @@ class RawArtifact(Raw, frozen=True, gc=False):
     to: str | UnsetType = UNSET
 
 
+class RawSecret(Raw, frozen=True, gc=False):
+    """A secret, and whether its value must be kept out of logs and outputs."""
+
+    name: str
+    confidential: bool | UnsetType = UNSET
+
+
 class RawPython(Raw, frozen=True, gc=False):
     """A Python virtual environment, which ffd resolves once and installs wherever the task runs."""
 
@@ -167,7 +174,7 @@ class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
     allow_failure: bool | UnsetType = UNSET
     volumes: list[RawVolume] | UnsetType = UNSET
     template: str | UnsetType = UNSET
-    secrets: dict[str, str] | UnsetType = UNSET
+    secrets: dict[str, str | RawSecret] | UnsetType = UNSET
     cache: bool | RawCache | UnsetType = UNSET
     approve: list[str] | UnsetType = UNSET
     artifacts: dict[str, RawArtifact] | UnsetType = UNSET

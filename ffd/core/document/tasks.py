@@ -21,13 +21,14 @@ from ffd.core.document.interpolation import Site, TextReader
 from ffd.core.document.item_requests import split_request_fields
 from ffd.core.document.limits import DocumentLimits
 from ffd.core.document.python_envs import read_python
-from ffd.core.document.raw import RawCache, RawTask, Scalar
+from ffd.core.document.raw import RawCache, RawSecret, RawTask, Scalar
 from ffd.core.document.resources import ResourceReader
 from ffd.core.document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
 from ffd.core.document.staging import read_inputs
 from ffd.core.document.volumes import read_volumes
 from ffd.core.expr import nearest, references
 from ffd.core.spec import (
+    NOT_CONFIDENTIAL,
     Cache,
     Checkpoint,
     Gang,
@@ -60,6 +61,12 @@ _CALL = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*(\.[A-Za-z_]\w*)*
 def is_secret_reference(text: str) -> bool:
     """Return whether `text` is a valid NAME or NAME/KEY of a secret."""
     return _SECRET.fullmatch(text) is not None
+
+
+def _with_not_confidential(env: dict[str, Text], secrets: dict[str, str | RawSecret]) -> dict[str, Text]:
+    """List the secrets that are not confidential in the task's `env`, which makes them part of its work."""
+    names = sorted(key for key, each in secrets.items() if not isinstance(each, str) and each.confidential is False)
+    return {**env, NOT_CONFIDENTIAL: ",".join(names)} if names else env
 
 
 class TaskReader:
@@ -98,6 +105,7 @@ class TaskReader:
             env, outputs = {**env, **artifacts}, self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
         env = env if raw.inputs is UNSET else {**env, **read_inputs(name, raw, path, self.texts)}
         env = env if raw.python is UNSET else {**env, **read_python(raw.python, (*path, "python"), self.faults)}
+        env = env if raw.secrets is UNSET else _with_not_confidential(env, raw.secrets)
         files = _EMPTY if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
         file_names = _EMPTY if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
         workdir = "" if raw.workdir is UNSET else self.texts.text(name, raw.workdir, (*path, "workdir"))
@@ -273,13 +281,14 @@ class TaskReader:
             self.faults.add(path, f"expected the name of a pod template in the daemon's settings, got {quote(value)}")
         return value
 
-    def _secrets(self, value: dict[str, str], env: dict[str, Text], path: Path) -> dict[str, str]:
+    def _secrets(self, value: dict[str, str | RawSecret], env: dict[str, Text], path: Path) -> dict[str, str]:
         """Validate a task's `secrets` and return a map from environment variables to NAME/KEY secret references.
 
         An omitted KEY defaults to the variable's name, so `TOKEN: wandb` means `wandb/TOKEN`.
         """
         secrets = {}
-        for key, secret in value.items():
+        for key, entry in value.items():
+            secret = entry if isinstance(entry, str) else entry.name
             self._check_variable(key, (*path, key))
             if key in env:
                 self.faults.add((*path, key), f"{key} is set in both `env` and `secrets`: remove one of them", key=True)

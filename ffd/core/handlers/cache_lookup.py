@@ -24,6 +24,7 @@ from ffd.core.queue.deferred_work import DeferredWork
 from ffd.core.quota.teams import team_of
 from ffd.core.reports import ArtifactsChecked
 from ffd.core.spec import S3_SCHEME, SCHEME, STORE, STORED_SCHEME, Task
+from ffd.core.workflow._artifact_changes import is_reusable
 from ffd.core.workflow.input_artifacts import file_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.same_work import EDITED_FILES_WARNING
@@ -152,11 +153,13 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
 
     A result that lacks a declared output is not cached, because another run might produce the output. Neither is
     a result that its key does not describe, because `cache.files` were edited, the item resumed from a checkpoint of
-    other work, or an older code snapshot contributed to it.
+    other work, or an older code snapshot contributed to it. See `is_reusable` for the artifacts that prevent it.
     """
     spec, item, limits = task.vertex.spec, task.items[attempt.item], work.state.limits
     outputs = item.outputs or {}
     if any(name not in outputs for name in spec.outputs):
+        return
+    if not is_reusable(outputs, item.warnings, [name for name in spec.outputs if spec.is_artifact(name)]):
         return
     if EDITED_FILES_WARNING in (item.warnings or ()) or task.row.has_outdated_checkpoints or task.row.has_older_code:
         return

@@ -20,7 +20,9 @@ from msgspec.structs import replace
 from ffd.core.document.cache import has_file_artifacts, sources
 from ffd.core.effects import Artifact
 from ffd.core.expr import references
-from ffd.core.spec import STORE, STORED_SCHEME, Task, Template
+from ffd.core.spec import S3_SCHEME, STORE, STORED_SCHEME, Task, Template
+from ffd.core.workflow._artifact_changes import SHARED, sharing_group
+from ffd.core.workflow._s3_inputs import copied_artifacts
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.path_claims import UNIQUE_PATH_HINT
 
@@ -38,10 +40,11 @@ class UpstreamArtifacts:
         self._by_alias: dict[str, Artifact] = {}  # relative paths that a producer also passes on as string outputs
         for name in producers:
             producer = live.tasks[name]
+            shared = _shared_directories(live, producer) if _may_share(live, producer) else {}
             for item in producer.items if with_stored or has_file_artifacts(producer.vertex.spec) else ():
                 outputs = item.outputs or {}
                 for artifact in file_artifacts(producer.vertex.spec, outputs, with_stored):
-                    self._by_path.setdefault(artifact.path, artifact)
+                    artifact = self._by_path.setdefault(artifact.path, shared.get(artifact.path, artifact))
                     for value in outputs.values():
                         if isinstance(value, str) and artifact.path.endswith(f"/{value.removeprefix('./')}"):
                             self._by_alias.setdefault(value, artifact)
@@ -97,7 +100,11 @@ def producers_of_lost_inputs(live: LiveWorkflow, name: str) -> list[str]:
     lost = UpstreamArtifacts(live, task, producers).named_in(messages)
     if any(STORED_SCHEME in message for message in messages):
         lost += UpstreamArtifacts(live, task, producers, with_stored=True).named_in(messages)
-    return list(dict.fromkeys(artifact.task for artifact in lost))
+    names = [artifact.task for artifact in lost]
+    if any(S3_SCHEME in message for message in messages):
+        text = "\n".join(messages)
+        names += [name for name, uri, _ in copied_artifacts(live, producers) if f"the artifact {uri} " in text]
+    return list(dict.fromkeys(names))
 
 
 def duplicate_path_error(live: LiveWorkflow, task: LiveTask) -> str:
@@ -111,15 +118,30 @@ def duplicate_path_error(live: LiveWorkflow, task: LiveTask) -> str:
     if not spec.outputs or not has_file_artifacts(spec):
         return ""
     owners: dict[str, str] = {}
+    shared = _shared_directories(live, task) if _may_share(live, task) else {}
     for name in (*_other_copies(live, spec.name), spec.name):
         for number, item in enumerate(live.tasks[name].items):
             for artifact in file_artifacts(spec, item.outputs or {}):
                 label = f"{name}[{number}]" if spec.is_fanout else name
                 owner = owners.setdefault(artifact.path, label)
                 is_resolved = artifact.path.startswith("/") and "$FFD_" not in artifact.path  # not in a simulation
-                if owner != label and name == spec.name and is_resolved:
+                if owner != label and name == spec.name and is_resolved and artifact.path not in shared:
                     return f"{owner} and {label} both wrote the artifact {artifact.path}; {UNIQUE_PATH_HINT}"
     return ""
+
+
+def _shared_directories(live: LiveWorkflow, task: LiveTask) -> dict[str, Artifact]:
+    """Return, by path, the finished state of each directory that the items or copies of a task filled together."""
+    spec = task.vertex.spec
+    found = [
+        ((other.row.since_round, item.outputs[artifact.name][SHARED]), artifact)
+        for other in (live.tasks[name] for name in (*_other_copies(live, spec.name), spec.name))
+        for item in other.items
+        if item.outputs
+        for artifact in file_artifacts(other.vertex.spec, item.outputs)
+        if isinstance(item.outputs[artifact.name].get(SHARED), int)
+    ]
+    return {artifact.path: artifact for _, artifact in sorted(found, key=lambda pair: pair[0])}
 
 
 def _duplicate_destination_error(live: LiveWorkflow, spec: Task) -> str:
@@ -133,6 +155,10 @@ def _duplicate_destination_error(live: LiveWorkflow, spec: Task) -> str:
                 if uri and (owner := owners.setdefault(uri, label)) != label and name == spec.name:
                     return f"{owner} and {label} both copied an artifact to {uri}; give each item its own `to`"
     return ""
+
+
+def _may_share(live: LiveWorkflow, task: LiveTask) -> bool:
+    return has_file_artifacts(task.vertex.spec) and bool(sharing_group(live, task))
 
 
 def _other_copies(live: LiveWorkflow, name: str) -> list[str]:

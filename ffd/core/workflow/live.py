@@ -183,6 +183,7 @@ class LiveWorkflow:
     __slots__ = (
         "artifact_checks",
         "backlogged",
+        "changing_items",
         "critical_paths",
         "dag",
         "estimate_changes",
@@ -194,6 +195,7 @@ class LiveWorkflow:
         "lanes",
         "main_left",
         "row",
+        "run_dirs",
         "series",
         "slot_holders",
         "tasks",
@@ -222,6 +224,8 @@ class LiveWorkflow:
         # (task name, item) -> the cached result that the ready item reuses if its artifacts turn out to be intact
         self.artifact_checks: dict[tuple[str, int], Any] = {}
         self.upstream_artifacts: dict[str, Any] = {}  # task name -> `UpstreamArtifacts`, for fan-outs
+        self.changing_items: dict[tuple[str, int], None] | None = None  # see `_artifact_changes`; built on first use
+        self.run_dirs: tuple[Dag, dict[str, Any]] | None = None  # see `_run_dir_exchange`; built on first use
 
     def summary(self) -> Summary:
         """Return the workflow's description, its number of tasks, and the number of task instances in each state."""

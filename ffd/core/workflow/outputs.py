@@ -71,7 +71,9 @@ def read_outputs(
             typed = value if declared is None else _convert(name, value, declared, is_text)
             size = _bounded_size(name, typed, limits) + len(name.encode()) + JSON_ENTRY_OVERHEAD_BYTES
             if task.secrets and SECRET_MASK.encode() in _json_bytes(typed):
-                raise OutputError(f"output {name} was discarded because it contains a secret", name, is_slip=True)
+                hint = "if that value may be shown, write it as {name: NAME, confidential: false} in `secrets`"
+                message = f"output {name} was discarded because it contains a secret; {hint}"
+                raise OutputError(message, name, is_slip=True)
             if total + size > limits.output_bytes:
                 raise _too_large(
                     f"output {name} brings the attempt's outputs to", total + size, "output_bytes", limits.output_bytes

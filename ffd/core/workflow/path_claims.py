@@ -4,15 +4,16 @@ Before an attempt is launched, it claims the shared paths that it depends on. Tw
 path only if they agree on its content:
 
     The attempt                     Agrees with
-    writes an artifact there        no other attempt
+    writes an artifact there        the other items of its task, unless the path looks like that of a file
     reads an artifact there         other readers
     has one of its `files` there    attempts that were given the same content
 
 The same applies if one artifact is inside the other, such as `out/model.bin` and `out`, but only between workflows.
 Within one workflow, tasks may fill a directory together, or write into a directory that they read.
 
-An attempt whose claim conflicts fails before it starts, so the attempt that came first loses no work. The claims are
-not stored. After a restart, they are derived again from the launch requests of the active attempts.
+An attempt whose claim conflicts fails before it starts, so the attempt that came first loses no work. It waits instead
+if the other is being cancelled (`core.handlers._path_waits`). The claims are not stored. After a restart, they are
+derived again from the launch requests of the active attempts.
 
 Paths are compared as text, because the core cannot access files. If two paths turn out to be the same file, for example
 through a symlink, the runtime's check of the reader's inputs still detects an overwritten artifact.
@@ -21,18 +22,19 @@ through a symlink, the runtime's check of the reader's inputs still detects an o
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.spec import ARTIFACT, SCHEME, Volume
+from ffd.core.workflow._artifact_changes import may_be_directory
 
 # Variables that only the runtime can expand, but that have the same value in all attempts.
 SAME_EVERYWHERE: Final = ("HOME", "LOGNAME", "TMPDIR", "USER")
 UNIQUE_PATH_HINT: Final = (
     "give each run and item its own path, such as model-${{ run.id }}-${{ item }}.bin, "
-    "or declare a directory that several items fill as the artifact of one later task"
+    "or end the path with / if it is a directory that the items of one task fill together"
 )
 FILES_HINT: Final = "put ${{ run.id }} and ${{ item }} in the file's name, or use a `workdir` that is not on a volume"
 
@@ -43,7 +45,7 @@ class Claim(NamedTuple):
     Attributes:
         label: The task's name in messages, e.g. `sweep.3/train[0]`.
         use: "writes", "reads" or "files".
-        content: For "files", the content that the attempt was given.
+        content: For "files", the content that the attempt was given. For "writes", the group that may share the path.
     """
 
     label: str
@@ -55,30 +57,41 @@ class Claim(NamedTuple):
 
 
 class PathClaims:
-    """The claims of the active attempts."""
+    """The claims of the active attempts.
+
+    Attributes:
+        waiting: The launch requests that are held back until cancelled attempts release their claims.
+    """
 
     def __init__(self) -> None:
+        self.waiting: dict[AttemptId, Launch] = {}
         # By location, then by workflow and use. The key `out/` has the claims on artifacts anywhere inside `out`.
         self._holders: dict[str, dict[tuple[int, str], dict[AttemptId, Claim]]] = {}
         self._entries: dict[AttemptId, list[tuple[str, str]]] = {}  # the (location, use) pairs of each attempt
 
-    def conflict(self, claims: dict[str, Claim]) -> str:
-        """Return an error message if an active attempt conflicts with one of the claims, or else ""."""
+    def holders(self) -> list[AttemptId]:
+        return list(self._entries)
+
+    def conflict(self, claims: dict[str, Claim], ignored: Container[AttemptId] = ()) -> str:
+        """Return an error message if an active attempt that is not `ignored` conflicts with a claim, or else ""."""
         for location, claim in claims.items():
-            other = next(self._holders_of(location), None)  # all holders agree with each other
+            other = next(self._holders_of(location, ignored), None)  # all holders agree with each other
             if other is not None and (
-                claim.use == "writes" or (claim.use, claim.content) != (other.use, other.content)
+                (claim.use == "writes" and not claim.content)
+                or (claim.use, claim.content) != (other.use, other.content)
             ):
                 return _conflict_message(claim, other)
             for nested in (f"{location}/", *_parents(location)) if claim.use != "files" else ():
-                for other in self._holders_of(nested):
+                for other in self._holders_of(nested, ignored):
                     if other.workflow != claim.workflow and other.use != "files" and "writes" in (claim.use, other.use):
                         return _conflict_message(claim, other)
         return ""
 
-    def _holders_of(self, location: str) -> Iterator[Claim]:
+    def _holders_of(self, location: str, ignored: Container[AttemptId]) -> Iterator[Claim]:
         """Yield one claim on the location for each workflow and use."""
-        return (next(iter(group.values())) for group in self._holders.get(location, {}).values())
+        for group in self._holders.get(location, {}).values():
+            if claim := next((claim for attempt, claim in group.items() if attempt not in ignored), None):
+                yield claim
 
     def hold(self, attempt: AttemptId, claims: dict[str, Claim]) -> None:
         entries = {(location, claim.use): claim for location, claim in claims.items()}
@@ -122,7 +135,9 @@ def claims_of(launch: Launch) -> dict[str, Claim]:
             claims.append(Claim(*holder, path, "files", content))
     for name, location in launch.artifacts().items():
         if not SCHEME.match(location) and (path := _artifact_path(launch, name)):
-            claims.append(Claim(*holder, path, "writes"))
+            is_shared = launch.sharing_group and may_be_directory(location)
+            group = f"{launch.attempt.workflow}/{launch.sharing_group}" if is_shared else ""
+            claims.append(Claim(*holder, path, "writes", group))
     return {_location(launch, claim.path): claim for claim in claims}
 
 
@@ -130,7 +145,7 @@ def secret_path_error(launch: Launch) -> str:
     """Return an error message if the path of an artifact names a secret, whose value would be stored with the path."""
     for name, location in launch.artifacts().items() if launch.secrets else ():
         for variable in () if SCHEME.match(location) else launch.split_variables(f"{ARTIFACT}{name}")[1::2]:
-            if variable in launch.secrets:
+            if variable in launch.confidential_secrets():
                 return f"artifact {name}: the path must not contain the secret ${variable}, because paths are stored"
     return ""
 

@@ -9,8 +9,10 @@ The wrapper defines `pause`, `kept`, `records_of` and `fingerprint` itself, beca
 # * `go_on` prints a line every `pause` seconds, so that `timeout.idle` does not expire during a slow checksum.
 # * `save` writes a record atomically. Records only save time, so a read-only volume is not an error.
 # * `measure` sets `size`, `sum` and a directory's file `list`, using the records described in `checksums`.
-# * `check` fails the task if an input artifact differs from the registered one. Readers often add files to a directory,
-#   such as caches. The first reader therefore saves the file list, and later ones accept additions to that list.
+#   If a file cannot be read, it fails the task, or sets `sum` to "-" if `lenient` is set.
+# * `matches` tests whether an input artifact has the expected content. Readers often add files to a directory, such as
+#   caches. The first reader therefore saves the file list, and later ones accept additions to that list.
+# * `check` fails the task unless the input matches.
 # * `prepare` prints the fingerprint of whatever is already at an artifact's path, and withdraws that permission.
 # * `await_ranks` waits until the gang's other replicas have finished. It gives up on one that it cannot see starting,
 #   because the directory may not be shared between nodes after all.
@@ -43,7 +45,7 @@ each() {
 }
 go_on() {
   exec >&2
-  while sleep "$pause" >/dev/null 2>&1 9>&- && kill -0 $$ 2>/dev/null; do
+  while sleep "$pause" >/dev/null 2>&1 3>&- 4>&- 9>&- && kill -0 $$ 2>/dev/null; do
     echo "ffd: still computing the checksum of artifact $1"
   done
 }
@@ -74,12 +76,12 @@ measure() {
   fi
   [ -z "$pause" ] || kill -KILL "$printer"
   case $list in *"$newline~failed" | '~failed') sum= ;; esac
-  [ -n "$sum" ] || tell "$1" unread - "$2"
+  [ -n "$sum" ] || [ -z "${lenient-}" ] || { sum=-; return 0; }
+  [ -n "$sum" ] || tell "$1" "${ffd_unread:-unread}" - "$2"
   sum=${sum%% *}
   [ -z "$stamp" ] || save "$record" "$stamp $sum" "$2"
 }
-check() {
-  [ -f "$4" ] || [ -d "$4" ] || tell "$1" lost - "$4"
+matches() {
   measure "$1" "$4"
   if [ "$sum" = "$3" ] || { [ "$size" = "$2" ] && { [ "$sum" = - ] || [ "$3" = - ]; }; }; then
     [ -f "$4" ] || [ -z "$record" ] || save "$record.read" "$3" "$4"
@@ -92,7 +94,11 @@ check() {
       return 0
     fi
   fi
-  tell "$1" changed - "$4"
+  return 1
+}
+check() {
+  [ -f "$4" ] || [ -d "$4" ] || tell "$1" lost - "$4"
+  matches "$@" || tell "$1" changed - "$4"
 }
 prepare() {
   [ -e "$1" ] || return 0
@@ -113,7 +119,7 @@ await_ranks() {
 register() {
   case $2 in *://*) tell "$1" - - "$2"; return ;; esac
   [ -f "$2" ] || [ -d "$2" ] || tell "$1" missing - "$2"
-  measure "$1" "$2"
+  ffd_unread=unsummed; measure "$1" "$2"
   [ -z "$3" ] || [ "$3" != "$(fingerprint "$2" 2>/dev/null)" ] || tell "$1" +old - -
   tell "$1" "$size" "$sum" "$2"
 }

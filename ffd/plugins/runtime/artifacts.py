@@ -23,10 +23,13 @@ import msgspec
 
 from ffd.core.effects import Artifact, Launch, split_variables
 from ffd.core.spec import ARTIFACT, SCHEME
+from ffd.core.workflow._artifact_changes import DOUBTED, SHARED, change_warning, may_be_directory
+from ffd.plugins.runtime._artifact_history import CHANGES, LEFTOVERS, SHARING
 from ffd.plugins.runtime.artifact_shell import FINGERPRINT_BY_STAT, SHELL
 
 MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the artifact lines at the end of an output file.
 MAX_CHECKED_INPUTS = 1_000  # Input artifacts verified per attempt. They are passed as arguments, whose size is limited.
+_MAX_NOTES = 10  # Changed inputs that are named in the log.
 RECORDS_DIR = ".ffd"  # The directory at the top of a volume in which pods keep ffd's records.
 UNKNOWN = "-"
 PREDATES = "+old"  # Written in place of the size if the attempt did not touch the artifact.
@@ -45,15 +48,41 @@ ERROR_MESSAGES = {
         "or add `store: true`"
     ),
 }
+# Errors after the program has succeeded. Running it again would not help, so their failure category is `output`.
+_OUTPUT_ERROR_MESSAGES = {
+    "unsummed": ERROR_MESSAGES["unread"],
+    "overwritten": (
+        "the items that share this directory overwrite each other's files, such as {0}; "
+        "give each item its own file names or its own directory"
+    ),
+}
+# The prefix of the key, and the text, of each warning that the wrappers write in place of an artifact's size.
+_WARNINGS = {
+    "+left": (
+        DOUBTED,
+        "artifact {name} may contain data from {detail}, which did not succeed, so this result is not cached; make the "
+        "program delete {path} first, or put it in `checkpoint.path` if the program resumes from it",
+    ),
+    "+skipped": (
+        "incomplete artifact ",
+        "artifact {name} was copied without {detail} of its entries, such as {path}, "
+        "because they are special files, or links that are broken or leave the directory",
+    ),
+    "+others": (
+        "destination of artifact ",
+        "the destination of artifact {name} also has objects that this task did not write, such as {path}",
+    ),
+}
 INPUT_ERROR_MESSAGES = {
     "lost": "{0} no longer exists; use `ffd retry` to run the task that produced it again",
     "changed": (
         "{0} has changed since it was registered; use `ffd retry` to run the task that produced it again, "
-        "and give each run its own path, e.g. with ${{{{ run.id }}}}"
+        "and give each run its own path, e.g. with ${{{{ run.id }}}}. A task that changes it on purpose must get its "
+        "path from an expression, and be upstream of this one"
     ),
 }
 # The task wrapper's line for a failure of its own: the failure category, and a message.
-_FAILURE_LINE = re.compile(rb"^FFD_FAILURE=(error|input) (.+)\n?", re.MULTILINE)
+_FAILURE_LINE = re.compile(rb"^FFD_FAILURE=(error|input|output) (.+)\n?", re.MULTILINE)
 _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encode(), re.MULTILINE)
 
 
@@ -66,6 +95,9 @@ class WrapperOptions(msgspec.Struct, frozen=True):
         fingerprint: The shell command that prints the fingerprint of the artifact at "$1".
         ranks: The number of replicas that must finish before rank 0 registers the artifacts.
         gang_dir: A directory for this attempt alone, which all of its replicas can access.
+        watches_inputs: Whether to report the inputs that change while the program runs.
+        sharing_group: See `Launch.sharing_group`.
+        items_dir: A directory in which the workflow's items keep their records. If empty, it is among the `records`.
     """
 
     inputs: Sequence[Artifact] = ()
@@ -73,6 +105,9 @@ class WrapperOptions(msgspec.Struct, frozen=True):
     fingerprint: str = FINGERPRINT_BY_STAT
     ranks: int = 1
     gang_dir: str = ""
+    watches_inputs: bool = False
+    sharing_group: str = ""
+    items_dir: str = ""
 
 
 class ParsedArtifacts(msgspec.Struct, frozen=True):
@@ -84,6 +119,7 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
         warning: A message about a doubtful artifact, such as one whose checksum could not be computed.
         rest: The file's contents without the artifact lines.
         kind: The failure category that the task wrapper gave for `fault`, if it did.
+        warnings: Further warnings, by their key in `Item.warnings`.
     """
 
     values: dict[str, dict[str, Any]]
@@ -91,6 +127,7 @@ class ParsedArtifacts(msgspec.Struct, frozen=True):
     warning: str
     rest: bytes
     kind: str = ""
+    warnings: dict[str, str] = {}
 
 
 def declared_places(launch: Launch) -> dict[str, str | list[str]]:
@@ -135,30 +172,44 @@ def wrap_with_artifacts(
         return tuple(command)
     lines = _definitions(idle_ms, kept, options)
     checks: list[str] = []
-    for unless, group in groupby(inputs, _exemption):
+    watches = options.watches_inputs and bool(inputs)
+    lines += [CHANGES.strip(), "ffd_inputs="] if watches else []
+    for check, group in groupby(inputs, lambda artifact: _check_command(artifact, watches)):
         words = [word for each in group for word in (each.name, str(each.size), each.sha256 or UNKNOWN, each.path)]
         # The subshell keeps the wrapper's variables from overwriting the task's.
-        lines.append(f'(while [ "$1" != -- ]; do {unless}check "$1" "$2" "$3" "$4"; shift 4; done) || exit')
+        loop = f'while [ "$1" != -- ]; do {check} "$1" "$2" "$3" "$4"; shift 4; done'
+        collect = f"{{ ffd_inputs=$ffd_inputs$newline$({loop} 3>&1 >&4); }} 4>&1"
+        lines.append(f"{collect if watches else f'({loop})'} || exit")
         lines.append(f"shift {len(words) + 1}")
         checks += [*words, "--"]
     if len(options.inputs) > len(inputs):
         lines.append(f"echo 'ffd: verified only the first {len(inputs)} of {len(options.inputs)} input artifacts'")
-    lines += _run_and_register(places, options) if places else ['exec "$@"']
+    notes = [
+        f"ffd: the input artifact {each.path} is as {each.changed_by} left it" for each in inputs if each.changed_by
+    ]
+    lines += [f"printf '%s\\n' {shlex.quote(note)}" for note in notes[:_MAX_NOTES]]
+    lines += _run_and_register(places, options) if places else ['"$@" || exit' if watches else 'exec "$@"']
+    if watches:
+        lines.append(" ".join(["report_changes", *(f'"${ARTIFACT}{name}"' for name in places), "|| :"]))
     return ("/bin/sh", "-c", "\n".join(lines), "sh", *checks, *command)
 
 
-def _exemption(artifact: Artifact) -> str:
-    """Return the shell test that skips the verification of the input at "$4"."""
+def _check_command(artifact: Artifact, watches: bool) -> str:
+    """Return the start of the shell command that verifies the input at "$4"."""
     if artifact.is_literal:  # Unrelated tasks may write to a directory that a script only mentions.
-        return '[ ! -f "$4" ] || '
-    return '[ ! -e "$4" ] || ' if artifact.may_be_missing else ""
+        return "watch_mentioned" if watches else '[ ! -f "$4" ] || check'
+    return ('[ ! -e "$4" ] || ' if artifact.may_be_missing else "") + ("watch" if watches else "check")
 
 
 def sdk_check_env(launch: Launch, kept: Sequence[str] | None, options: WrapperOptions) -> dict[str, str]:
     """Return the variables with which `ffd.get_input` verifies an artifact. The arguments are as for the wrapper."""
     if not launch.upstream_artifacts:
         return {}
-    script = "\n".join((*_definitions(launch.idle_ms, kept, options), 'if kept "$4"; then check "$@"; fi'))
+    changes = [
+        f'[ "$4" != {shlex.quote(each.path)} ] || set -- "$1" {each.size} {shlex.quote(each.sha256 or UNKNOWN)} "$4"'
+        for each in launch.rewritten_artifacts
+    ]
+    script = "\n".join((*_definitions(launch.idle_ms, kept, options), *changes, 'if kept "$4"; then check "$@"; fi'))
     return {"FFD_CHECK_ARTIFACTS": script, "FFD_UPSTREAM_ARTIFACTS": ",".join(launch.upstream_artifacts)}
 
 
@@ -166,6 +217,7 @@ def _definitions(idle_ms: int, kept: Sequence[str] | None, options: WrapperOptio
     patterns = " | ".join(filter(None, ("*://*", directory_patterns(kept or ()))))
     return [
         SHELL.strip(),
+        "unset lenient",
         f"pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
         "kept() { :; }" if kept is None else f"kept() {{ case $1 in {patterns}) ;; *) return 1 ;; esac; }}",
         f"records_of() {{ {_records_command(options.records, kept or ())}; }}",
@@ -200,10 +252,20 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     lines.append('[ "$FFD_RANK" = 0 ] || exec "$@"')
     # Another rank may write the artifact before rank 0 starts, so only a single replica can tell that it is old.
     lines += [f'ffd_old_{name}=$(prepare "${ARTIFACT}{name}"{" >/dev/null" if waits else ""})' for name in places]
+    files = [name for name, place in places.items() if not (isinstance(place, str) and SCHEME.match(place))]
+    shared = [name for name in files if options.sharing_group and may_be_directory("".join(places[name]))]
+    group, is_gang = shlex.quote(options.sharing_group), "1" if options.ranks > 1 else "''"
+    lines += [LEFTOVERS.strip()] if files else []
+    lines += [SHARING.strip(), f"ffd_items={shlex.quote(options.items_dir)}"] if shared else []
+    for name in files:
+        lines.append(f"""ffd_left_{name}=$(begin "${ARTIFACT}{name}" {group if name in shared else "''"} {is_gang})""")
     lines.append('"$@" || exit')
     if waits:
         lines.append(f'[ -z "$ffd_w" ] || await_ranks {gang_dir} {options.ranks}')
-    return lines + [f'register {name} "${ARTIFACT}{name}" "$ffd_old_{name}"' for name in places]
+    for name in places:
+        arguments = f'{name} "${ARTIFACT}{name}" "$ffd_old_{name}"'
+        lines.append(f"register_shared {arguments} {group}" if name in shared else f"register {arguments}")
+    return lines + [f'finish {name} "${ARTIFACT}{name}" "$ffd_left_{name}" {is_gang} || :' for name in files]
 
 
 def _export_lines(name: str, value: str | list[str]) -> list[str]:
@@ -227,20 +289,33 @@ def parse_artifacts(data: bytes) -> ParsedArtifacts:
     if b"FFD_FAILURE=" in data and (failure := _FAILURE_LINE.search(data)):
         return ParsedArtifacts({}, failure[2].decode(errors="replace"), "", b"", failure[1].decode())
     values: dict[str, dict[str, Any]] = {}
-    error = warning = ""
+    warnings: dict[str, str] = {}
+    unchanged: list[str] = []
+    error = warning = kind = ""
     for fields in _LINE.findall(data) if ARTIFACT.encode() in data else ():
         name, size, sha256, uri = (part.decode(errors="replace") for part in fields)
         if size in ERROR_MESSAGES:
             error = f"artifact {name}: {ERROR_MESSAGES[size].format(uri, name)}"
-            continue
-        if size in INPUT_ERROR_MESSAGES:
+        elif size in _OUTPUT_ERROR_MESSAGES:
+            error, kind = f"artifact {name}: {_OUTPUT_ERROR_MESSAGES[size].format(uri)}", "output"
+        elif size in INPUT_ERROR_MESSAGES:
             error = f"{INPUT_PREFIX} {name}: {INPUT_ERROR_MESSAGES[size].format(uri)}"
-            continue
-        if size == PREDATES:
-            warning = f"artifact {name} already existed and the task did not change it; check the artifact's `path`"
-            continue
-        metadata = {"size": int(size) if size.isdecimal() else UNKNOWN, "sha256": sha256}
-        values[name] = {"uri": uri, **{key: value for key, value in metadata.items() if value != UNKNOWN}}
-        if size != UNKNOWN and sha256 == UNKNOWN:
+        elif size in _WARNINGS:
+            warnings[_WARNINGS[size][0] + name] = _WARNINGS[size][1].format(name=name, detail=sha256, path=uri)
+        elif size == "+changed":
+            warnings.update([change_warning(uri, *sha256.partition(":")[::2])])
+        elif size == "+shared":
+            if name in values and sha256.isdecimal():
+                values[name][SHARED] = int(sha256)
+        elif size == PREDATES:
+            unchanged.append(name)
+        else:
+            metadata = {"size": int(size) if size.isdecimal() else UNKNOWN, "sha256": sha256}
+            values[name] = {"uri": uri, **{key: value for key, value in metadata.items() if value != UNKNOWN}}
+    for name, value in values.items():
+        if "size" in value and "sha256" not in value and SHARED not in value:
             warning = f"artifact {name} has no checksum because neither sha256sum nor shasum is on the task's PATH"
-    return ParsedArtifacts(values, error, warning, _LINE.sub(b"", data) if values or error else data)
+        elif name in unchanged and f"{DOUBTED}{name}" not in warnings:
+            warning = f"artifact {name} already existed and the task did not change it; check the artifact's `path`"
+    rest = _LINE.sub(b"", data) if values or error or warnings else data
+    return ParsedArtifacts(values, error, warning, rest, kind, warnings)

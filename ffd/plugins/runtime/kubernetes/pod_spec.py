@@ -39,6 +39,7 @@ from ffd.errors import Refusal
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
 from ffd.plugins.python_envs import PythonSettings, pod_host
+from ffd.plugins.runtime._run_dir_links import exchange_script
 from ffd.plugins.runtime.artifacts import (
     RECORDS_DIR,
     WrapperOptions,
@@ -309,7 +310,9 @@ def _command(settings: KubernetesSettings, launch: Launch, link_script: str = ""
         )
     shared_dirs = _persistent_dirs(settings, launch)
     setup = _setup_script(launch, shared_dirs) + link_script
-    options = _wrapper_options(settings, launch, has_shell=bool(setup or declared_places(launch) or argv[0] in SHELLS))
+    has_shell = bool(setup or declared_places(launch) or argv[0] in SHELLS)
+    setup += exchange_script(launch) if has_shell and settings.run_claim else ""
+    options = _wrapper_options(settings, launch, has_shell)
     argv = wrap_with_artifacts(argv, declared_places(launch), launch.idle_ms, shared_dirs, options)
     if setup or argv[0] in SHELLS:
         argv = ("/bin/sh", "-euc", f'{setup}{SDK_BY_SHELL}exec "$@"', "sh", *argv)
@@ -386,7 +389,13 @@ def _wrapper_options(settings: KubernetesSettings, launch: Launch, has_shell: bo
         *(each.mount for each in launch.volumes if not each.read_only),
     ]
     gang_dir = f"{writable[0]}/{RECORDS_DIR}/{name_of(settings, (launch.attempt, 0))}" if writable else ""
-    return WrapperOptions(inputs, ranks=writing_ranks(launch), gang_dir=gang_dir)
+    return WrapperOptions(
+        inputs,
+        ranks=writing_ranks(launch),
+        gang_dir=gang_dir,
+        watches_inputs=launch.watches_inputs and _has_stop_hook(launch),  # The shell then outlives the program.
+        sharing_group=launch.sharing_group,
+    )
 
 
 def _checkpoint_path(settings: KubernetesSettings, launch: Launch) -> str:
@@ -469,7 +478,7 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
         env["FFD_TOKEN_FILE"] = f"{IDENTITY}/{TOKEN}"
     env |= {"FFD_RANK": str(rank), "FFD_OUTPUT": OUTPUT, "FFD_SPOOL_DIR": HOME}
     if launch.secrets:
-        env["FFD_SECRET_NAMES"] = ",".join(launch.secrets)
+        env["FFD_SECRET_NAMES"] = ",".join(launch.confidential_secrets())
     env["FFD_OUTPUT_BYTES"] = str(_output_bytes(launch))
     if launch.function:
         arguments = msgspec.json.encode(launch.with_)

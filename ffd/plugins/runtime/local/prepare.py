@@ -34,6 +34,7 @@ from ffd.core.spec import SCHEME, WHOLE_MILLIS
 from ffd.errors import Refusal
 from ffd.plugins import checksums, tenant_policy
 from ffd.plugins.python_envs import ENVS_BYTES, PythonSettings, local_host
+from ffd.plugins.runtime._run_dir_links import exchange_script
 from ffd.plugins.runtime.artifacts import (
     WrapperOptions,
     declared_places,
@@ -171,16 +172,18 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if order.launcher == "torchrun" and order.script and not order.staging:
         _find_program("torchrun", cwd, variables)
     places = declared_places(order)
+    if exchange := exchange_script(order):
+        command = ("/bin/sh", "-c", f'{exchange}exec "$@"', "sh", program, *command[1:])
+        program = command[0]
     if places or order.inputs or order.upstream_artifacts:
-        records, gang_dir = f"{pool.root}/{CHECKSUMS_DIR}", f"{pool.root}/{order.attempt.path()}/ranks"
-        options = WrapperOptions(order.inputs, records, FINGERPRINT, writing_ranks(order), gang_dir)
+        options = _wrapper_options(pool.root, order)
         variables |= sdk_check_env(order, None, options)
         command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
         program = command[0]
     if order.staging:
         command = _stage(here, order, rank, prefix, command, variables, checkpoint)
         program = command[0]
-    if order.secrets:
+    if order.secrets and order.confidential_secrets():
         command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
         program = command[0]
     return Prepared(program, command, cwd, variables, f"{prefix}.log", order.resources.has_gpus)
@@ -197,7 +200,7 @@ def _secret_variables(here: HostContext, launch: Launch) -> dict[str, str]:
     except Refusal as error:
         raise Unstartable(error.message) from None
     values = {variable: read_secret(here.secrets_dir, name) for variable, name in files.items()}
-    return {**values, **launch.secret_values, "FFD_SECRET_NAMES": ",".join(launch.secrets)}
+    return {**values, **launch.secret_values, "FFD_SECRET_NAMES": ",".join(launch.confidential_secrets())}
 
 
 def _expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:
@@ -286,6 +289,19 @@ def _command(
     return command
 
 
+def _wrapper_options(root: str, launch: Launch) -> WrapperOptions:
+    return WrapperOptions(
+        launch.inputs,
+        f"{root}/{CHECKSUMS_DIR}",
+        FINGERPRINT,
+        writing_ranks(launch),
+        gang_dir=f"{root}/{launch.attempt.path()}/ranks",
+        watches_inputs=launch.watches_inputs,
+        sharing_group=launch.sharing_group,
+        items_dir=f"{root}/{launch.attempt.workflow}/items",
+    )
+
+
 def _stage(
     host: HostContext,
     launch: Launch,
@@ -308,6 +324,7 @@ def _stage(
         directory=f"{prefix}.work" if launch.staging.is_private else "",
         scratch=f"{prefix}.staging",
         shared=None,
+        records=f"{host.folders.root}/{CHECKSUMS_DIR}",
         checkpoint=checkpoint,
         python_host=local_host(host.python, f"{os.path.dirname(host.folders.root)}/envs", host.envs_bytes),
     )
