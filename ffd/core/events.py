@@ -247,6 +247,7 @@ class ItemAdmitted(Event, frozen=True, gc=False):
     attempt: AttemptId
     places: tuple[Place, ...]
     queued_ms: int = 0  # how much of `timeout.queue` the item has used; 0 if the task has no such timeout
+    waited_ms: int = 0  # how long the gang waited for its nodes; 0 if it runs on one node
 
 
 class AttemptLaunching(Event, frozen=True, gc=False):

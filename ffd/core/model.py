@@ -320,6 +320,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     origin: Origin | None = None  # on a cache hit, the attempt that produced the cached result
     has_inputs: bool = False  # the program read all params and upstream outputs, so they are part of the cache key
     oom_count: int = 0  # attempts that ran out of memory; counted only if the task has per-item requests
+    longest_wait_ms: int = 0  # the longest that a multi-node attempt waited for its nodes; a cost of preempting it
 
 
 class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):

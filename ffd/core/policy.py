@@ -21,7 +21,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
     order: str = "fair"  # queue order: fair, fifo or sjf; fifo and sjf ignore fair share and priority
     backfill: bool = True  # let other gangs start ahead of a gang that does not fit, if they do not delay it
-    reservations_count: int = 1  # maximum number of pending gangs with a reservation
+    reservations_count: int = 1  # maximum number of reservations for multi-node gangs, and again for other gangs
     # The maximum while only one project has pending work. Additional reservations preserve the submission order within
     # a project, but with several projects they would override fair share.
     project_reservations_count: int = 4

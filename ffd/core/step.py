@@ -210,4 +210,7 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
             work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))
     if proposal.reservation is None:
         fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
-        work.emit(ev.ItemAdmitted(proposal.attempt, proposal.places, queue_timeouts.queued_ms(work, proposal.attempt)))
+        attempt, places = proposal.attempt, proposal.places
+        is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
+        waited_ms = queue_timeouts._waited_ms(work, attempt) if is_multi_node else 0
+        work.emit(ev.ItemAdmitted(attempt, places, queue_timeouts.queued_ms(work, attempt), waited_ms))

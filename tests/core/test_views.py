@@ -316,7 +316,7 @@ def test_event_page_has_structured_data_and_text(busy: Cluster) -> None:
     admitted = busy.of(ev.ItemAdmitted)[0]
     page = workflows.event_page(3, 1, 5, admitted, "demo.1")
     assert (page.workflow, page.task, page.item, page.attempt) == (1, "fails", 0, 1)
-    assert page.data == {"places": (["n1", (), 1000, ()],), "queued_ms": 0}
+    assert page.data == {"places": (["n1", (), 1000, ()],), "queued_ms": 0, "waited_ms": 0}
     assert page.text == "fails[0]#1 admitted to n1"
 
 

@@ -42,6 +42,7 @@ from ffd.core.queue.groups import (
 )
 from ffd.core.quota.admission import QuotaBlock, allowed_models
 from ffd.core.resources import MODEL_PREFIX, amounts_on
+from ffd.core.scheduler._reservation_slots import has_free_slot, has_separate_slots, is_multi_node
 from ffd.core.scheduler.backfill import (
     Reservation,
     affinity_domains,
@@ -396,10 +397,13 @@ class _Examination:
         if not policy.backfill:
             return "backfill is disabled"
         count = self.state.max_reservations
-        if len(self.state.reservations) >= count:
+        if not has_free_slot(self.state, self.shape):
+            gang = "gang"
+            if has_separate_slots(self.state):
+                gang = "multi-node gang" if is_multi_node(self.state, self.shape) else "single-node gang"
             if count > 1:
-                return f"only {count} gangs can reserve nodes at a time, and others have done so"
-            return "only one gang can reserve nodes at a time, and another has done so"
+                return f"only {count} {gang}s can reserve nodes at a time, and others have done so"
+            return f"only one {gang} can reserve nodes at a time, and another has done so"
         if len(self.state.ready_queue.shapes) > 1:
             return "the scheduler has not reserved nodes for this resource request"
         return "no other pending work could overtake it"

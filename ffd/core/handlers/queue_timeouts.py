@@ -96,10 +96,13 @@ def mark_queued_items(work: StepContext) -> None:
 
 def queued_ms(work: StepContext, attempt: AttemptId) -> int:
     """Return how much of its `timeout.queue` an item has used. Call this before the item is admitted."""
-    live = work.state.workflows[attempt.workflow]
-    if not live.dag.tasks[attempt.task].timeouts.queue_ms:
-        return 0
-    since_ms = live.waits_since_ms(attempt.task, attempt.item)
+    has_timeout = work.state.workflows[attempt.workflow].dag.tasks[attempt.task].timeouts.queue_ms
+    return _waited_ms(work, attempt) if has_timeout else 0
+
+
+def _waited_ms(work: StepContext, attempt: AttemptId) -> int:
+    """Return how long a pending item has waited for resources, without suspensions and waits for `max_parallel`."""
+    since_ms = work.state.workflows[attempt.workflow].waits_since_ms(attempt.task, attempt.item)
     return 0 if since_ms is None else max(0, work.now_ms - since_ms)
 
 

@@ -8,7 +8,7 @@ that, it repeats these steps on the pending gangs in the ready queue (see `queue
 2. Check quotas (`quota.admission`). If a quota blocks the gang, also skip the similar gangs that it blocks.
 3. Find a placement (`placement`) that does not delay the reservation of an earlier gang (`backfill`).
 4. If the gang cannot start, preempt for it if it is entitled to the resources (`preemption`). Otherwise, if it lacks
-   only capacity, reserve nodes for it, up to the reservation limit.
+   only capacity, reserve nodes for it, if it can get a reservation slot (`_reservation_slots`).
 
 For example, a cluster has four nodes, one of which is busy for another hour. Four gangs are pending, in this order:
 
@@ -43,6 +43,7 @@ from ffd.core.queue.groups import (
 )
 from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, check_quota
 from ffd.core.resources import MODEL_PREFIX, amounts_on
+from ffd.core.scheduler._reservation_slots import competing_reservations, has_free_slot
 from ffd.core.scheduler.backfill import (
     Reservation,
     affinity_domains,
@@ -151,9 +152,7 @@ class Cycle:
             return False  # Skipping these items lets a cycle resume after the previous one ran out of budget.
         if shape.blocked_at != state.capacity.version or not state.policy.backfill:
             return True
-        return shape in state.reservations or (
-            len(state.reservations) < state.max_reservations and wants_reservation(state, shape)
-        )
+        return shape in state.reservations or (wants_reservation(state, shape) and has_free_slot(state, shape))
 
     # -------------------------------------------------------------------------------------------------------- Main loop
 
@@ -500,7 +499,7 @@ class Cycle:
         """
         state, shape = self._state, candidate.lane.kind.shape
         reservation = state.reservations.get(shape)
-        if reservation is None and wants_reservation(state, shape) and self._ensure_reservation_slot():
+        if reservation is None and wants_reservation(state, shape) and self._ensure_reservation_slot(shape):
             reservation = self._forecast(candidate, workflow, name)
             if reservation is not None:
                 state.reservations[shape] = reservation
@@ -520,18 +519,20 @@ class Cycle:
             state.ready_queue.mark_infeasible(shape, state.capacity.inventory_version)
         return reservation
 
-    def _ensure_reservation_slot(self) -> bool:
+    def _ensure_reservation_slot(self, shape: Shape) -> bool:
         """Make room for a new reservation if possible, and return whether there is room.
 
-        If `max_reservations` already exist, remove one whose gang is further back in the queue, if there is one.
+        If the slots available to `shape` are all taken, remove a reservation whose gang is further back in the queue.
         """
-        reservations, limit = self._state.reservations, self._state.max_reservations
-        later = [shape for shape in reservations if shape not in self._enforced]
-        if len(reservations) >= limit and later and limit:
-            del reservations[later[-1]]
-            self._state.ready_queue.stamp += 1
+        state = self._state
+        if has_free_slot(state, shape):
+            return True
+        later = [other for other in competing_reservations(state, shape) if other not in self._enforced]
+        if later and state.max_reservations:
+            del state.reservations[later[-1]]
+            state.ready_queue.stamp += 1
             self.needs_rerun = True
-        return len(reservations) < limit
+        return has_free_slot(state, shape)
 
     def _try_preempt(
         self, candidate: Candidate, workflow: LiveWorkflow, name: str, block: QuotaBlock | None

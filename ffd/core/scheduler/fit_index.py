@@ -207,7 +207,7 @@ def _without_labels(request: Resources) -> Resources:
 class FitIndex:
     """An LRU cache of the `FitVectors` for recent resource requests."""
 
-    __slots__ = ("_capacity", "_clock", "_vectors", "arrays", "scorer")
+    __slots__ = ("_capacity", "_clock", "_max_replicas", "_vectors", "arrays", "scorer")
 
     def __init__(self, space: ClusterCapacity) -> None:
         self._capacity = space
@@ -215,6 +215,7 @@ class FitIndex:
         self.scorer = scorer_of(space, self.arrays)
         self._vectors: dict[tuple[Resources, Models], FitVectors] = {}
         self._clock = 0  # lookup counter for LRU eviction
+        self._max_replicas: dict[Resources, int] = {}
 
     def vectors(self, ask: Resources, models: Models) -> FitVectors:
         """Return up-to-date fit counts and node scores for a request, creating them on first use."""
@@ -227,6 +228,16 @@ class FitIndex:
         vectors.used_at = self._clock
         vectors.sync()
         return vectors
+
+    def _max_replicas_per_node(self, ask: Resources) -> int:
+        """Return the most replicas of a request that any one empty node could host."""
+        count = self._max_replicas.get(ask)
+        if count is None:
+            if len(self._max_replicas) >= MAX_CACHED_REQUESTS:
+                self._max_replicas.clear()
+            counts = self.arrays.fit_counts_when_empty(ask) * _hosts(self._capacity, self.arrays, ask, None)
+            count = self._max_replicas[ask] = int(counts.max(initial=0))
+        return count
 
 
 def fit_index_of(space: ClusterCapacity) -> FitIndex:

@@ -34,7 +34,7 @@ LENT: Final = 0
 LOWER_PRIORITY: Final = 1
 FAIR_SHARE: Final = 2
 RULE_NAMES: Final = {LENT: "quota reclaim", LOWER_PRIORITY: "higher priority", FAIR_SHARE: "fair share"}
-# (rule, lost work, priority, admission sequence, attempt). The smallest tuple is preempted first.
+# (rule, cost, priority, admission sequence, attempt). The smallest tuple is preempted first.
 Victim = tuple[int, int, int, int, AttemptId]
 
 
@@ -133,9 +133,10 @@ def _child_of(ancestor: Tenant, project: Tenant) -> Tenant:
 def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], now_ms: int) -> list[Victim]:
     """Turn one project's (rule, allocation) pairs into victims, leaving out the attempts that are protected.
 
-    The cost is the work that the attempt would lose. It is raised where necessary, so that an attempt is never cheaper
-    than one with a lower priority. Otherwise a high-priority attempt could be preempted first. It would then preempt a
-    low-priority attempt in order to restart, and both would lose their work.
+    The cost is the work that the attempt would lose, plus the wait that a multi-node gang would have to repeat. It is
+    raised where necessary, so that an attempt is never cheaper than one with a lower priority. Otherwise a
+    high-priority attempt could be preempted first. It would then preempt a low-priority attempt in order to restart,
+    and both would lose their work.
     """
     victims: list[Victim] = []
     covered: dict[AttemptId, None] | None = None
@@ -151,7 +152,10 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
             if attempt in covered:
                 continue
         if not state.policy.min_runtime_ms or now_ms >= _protected_until_ms(state, running):
-            victims.append((rule, work_lost(live, attempt, running, now_ms), live.row.priority, sequence, attempt))
+            cost = work_lost(live, attempt, running, now_ms)
+            if item.longest_wait_ms:  # Otherwise a large gang that has just started would be the cheapest victim.
+                cost += item.longest_wait_ms * _size_of(live, attempt, running)
+            victims.append((rule, cost, live.row.priority, sequence, attempt))
     if len({priority for _, _, priority, _, _ in victims}) > 1:
         max_lost = 0
         for k, (rule, lost, priority, sequence, attempt) in enumerate(sorted(victims, key=itemgetter(2, 1))):
@@ -193,13 +197,17 @@ def next_unprotected_ms(state: State, now_ms: int) -> int:
 def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: int) -> int:
     """Estimate the work that an attempt would lose if it were preempted now.
 
-    The result is the milliseconds since its start or last checkpoint, multiplied by its size. A whole GPU counts as
-    1,000, and a fraction or a MIG slice in proportion. For an attempt without GPUs, each CPU counts as 1.
+    The result is the milliseconds since its start or last checkpoint, multiplied by its size (see `_size_of`).
     """
     since_ms = max(0, now_ms - max(running.running_at_ms or now_ms, running.saved_at_ms))
+    return since_ms * _size_of(live, attempt, running)
+
+
+def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
+    """Return an attempt's size in thousandths of a GPU, or in CPUs if it has no GPUs."""
     request = live.spec_of(attempt.task, attempt.item).resources
     gpu_millis = amounts(request, 1)["gpus"] if request.mig_count else request.gpu_count * request.gpu_millis
-    return since_ms * (gpu_millis or request.cpu_millis // 1_000 or 1) * len(running.places)
+    return (gpu_millis or request.cpu_millis // 1_000 or 1) * len(running.places)
 
 
 def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:

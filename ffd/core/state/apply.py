@@ -349,6 +349,8 @@ class State(TenantState):
         exited = {} if len(places) > 1 else NO_EXITS
         item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
         item.live.queued_ms = e.queued_ms
+        if e.waited_ms > item.longest_wait_ms:
+            item.longest_wait_ms = e.waited_ms
         if self.tenancy.rules_count:
             item.live.max_run_ms = max_run_ms(live.tenant)
         self.allocations.add(attempt, live)

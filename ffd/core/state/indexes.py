@@ -201,7 +201,7 @@ class IndexedState(EligibilitySource):
 
     @property
     def max_reservations(self) -> int:
-        """The maximum number of pending gangs that may have nodes reserved for them right now."""
+        """The current number of reservation slots in each set (see `scheduler._reservation_slots`)."""
         project_limit = self.policy.project_reservations_count if len(self.ready_queue.projects) <= 1 else 0
         return max(self.policy.reservations_count, project_limit) if self.policy.reservations_count else 0
 

@@ -26,5 +26,5 @@ expected:
     order         wait    ahead in the queue: tenant first (same share of 0.0%, but started a task less recently)
     cluster       pass    1 of 1 node could host a replica
     space         wait    needs 8 GPUs, but no node has enough free resources; closest fit: n1 has 0 GPUs free, 8 needed
-    reservation   pass    no reservation, because only one gang can reserve nodes at a time, and another has done so; start time unknown (no duration estimate for full.1/a of runs)
+    reservation   pass    no reservation, because only one single-node gang can reserve nodes at a time, and another has done so; start time unknown (no duration estimate for full.1/a of runs)
     preemption    pass    cannot preempt other gangs: no other tenant is borrowing its tenant's quota, and its project has no lower-priority work
