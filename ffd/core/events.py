@@ -16,7 +16,7 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
-from ffd.core.model import AttemptId, Cause, Node, Outcome, Place, Quota, Result
+from ffd.core.model import AttemptId, Cause, Node, Outcome, Place, Quota, Recovery, Result
 from ffd.core.spec import Request, Spec
 
 
@@ -336,6 +336,26 @@ class InputsRead(Event, frozen=True, gc=False):
     attempt: AttemptId
 
 
+class ProgressMade(Event, frozen=True, gc=False):
+    """A failed or preempted attempt had made progress, so the item's earlier failures no longer count as a series."""
+
+    attempt: AttemptId
+
+
+class RecoveryStarted(Event, frozen=True, gc=False):
+    """A gang whose attempt has ended keeps its nodes and quota for its next attempt (a recovery hold)."""
+
+    attempt: AttemptId
+    recovery: Recovery
+
+
+class RecoveryEnded(Event, frozen=True, gc=False):
+    """A gang lost its recovery hold. No such event is needed when the gang starts or its item ends."""
+
+    attempt: AttemptId
+    why: str
+
+
 class ItemBackedOff(Event, frozen=True, gc=False):
     """A failed attempt will be retried at `retry_at_ms` or later."""
 
@@ -593,6 +613,9 @@ AnyEvent = (
     | InputsRead
     | TenantRulesChanged
     | NodeDrainScheduled
+    | ProgressMade
+    | RecoveryStarted
+    | RecoveryEnded
 )
 
 

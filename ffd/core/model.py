@@ -296,6 +296,14 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     queued_ms: int = 0  # how much of `timeout.queue` was used before the attempt was admitted
 
 
+class Recovery(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The placement of a gang's failed attempt, which the scheduler holds for the gang's next attempt."""
+
+    nodes: tuple[str, ...]  # indexed by rank
+    models: tuple[str, ...]  # as in `Attempt.models`
+    since_at_ms: int
+
+
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
     """The stored state of an item, which is one instance of a task and the unit of work that ffd schedules.
 
@@ -321,6 +329,10 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     has_inputs: bool = False  # the program read all params and upstream outputs, so they are part of the cache key
     oom_count: int = 0  # attempts that ran out of memory; counted only if the task has per-item requests
     longest_wait_ms: int = 0  # the longest that a multi-node attempt waited for its nodes; a cost of preempting it
+    user_failures_at_progress: int = 0  # `user_failures` when an attempt last made progress
+    infra_failures_at_progress: int = 0  # `infra_failures` at that time
+    recoveries_count: int = 0  # recovery holds since that time
+    recovery: Recovery | None = None  # set while the item has a recovery hold
 
 
 class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):

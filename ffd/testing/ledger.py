@@ -35,6 +35,7 @@ class _AttemptCounts:
     failed: int = 0
     lost: int = 0  # infrastructure failures
     requeued: int = 0
+    lost_at_progress: int = 0  # `lost` before the last attempt that made progress and could save it
 
 
 class Ledger:
@@ -361,7 +362,8 @@ class Ledger:
         retries = self._tasks(a.workflow)[a.task].retry.max_count
         if counts.admitted > 1 + min(counts.failed, retries) + counts.lost + counts.requeued:
             yield f"S26 {a.label()} exceeds the number of attempts that the task's retry policy allows: {counts}"
-        if counts.lost > self.limits.infrastructure_retries_count:
+        bound = self.limits.infrastructure_retries_count
+        if counts.lost - counts.lost_at_progress > bound or counts.lost > 100 * bound:
             yield f"S26 {a.label()} exceeds the retry limit after {counts.lost} infrastructure failures"
         yield from self._check_tenants(e)
 
@@ -397,6 +399,15 @@ class Ledger:
                 counts.lost += 1
             else:
                 counts.failed += 1
+
+    def _progress_made(self, e: ev.ProgressMade) -> Iterator[str]:
+        a = e.attempt
+        item = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item]
+        if item.ran_ms < 600_000:
+            yield f"S26 {a.label()} counts as progress, but it ran for only {item.ran_ms} ms"
+        if self._tasks(a.workflow)[a.task].checkpoint is not None:
+            counts = self._attempt_counts[(a.workflow, a.task, a.item), self._round[a.workflow]]
+            counts.lost_at_progress = item.infra_failures
 
     def _result_cached(self, e: ev.ResultKept) -> Iterator[str]:
         a = e.attempt
@@ -453,6 +464,7 @@ _CHECKS: dict[type, Callable[[Ledger, Any], Iterator[str]]] = {
     ev.TaskEnded: Ledger._task_ended,
     ev.ItemAdmitted: Ledger._admitted,
     ev.AttemptEnded: Ledger._attempt_ended,
+    ev.ProgressMade: Ledger._progress_made,
     ev.ItemEnded: Ledger._item_ended,
     ev.ResultKept: Ledger._result_cached,
 }

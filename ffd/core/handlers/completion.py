@@ -31,6 +31,7 @@ from ffd.core.model import (
 )
 from ffd.core.quota.teams import team_of
 from ffd.core.spec import Need, Retry
+from ffd.core.workflow._retry_rules import failures_in_a_row, has_made_progress, will_retry
 from ffd.core.workflow.approval_gates import skipped_rejection
 from ffd.core.workflow.dag import is_met
 from ffd.core.workflow.expr_context import evaluate_when, fan_out
@@ -169,15 +170,19 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     spec = live.dag.tasks[attempt.task]
     if live.is_aborted(attempt.task):
         work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
-    elif cause.kind in REQUEUED_CAUSES:
-        work.emit(ev.ItemReady(attempt))
-    elif _will_retry(spec.retry, item, cause, work.state.limits.infrastructure_retries_count):
-        infra = cause.kind in INFRASTRUCTURE_CAUSES
-        failures = (item.infra_failures if infra else item.user_failures) + 1
-        delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures, attempt)
-        work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, infra))
-    else:
+        return
+    has_progressed = has_made_progress(item, work.state.failed_attempts[attempt], work.now_ms)
+    is_requeued = cause.kind in REQUEUED_CAUSES
+    if not is_requeued and not will_retry(spec, item, cause, work.state.limits, has_progressed=has_progressed):
         work.emit(ev.ItemEnded(attempt, "failed", cause))
+        return
+    if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):
+        work.emit(ev.ProgressMade(attempt))
+    if is_requeued:
+        work.emit(ev.ItemReady(attempt))
+    else:
+        delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures_in_a_row(item, cause) + 1, attempt)
+        work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES))
 
 
 def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
@@ -188,28 +193,6 @@ def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
     if cause.kind in REQUEUED_CAUSES and row.cause is not None:
         return "cancelled", _abort_cause(row.cause)
     return "failed", cause
-
-
-def _will_retry(retry: Retry, item: Item, cause: Cause, infra_bound: int) -> bool:
-    """Return whether a failed attempt should be retried automatically.
-
-    Infrastructure failures get up to `infra_bound` retries, and the task's own failures get up to `retry.max_count`. If
-    `retry.causes` is set, only the listed causes are retried, in both categories. An attempt whose expressions
-    failed to evaluate is never retried.
-    """
-    if cause.kind in ("item-cancelled", "queue-timeout"):
-        return False
-    if cause.kind == "input" or cause.kind == "expression":
-        return False  # evaluating the same expression on the same values would fail again
-    code = 128 + cause.signal if cause.signal else cause.exit_code
-    named = cause.kind in retry.causes or str(code) in retry.causes
-    if cause.kind == "gpu-error" and code > 0:  # recognized from the log; the process itself ended with an error
-        named = named or "error" in retry.causes
-    if retry.causes and not named:
-        return False
-    if cause.kind in INFRASTRUCTURE_CAUSES:
-        return item.infra_failures < infra_bound
-    return item.user_failures < retry.max_count
 
 
 def _retry_policy(retry: Retry, cause: Cause) -> Retry:

@@ -53,6 +53,8 @@ ENTRY_READY_SINCE: Final = 5  # the project's admission count when the item beca
 ENTRY_ATTEMPT: Final = 6  # the item's attempt count when it became ready
 WORKFLOW: Final = itemgetter(ENTRY_WORKFLOW)
 
+QueueKey = tuple[int, ...]  # the result of `item_key`
+
 NEVER: Final = -1
 ANY_STAMP: Final = -2
 
@@ -144,6 +146,7 @@ class Shape:
         ask: The resources that one replica requests.
         follows: The workflow ID if the items must run near another task (`with`), and otherwise 0.
         is_small: Whether the items are elastic gangs that have waited long enough to accept fewer replicas.
+        owner: The only item of the shape, if that item has a recovery hold (see `scheduler._recovery_holds`).
         asked: The total resources of a gang at its smallest acceptable size.
         resources: The resource names in `asked`.
         blocked_at: The `ClusterCapacity.version` at which the shape did not fit.
@@ -172,10 +175,12 @@ class Shape:
         "infeasible_at",
         "is_small",
         "kinds_count",
+        "owner",
         "resources",
     )
 
-    def __init__(self, ask: Resources, gang: Gang, follows: int, is_small: bool) -> None:
+    def __init__(self, ask: Resources, gang: Gang, follows: int, is_small: bool, owner: QueueKey | None = None) -> None:
+        self.owner = owner
         self.ask = ask
         self.gang = gang
         self.follows = follows

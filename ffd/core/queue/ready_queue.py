@@ -22,6 +22,7 @@ from ffd.core.queue.groups import (
     Entry,
     Kind,
     Lane,
+    QueueKey,
     Shape,
     UndoLog,
     duration_class,
@@ -50,6 +51,9 @@ class ReadyQueue:
             `stamp` at the time of the search.
         blocked_lanes: Lanes that the scheduler skips because they did not fit on the nodes that they may use.
         holds: The `scheduler.starvation.Hold` of each starving lane, longest wait first.
+        recovery_holds: The `scheduler._recovery_holds.RecoveryHold` of each recovering gang, in order of precedence.
+        recovery_planned_at: The capacity version and the `stamp` for which `recovery_holds` were planned.
+        recovery_check_ms: When the scheduler must next look at `recovery_holds`, even if nothing has changed.
         rescued: The attempts that were started by a hold. Only a much higher priority can preempt them.
         rescued_at_ms: When each project last used a hold.
         preempted_for: The name and project of the gang for which an item was last preempted, and the rule that applied.
@@ -83,6 +87,9 @@ class ReadyQueue:
         self.preemption_yielded: dict[Lane, int] = {}
         self.blocked_lanes: dict[Lane, None] = {}
         self.holds: dict[Lane, Any] = {}
+        self.recovery_holds: dict[QueueKey, Any] = {}
+        self.recovery_planned_at = (NEVER, NEVER)
+        self.recovery_check_ms = NEVER
         self.rescued: dict[AttemptId, None] = {}
         self.rescued_at_ms: dict[str, int] = {}
         self.preempted_for: dict[tuple[int, str, int], tuple[str, str, int]] = {}
@@ -92,12 +99,21 @@ class ReadyQueue:
         self.reviewed_version = NEVER
         self.timer_at_ms = NEVER
 
-    def lane(self, ask: Resources, gang: Gang, follows: int, is_small: bool, duration_ms: int, project: str) -> Lane:
+    def lane(
+        self,
+        ask: Resources,
+        gang: Gang,
+        follows: int,
+        is_small: bool,
+        duration_ms: int,
+        project: str,
+        owner: QueueKey | None = None,
+    ) -> Lane:
         """Return the queue (lane) for gangs with this resource request, duration and project, creating it if needed.
 
-        See `Shape` for the meaning of `ask`, `follows` and `is_small`.
+        See `Shape` for the meaning of `ask`, `follows`, `is_small` and `owner`.
         """
-        shape_key = (ask, gang, follows, is_small)
+        shape_key = (ask, gang, follows, is_small, owner)
         key = (shape_key, duration_class(duration_ms))
         lane = self.lanes.get((key, project))
         if lane is not None:
@@ -106,7 +122,7 @@ class ReadyQueue:
         if kind is None:
             shape = self.shapes.get(shape_key)
             if shape is None:
-                shape = self.shapes[shape_key] = Shape(ask, gang, follows, is_small)
+                shape = self.shapes[shape_key] = Shape(ask, gang, follows, is_small, owner)
             shape.kinds_count += 1
             kind = self.kinds[key] = Kind(key, shape, duration_ms, self.tenancy.root)
             self._register(kind.root)
@@ -238,9 +254,9 @@ class ReadyQueue:
         For example, `tasks` must share a rack with that task and did not fit so far. If the task now gets nodes in
         another rack, `tasks` can use that rack too.
         """
-        keys = [(task.resources, task.gang, workflow, is_small) for task in tasks for is_small in (False, True)]
+        keys = [(task.resources, task.gang, workflow, is_small, None) for task in tasks for is_small in (False, True)]
         shapes = [self.shapes[key] for key in keys if key in self.shapes]
-        if any(task.request_fields for task in tasks):  # the items have their own requests
+        if self.recovery_holds or any(task.request_fields for task in tasks):  # some items have their own shapes
             shapes = [shape for shape in self.shapes.values() if shape.follows == workflow]
         if not shapes:
             return
@@ -322,7 +338,7 @@ class ReadyQueue:
         del self.kinds[kind.key]
         shape.kinds_count -= 1
         if not shape.kinds_count:
-            del self.shapes[shape.ask, shape.gang, shape.follows, shape.is_small]
+            del self.shapes[shape.ask, shape.gang, shape.follows, shape.is_small, shape.owner]
 
     def rebuild(self) -> None:
         """Rebuild the trees that order pending gangs by tenant, after the tenant hierarchy has changed."""

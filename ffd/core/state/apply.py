@@ -14,7 +14,19 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.lifecycle import ITEM, TASK, WORKFLOW, advance
-from ffd.core.model import REMOVED, TERMINAL, Approval, Attempt, AttemptId, Origin, Result, Task, Workflow
+from ffd.core.model import (
+    REMOVED,
+    TERMINAL,
+    Approval,
+    Attempt,
+    AttemptId,
+    Item,
+    Origin,
+    Recovery,
+    Result,
+    Task,
+    Workflow,
+)
 from ffd.core.quota.tenant_rules import max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW
 from ffd.core.resources import amounts_on
@@ -271,6 +283,7 @@ class State(TenantState):
         item = task.items[attempt.item]
         item.state = advance(ITEM, item.state, "WorkflowReopened", f"{live.row.handle}/{attempt.task}[{attempt.item}]")
         item.user_failures = item.infra_failures = 0
+        item.user_failures_at_progress = item.infra_failures_at_progress = item.recoveries_count = 0
         item.since_at_ms = at_ms
         item.round = max(item.round, task.row.again_round)
         self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
@@ -355,6 +368,8 @@ class State(TenantState):
             item.live.max_run_ms = max_run_ms(live.tenant)
         self.allocations.add(attempt, live)
         self._require_full_gang(live, name, attempt.item)
+        if item.recovery is not None:
+            self._set_recovery(live, attempt, None)
         self.ready_queue.record_admission(live.tenant, live.tenant.path if self.is_fair else "")
         self.capacity.allocate(places, request)
         self.capacity.mix.observe(request, len(places))
@@ -452,6 +467,8 @@ class State(TenantState):
         item.outputs = attempt.outputs if is_success else None
         item.warnings = e.warnings
         item.live = None
+        if e.outcome == "failed":
+            self.failed_attempts[attempt_id] = attempt
 
     def _record_duration(self, live: LiveWorkflow, task: TaskSpec, ran_ms: int) -> None:
         """Add a run time to the task's duration estimate.
@@ -470,6 +487,33 @@ class State(TenantState):
         if self.duration_estimates.refresh_queue_mean(live.series, name.rpartition("/")[2]):
             self._reorder_queue(live, task.name)
             self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
+
+    def _progress_made(self, e: ev.ProgressMade, at_ms: TimestampMs) -> None:
+        attempt = e.attempt
+        item = self.workflows[attempt.workflow].tasks[attempt.task].items[attempt.item]
+        item.user_failures_at_progress, item.infra_failures_at_progress = item.user_failures, item.infra_failures
+        item.recoveries_count = 0
+        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+
+    def _recovery_started(self, e: ev.RecoveryStarted, at_ms: TimestampMs) -> None:
+        self._set_recovery(self.workflows[e.attempt.workflow], e.attempt, e.recovery).recoveries_count += 1
+
+    def _recovery_ended(self, e: ev.RecoveryEnded, at_ms: TimestampMs) -> None:
+        live = self.workflows[e.attempt.workflow]
+        if self._set_recovery(live, e.attempt, None).state == "ready":
+            self._change_lane(live, e.attempt.task, e.attempt.item)
+
+    def _set_recovery(self, live: LiveWorkflow, attempt: AttemptId, recovery: Recovery | None) -> Item:
+        task = live.tasks[attempt.task]
+        item, key = task.items[attempt.item], (attempt.workflow, task.vertex.order, attempt.item)
+        item.recovery = recovery
+        if recovery is None:
+            del self.recovering[key]
+        else:
+            self.recovering[key] = None
+        self.ready_queue.mark_dirty()
+        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+        return item
 
     def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: TimestampMs) -> None:
         _, _, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
@@ -505,6 +549,8 @@ class State(TenantState):
         attempt, state, cause = e.attempt, e.state, e.cause
         live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
         item.cause, item.queued_at_ms = cause, -1
+        if item.recovery is not None:
+            self._set_recovery(live, attempt, None)
         if e.result is not None:
             item.origin, item.outputs, item.warnings = e.result.origin, e.result.outputs, e.result.warnings
         self._count_ended_item(task, state)
@@ -558,6 +604,9 @@ _APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.OutputsSet: State._outputs_set,
     ev.CheckpointSaved: State._checkpoint_saved,
     ev.AttemptEnded: State._attempt_ended,
+    ev.ProgressMade: State._progress_made,
+    ev.RecoveryStarted: State._recovery_started,
+    ev.RecoveryEnded: State._recovery_ended,
     ev.ItemBackedOff: State._item_backed_off,
     ev.ItemReady: State._item_ready,
     ev.RequestsComputed: State._requests_computed,

@@ -47,10 +47,11 @@ class DryRun:
             self._stack.enter_context(trial)
         capacity, mix, nodes, reservations = state.capacity, state.capacity.mix, state.nodes, dict(state.reservations)
         capacity.mix = mix.frozen()
+        recovering = dict(state.recovering)
 
         def undo() -> None:
             state.capacity, state.nodes, state.reservations, state.lane_overrides = capacity, nodes, reservations, {}
-            capacity.mix = mix
+            capacity.mix, state.recovering = mix, recovering
 
         self._undo.append(undo)
         return self
@@ -94,7 +95,7 @@ class DryRun:
         Return the sub-queue (lane) that now holds the items.
         """
         state, order = self.state, live.dag.vertices[task.name].order
-        lane = state.lane_for(live, task, is_small)
+        lane = state.lane_for(live, task, is_small, state.lane_owner(live, task.name, numbers[0]) if numbers else None)
         for number in numbers:
             state.lane_overrides[live.row.id, order, number] = lane
         state._push_to(live, task.name, numbers, lane)

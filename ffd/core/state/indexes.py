@@ -36,6 +36,7 @@ from ffd.core.queue.groups import (
     EligibilitySource,
     Entry,
     Lane,
+    QueueKey,
     Shape,
     item_key,
 )
@@ -94,6 +95,8 @@ class IndexedState(EligibilitySource):
         self.lane_overrides: dict[tuple[int, int, int], Lane] = {}
         # (workflow, task, items) for the items that got a `max_parallel` slot in this step.
         self.slot_grants: list[tuple[int, str, Sequence[int]]] = []
+        self.failed_attempts: dict[AttemptId, Attempt] = {}  # the attempts that failed in this step, for its handlers
+        self.recovering: dict[QueueKey, None] = {}  # the items that have a recovery hold
         self.now_ms = 0  # the latest timestamp of any step; used for estimates but never for ordering
         self.keys: dict[str, tuple[str, int]] = {}  # idempotency: scope -> (payload digest, workflow)
         self.key_ring: dict[int, str] = {}  # the rows that hold idempotency keys: slot -> scope
@@ -176,6 +179,8 @@ class IndexedState(EligibilitySource):
             return False
         if self.lane_overrides and item_key(entry) in self.lane_overrides:
             return self.lane_overrides[item_key(entry)] is lane
+        if (items[number].recovery is None) != (lane.kind.shape.owner is None):
+            return False
         is_elastic = lane.kind.shape.gang.min_replicas
         return not is_elastic or self._accepts_smaller_gang(live.row.id, order, number) == lane.kind.shape.is_small
 
@@ -389,14 +394,20 @@ class IndexedState(EligibilitySource):
 
     def lane_of(self, live: LiveWorkflow, name: str, is_small: bool = False, number: int = 0) -> Lane:
         """Return the sub-queue (lane) of the ready queue in which an item of the named task waits. See `lane_for`."""
-        return self.lane_for(live, live.spec_of(name, number), is_small)
+        return self.lane_for(live, live.spec_of(name, number), is_small, self.lane_owner(live, name, number))
 
-    def lane_for(self, live: LiveWorkflow, task: TaskSpec, is_small: bool) -> Lane:
+    def lane_owner(self, live: LiveWorkflow, name: str, number: int) -> QueueKey | None:
+        """Return the item's key if it waits in a lane of its own, so that no similar gang can use its recovery hold."""
+        task = live.tasks[name]
+        has_hold = number < len(task.items) and task.items[number].recovery is not None
+        return (live.row.id, task.vertex.order, number) if has_hold else None
+
+    def lane_for(self, live: LiveWorkflow, task: TaskSpec, is_small: bool, owner: QueueKey | None = None) -> Lane:
         """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
 
         Tasks share a lane if they have the same project, equal resource requests and similar durations. A task that
         must be placed near another task shares a lane only within its own workflow. `is_small` selects the lane for
-        elastic gangs that already accept fewer replicas.
+        elastic gangs that already accept fewer replicas. `owner` is the result of `lane_owner`.
         """
         policy = self.policy
         duration_ms = 0
@@ -407,7 +418,7 @@ class IndexedState(EligibilitySource):
                 duration_ms = capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
         follows = live.row.id if task.gang.topology_with else 0
         project = live.tenant.path if self.is_fair else ""
-        return self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project)
+        return self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project, owner)
 
     def rank(self, live: LiveWorkflow, name: str) -> int:
         """Return the task's primary sort key in its project's queue. Lower values are scheduled first.
@@ -545,9 +556,17 @@ class IndexedState(EligibilitySource):
     def _push(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
         for name, numbers in live.split_by_request(placed) if live.dag.has_item_requests else placed:
             vertex = live.tasks[name].vertex_of(numbers[0] if numbers else 0)
-            if vertex.spec.gang.min_replicas:
-                if not vertex.spec.gang.wait_ms:
-                    self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
+            gang, items = vertex.spec.gang, live.tasks[name].items
+            if gang.min_replicas and not gang.wait_ms:
+                self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
+            if (gang.replicas > 1 or live.dag.has_item_requests) and any(
+                items[number].recovery is not None for number in numbers
+            ):
+                for number in [number for number in numbers if items[number].recovery is not None]:
+                    is_small = self._accepts_smaller_gang(live.row.id, vertex.order, number)
+                    self._push_to(live, name, [number], self.lane_of(live, name, is_small, number))
+                numbers = [number for number in numbers if items[number].recovery is None]
+            if gang.min_replicas:
                 reduced = [
                     number for number in numbers if self._accepts_smaller_gang(live.row.id, vertex.order, number)
                 ]
@@ -604,7 +623,7 @@ class IndexedState(EligibilitySource):
                 spec, shape = live.dag.tasks[name], lane.kind.shape
                 if spec.request_fields:
                     spec = live.dag.vertices[name].variant(Request(shape.ask, shape.gang)).spec
-                self._enter_lane(live, self.lane_for(live, spec, shape.is_small), updated)
+                self._enter_lane(live, self.lane_for(live, spec, shape.is_small, shape.owner), updated)
 
     def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
         """Invalidate the predicted end times and reservations that were based on a task's old duration estimate.
@@ -636,13 +655,17 @@ class IndexedState(EligibilitySource):
         if self._accepts_smaller_gang(live.row.id, live.dag.vertices[name].order, number):
             return
         self.ready_queue.small.add((live.row.id, live.dag.vertices[name].order, number))
+        self._change_lane(live, name, number)
+
+    def _change_lane(self, live: LiveWorkflow, name: str, number: int) -> None:
+        """Enqueue a ready item in the lane to which it now belongs, unless it has not entered the queue yet."""
         self.ready_queue.mark_dirty()
         deferred = self.deferred_work.get(live.row.id)
         is_queued = (name, number) not in live.artifact_checks and (
             deferred is None or deferred.is_queued(name, number)
         )
         if live.holds_slot(name, number) and is_queued:
-            self._push_to(live, name, [number], self.lane_of(live, name, True, number))
+            self._push(live, [(name, [number])])
 
     def _require_full_gang(self, live: LiveWorkflow, name: str, number: int) -> None:
         """Withdraw an elastic gang's permission to start with fewer replicas.

@@ -74,7 +74,7 @@ class PersistentState(IndexedState):
         self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
         self._dirty_specs, self._dirty_meta = {}, {}
         self.usage.drop_rows()
-        self.slot_grants = []
+        self.slot_grants, self.failed_attempts = [], {}
         self.deferred_frees.free()
         return Rows(), []
 
@@ -300,7 +300,7 @@ class PersistentState(IndexedState):
             self.deferred_work_for(live).finalize_from = (0, 0)
 
     def _restore_allocations(self) -> None:
-        """Rebuild the index of attempts that hold resources, after loading workflows from the store."""
+        """Rebuild the indexes of the attempts that hold resources and of the recovering gangs, after a restart."""
         for workflow, live in self.workflows.items():
             for name, task in live.tasks.items():
                 for number, item in enumerate(task.items):
@@ -309,6 +309,8 @@ class PersistentState(IndexedState):
                         self.allocations.add(attempt, live)
                         if item.state == "stopping":
                             self.allocations.stop(attempt)
+                    elif item.recovery is not None:
+                        self.recovering[workflow, task.vertex.order, number] = None
 
 
 def listing(live: LiveWorkflow) -> Listing:

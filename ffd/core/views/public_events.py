@@ -271,6 +271,9 @@ FORMS: Mapping[type, Form | None] = {
     ev.KeyRemembered: None,
     ev.ResultKept: None,
     ev.InputsRead: None,
+    ev.ProgressMade: None,
+    ev.RecoveryStarted: None,
+    ev.RecoveryEnded: None,
     ev.WorkflowForgotten: None,
     ev.UsageNoted: None,
 }  # fmt: skip

@@ -12,7 +12,21 @@ from typing import Any, TypeVar
 import msgspec
 
 from ffd.core import events as ev
-from ffd.core.model import REMOVED, AttemptId, Cause, Listing, Node, Origin, Outcome, Place, Quota, Result, Rows, Use
+from ffd.core.model import (
+    REMOVED,
+    AttemptId,
+    Cause,
+    Listing,
+    Node,
+    Origin,
+    Outcome,
+    Place,
+    Quota,
+    Recovery,
+    Result,
+    Rows,
+    Use,
+)
 from ffd.core.spec import Gang, Request, Resources, Spec, Task
 from ffd.errors import FfdError
 from ffd.plugins.ports import Batch, Head, Lease, Store, StoryEntry
@@ -226,4 +240,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.TaskApproved(4, "publish", "anna", "better than the last one"),
     ev.TenantRulesChanged("research", 600, 3_600_000, True, False, "me"),
     ev.NodeDrainScheduled("n1", AT_MS, None, "me", "new firmware"),
+    ev.ProgressMade(_ATTEMPT),
+    ev.RecoveryStarted(_ATTEMPT, Recovery(("n1", "n2"), ("H100",), AT_MS)),
+    ev.RecoveryEnded(_ATTEMPT, "its time is up"),
 )  # fmt: skip
