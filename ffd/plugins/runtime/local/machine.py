@@ -83,11 +83,11 @@ def this_machine(root: Path, slot_count: int = 0) -> tuple[Node, Devices]:
     cpu_millis = min(cpus * 1000, cgroup.cpu_millis() or cpus * 1000)
     memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     memory_bytes = min(memory_bytes, cgroup.memory_bytes() or memory_bytes)
-    error_message, slices, all_gpus = "", {}, []
+    error_message = ""
     try:
         all_gpus, slices = _usable_devices(gpus(memory_bytes))
     except Unavailable as error:
-        error_message = error.message
+        all_gpus, slices, error_message = [], {}, error.message
     whole = [gpu for gpu in all_gpus if not gpu.is_cut]
     numa = tuple(gpu.numa for gpu in whole)
     node = Node(
