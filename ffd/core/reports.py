@@ -90,7 +90,7 @@ class LaunchFailed(Report, frozen=True, gc=False):
 
     attempt: AttemptId
     rank: int
-    kind: Literal["launch", "image-pull", "node-lost", "error"]
+    kind: Literal["launch", "image-pull", "node-lost", "evicted", "error"]
     message: str
     at_ms: int = 0
     place: Place | None = None

@@ -49,6 +49,7 @@ from ffd.daemon.project_blobs import StoredProjectBlobs
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
+from ffd.plugins._unobserved import is_unobserved
 from ffd.plugins.ports import Batch, Runtime, TellDemand, WorkflowHistory
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 
@@ -385,5 +386,10 @@ class LeaderTerm:
         self.timers.forget(effect.workflow)
 
     async def _last_activity_ms(self, attempt: AttemptId) -> int:
-        """Return when the attempt last wrote log output or showed activity through the SDK, such as a heartbeat."""
+        """Return when the attempt last wrote log output or showed activity through the SDK, such as a heartbeat.
+
+        An attempt whose logs cannot be read counts as active, so that an outage does not make it time out.
+        """
+        if is_unobserved(self._runtime, attempt):
+            return self._deps.clock.wall_ms()
         return max(self.ephemeral.active_at_ms(attempt), await self._deps.logs.touched_at_ms(attempt))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import select
 import signal
@@ -219,6 +220,27 @@ async def test_replicas_are_lost_after_a_reboot(world: LocalWorld) -> None:
         (exited,) = await watched.exits(A)
         assert (exited.kind, exited.exit_code, exited.signal) == ("node-lost", -1, 0)
         assert "restarted" in exited.message
+
+
+@pytest.mark.parametrize("has_daemon", [True, False])
+def test_exit_code_0_during_a_shutdown_is_an_eviction(has_daemon: bool, tmp_path: Path) -> None:
+    async def scenario(world: LocalWorld) -> None:
+        async with contextlib.AsyncExitStack() as stack:
+            watched = await stack.enter_async_context(opened(world))
+            (found,) = await launched_waiting(watched, world, A)
+            os.kill(supervisor_pid(world), signal.SIGTERM)
+            if not has_daemon:
+                await stack.aclose()
+            await world.finish(found)
+            if not has_daemon:
+                watched = await stack.enter_async_context(opened(world))
+                await watched.runtime.list()
+            (exited,) = await watched.exits(A)
+            assert (exited.exit_code, exited.kind) == (0, "evicted")
+            await watched.launch(world.order(attempt_of("later"), Wish()))
+            assert (await watched.exits(attempt_of("later")))[0].kind == ""
+
+    asyncio.run(scenario(LocalWorld(tmp_path)))
 
 
 @in_loop

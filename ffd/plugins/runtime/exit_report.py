@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from ffd.core.model import AttemptId
+from ffd.core.model import INFRASTRUCTURE_CAUSES, AttemptId
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.plugins.runtime.artifacts import INPUT_PREFIX, MAX_ARTIFACT_LINES_BYTES, parse_artifacts
 
@@ -94,7 +94,9 @@ def exit_report(
     file. Unless the exit code is 0, the result also includes up to `tail_bytes` from the end of the log.
     """
     outputs = read_outputs(outputs_path, output_bytes)
-    kind, message = (outputs.failure_kind, outputs.lacks) if outputs.lacks else (found.kind, found.message)
+    kind, message = found.kind, found.message
+    if outputs.lacks and kind not in INFRASTRUCTURE_CAUSES:
+        kind, message = outputs.failure_kind, outputs.lacks
     return ReplicaExited(
         *key,
         found.code,

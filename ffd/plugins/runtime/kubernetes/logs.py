@@ -115,6 +115,10 @@ class LogCollector:
             log = LogState(key, pod, asyncio.Event())
             self._active[key] = log, asyncio.get_running_loop().create_task(self._collect(log))
 
+    def is_unreadable(self, key: Key) -> bool:
+        """Return whether the last request for a running replica's log failed."""
+        return key in self._active and self._api.health.is_failing(self._active[key][0])
+
     def add_note(self, key: Key, text: bytes) -> None:
         """Append lines when the log is complete. Until then, its offsets must match those of the pod's output."""
         if key in self._active:

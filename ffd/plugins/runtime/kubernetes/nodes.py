@@ -10,7 +10,7 @@ Node labels are interpreted as follows:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from decimal import Decimal
 
 from msgspec.structs import replace
@@ -31,6 +31,7 @@ from ffd.plugins.runtime.kubernetes._client.objects import (
 from ffd.plugins.runtime.kubernetes._client.objects import quantity as quantity
 from ffd.plugins.runtime.kubernetes._client.optional_watch import watch_optional
 from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
+from ffd.plugins.runtime.kubernetes._node_loss import NodeLoss
 from ffd.plugins.runtime.kubernetes.pod_spec import MIG, OWNER, PLACEHOLDER
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PoolSettings
 from ffd.plugins.runtime.kubernetes.task_resources import derived_labels
@@ -127,6 +128,17 @@ def is_ready(node: KubeNode) -> bool:
     return any(condition.type == "Ready" and condition.status == "True" for condition in node.status.conditions)
 
 
+def _health_problems(node: KubeNode, settings: KubernetesSettings) -> dict[str, str]:
+    """Return a taint and its description for each of the node's conditions in `kubernetes.unhealthy_conditions`."""
+    problems = {}
+    for condition in node.status.conditions:
+        text = f"{condition.type}={condition.status}"
+        if text in settings.unhealthy_conditions or text.removesuffix("=True") in settings.unhealthy_conditions:
+            reason = f" ({condition.reason[:100]})" if condition.reason else ""
+            problems[f"ffd/{condition.type}"] = f"cordoned by the node condition {text}{reason}"
+    return problems
+
+
 def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
     """Convert a Kubernetes node to ffd's node model. `PreferNoSchedule` taints are ignored.
 
@@ -138,6 +150,7 @@ def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
     taints = {taint.key for taint in node.spec.taints if taint.effect != "PreferNoSchedule"} - set(settings.tolerate)
     if not is_ready(node) and not taints & {NOT_READY, UNREACHABLE}:
         taints.add(NOT_READY)
+    problems = _health_problems(node, settings)
     gpu_count, slices = int(allocatable.get(settings.gpu_resource, 0)), _slices(allocatable)
     profile = gpu_labels.slice_profile(labels, settings.gpu_resource)
     if profile and gpu_count:
@@ -161,9 +174,9 @@ def node_of(node: KubeNode, others: Use, settings: KubernetesSettings) -> Node:
         rdma=allocatable.get(settings.rdma_resource, 0) > 0,
         labels=derived | labels,
         mig=slices,
-        taints=tuple(sorted(taints)),
+        taints=tuple(sorted({*taints, *problems})),
         others=others,
-        conditions={taint: description for taint, description in CONDITIONS.items() if taint in taints},
+        conditions={taint: description for taint, description in CONDITIONS.items() if taint in taints} | problems,
         assigns_gpus=allocatable.get(settings.gpu_resource, 0) > 0,
     )
 
@@ -183,7 +196,8 @@ class Nodes:
     """The cluster's node inventory, kept up to date by watching nodes and other workloads' pods.
 
     The callback `changed()` runs when the inventory changes. The callback `lost(name, reason)` runs when a node is
-    deleted or has not been ready for `kubernetes.lost_ms`. `namespace` is the pods' namespace or its pattern.
+    deleted or lost, and `silent(name, reason)` while an outage postpones that (see `_node_loss`). `namespace` is the
+    pods' namespace or its pattern.
     """
 
     def __init__(
@@ -193,10 +207,11 @@ class Nodes:
         changed: Callable[[], None],
         lost: Callable[[str, str], None],
         namespace: str = "",
+        silent: Callable[[str, str], None] = lambda name, reason: None,
     ) -> None:
         self._settings = settings
         self._on_change = changed
-        self._on_lost = lost
+        self._loss = NodeLoss(api, settings, lambda: self.reflector in api.health.failing_watches, lost, silent)
         self._kube_nodes: dict[str, KubeNode] = {}
         self._inventory: dict[str, Node] = {}  # An entry is replaced only when the node changes.
         self._foreign_usage: dict[str, dict[str, Use]] = {}  # Usage of other workloads, by node and then by pod.
@@ -204,9 +219,8 @@ class Nodes:
         self._was_read = False  # The first reader gets the initial nodes, which need no report.
         self._has_unreported_change = False
         self._debounce_timer: asyncio.TimerHandle | None = None
-        self._lost_timers: dict[str, asyncio.TimerHandle] = {}
         self.volumes = VolumeTopology(api, settings, namespace or settings.namespace, self._on_volumes_changed)
-        self.reflector = Reflector(api, "/api/v1/nodes", KubeNode, self._on_node)
+        self.reflector: Reflector[KubeNode] = Reflector(api, "/api/v1/nodes", KubeNode, self._on_node)
         query = {
             "labelSelector": f"{OWNER}!={settings.name},{PLACEHOLDER}!={settings.name}",
             "fieldSelector": "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed",
@@ -251,9 +265,30 @@ class Nodes:
         """Return a node's Kubernetes labels, or an empty dict if the node is unknown."""
         return self._kube_nodes[name].metadata.labels if name in self._kube_nodes else {}
 
+    def exists(self, name: str) -> bool:
+        return name in self._kube_nodes
+
+    def is_outage(self) -> bool:
+        return self._loss.is_outage
+
+    def refusal(self, name: str, tolerate: Collection[str]) -> tuple[str, str] | None:
+        """Return a failure category and a reason if a node no longer accepts a pod that tolerates these taints."""
+        if name not in self._kube_nodes:
+            return "node-lost", f"node {name} is no longer in the cluster"
+        node = self._inventory.get(name)
+        if node is None or self._loss.is_outage:
+            return None
+        for taint in node.taints:
+            if taint not in tolerate:
+                problem = node.conditions.get(taint, f"it has the taint {taint}")
+                kind = "node-lost" if problem.startswith("lost") else "evicted"
+                return kind, f"node {name} became unavailable before the pod started: {problem.removeprefix('lost: ')}"
+        return None
+
     def close(self) -> None:
-        for timer in (*self._lost_timers.values(), *filter(None, [self._debounce_timer])):
-            timer.cancel()
+        self._loss.close()
+        if self._debounce_timer is not None:
+            self._debounce_timer.cancel()
 
     # ----------------------------------------------------------------------------------------------------- watch events
 
@@ -263,15 +298,7 @@ class Nodes:
             self._kube_nodes[name] = node
         else:
             self._kube_nodes.pop(name, None)
-            self._on_lost(name, f"node {name} is no longer in the cluster")
-        if not exists or is_ready(node):
-            timer = self._lost_timers.pop(name, None)
-            if timer is not None:
-                timer.cancel()
-        elif name not in self._lost_timers:
-            wait_s = self._settings.lost_ms / 1000
-            reason = f"node {name} is not responding"
-            self._lost_timers[name] = asyncio.get_running_loop().call_later(wait_s, self._on_lost, name, reason)
+        self._loss.update(node, exists)
         self._mark_stale(name)
 
     def _on_foreign_pod(self, pod: ForeignPod, exists: bool) -> None:

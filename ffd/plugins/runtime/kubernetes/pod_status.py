@@ -65,13 +65,14 @@ TOMBSTONE_REASONS: dict[str, FailureReason] = {
     "stopped": ("", "the replica was stopped before it started"),
     "lost": ("node-lost", "the replica's pod was not found in the cluster"),
 }
+_BY_KUBELET = "TerminationByKubelet"
 # Reasons of the DisruptionTarget and TerminationTarget conditions, which are set when the cluster removes a pod.
 DISRUPTIONS: dict[str, FailureReason] = {
     "PreemptionByScheduler": ("preempted", "Kubernetes preempted the pod for a higher-priority pod"),
     "DeletionByTaintManager": ("node-lost", "the node is unreachable or has a taint that the pod does not tolerate"),
     "DeletionByPodGC": ("node-lost", "the pod's node no longer exists"),
     "EvictionByEvictionAPI": ("evicted", "the pod was evicted, for example by a node drain"),
-    "TerminationByKubelet": ("evicted", "the pod's node ran low on resources or shut down"),
+    _BY_KUBELET: ("evicted", "the pod's node ran low on resources or shut down"),
     "WorkloadEvictedDueToPreempted": ("preempted", "Kueue preempted the task to free quota for another workload"),
     "WorkloadEvictedDueToNodeFailures": ("node-lost", "Kueue evicted the task because a node failed"),
     "WorkloadEvictedDueToPodsReadyTimeout": ("evicted", "the gang's pods were not all ready within Kueue's timeout"),
@@ -143,7 +144,7 @@ OTHER_NODES = re.compile(r"NodeAffinity|Pod's node affinity", re.IGNORECASE)
 
 
 def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
-    """Determine a replica's state from its pod. `is_asked` is True if ffd requested the pod's deletion."""
+    """Determine a replica's state from its pod. `is_asked` is True if ffd was the first to delete the pod."""
     if TOMBSTONE in pod.metadata.annotations:
         kind, summary = TOMBSTONE_REASONS[pod.metadata.annotations[TOMBSTONE]]
         return PodOutcome("ended", kind=kind, message=summary)
@@ -158,7 +159,8 @@ def classify_pod(pod: Pod, is_asked: bool) -> PodOutcome:
     if phase == "Failed":
         return _classify_failed(pod, is_asked)
     if phase == "Succeeded":
-        return PodOutcome("ended", has_run=True, exit_code=0)
+        kind, message = _interruption(pod) or ("", "")
+        return PodOutcome("ended", has_run=True, exit_code=0, kind=kind, message=message)
     if state.running is not None:
         return PodOutcome("running", has_run=True, started_at_ms=timestamp_ms(state.running.started_at))
     if pod.metadata.deletion_timestamp and (not pod.spec.node_name or pod.metadata.deletion_grace_period_seconds == 0):
@@ -177,7 +179,7 @@ def classify_removed_pod(last: PodOutcome, is_asked: bool) -> PodOutcome:
     if not last.has_run:
         return _unstarted(is_asked)
     summary = "the pod was force-deleted, so its exit status is unknown"
-    return PodOutcome("ended", has_run=True, kind="evicted", message=summary)
+    return PodOutcome("ended", has_run=True, kind="" if is_asked else "evicted", message=summary)
 
 
 def outputs_of(outcome: PodOutcome) -> Outputs:
@@ -229,6 +231,8 @@ def _classify_failed(pod: Pod, deleted_by_ffd: bool) -> PodOutcome:
             summary = f"{_init_container(status.name)} exited with code {terminated.exit_code}"
             message = _join_message(summary, "", terminated.message)
             return PodOutcome("ended", has_failed=True, kind="error", message=message)
+    if pod.metadata.deletion_timestamp and not pod.status.reason:
+        return _unstarted(deleted_by_ffd)
     message = _join_message("the node rejected the pod", pod.status.reason, pod.status.message)
     return PodOutcome("ended", has_failed=True, kind="launch", message=message)
 
@@ -238,10 +242,10 @@ def _init_container(name: str) -> str:
 
 
 def _unstarted(deleted_by_ffd: bool, disruption: FailureReason | None = None) -> PodOutcome:
-    if deleted_by_ffd:
-        return PodOutcome("ended", message=TOMBSTONE_REASONS["stopped"][1])
     if disruption is not None:
         return PodOutcome("ended", kind=disruption[0], message=disruption[1])
+    if deleted_by_ffd:
+        return PodOutcome("ended", message=TOMBSTONE_REASONS["stopped"][1])
     return PodOutcome("ended", kind="evicted", message="the pod was deleted outside of ffd before it started")
 
 
@@ -254,6 +258,8 @@ def _state(pod: Pod) -> ContainerState:
 def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> PodOutcome:
     at_ms = timestamp_ms(terminated.finished_at)
     if terminated.reason in NEVER_STARTED:
+        if deleted_by_ffd or _disruption(pod):  # Stopping a container while it is being created gives the same error.
+            return _unstarted(deleted_by_ffd, _disruption(pod))
         message = f"the command cannot be started: {_strip_boilerplate(terminated.message)}"
         return PodOutcome("ended", has_failed=True, kind="error", message=message, ended_at_ms=at_ms)
     if terminated.reason == UNKNOWN and not terminated.started_at:
@@ -263,7 +269,7 @@ def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool)
     code, signal = terminated.exit_code, terminated.signal
     if KILLED < code <= KILLED + SIGNALS_COUNT:
         code, signal = -1, code - KILLED
-    has_succeeded = code == 0 and (deleted_by_ffd or not _was_interrupted(pod, at_ms))
+    has_succeeded = code == 0 and not _was_interrupted(pod, at_ms, deleted_by_ffd)
     kind, message = ("", "") if has_succeeded else _cause(pod, terminated, deleted_by_ffd)
     spec = pod.spec
     containers_count = len(spec.containers) + len(spec.init_containers) + len(spec.ephemeral_containers)
@@ -281,20 +287,24 @@ def _classify_terminated(pod: Pod, terminated: Terminated, deleted_by_ffd: bool)
     )
 
 
-def _was_interrupted(pod: Pod, ended_at_ms: int) -> bool:
-    """Return whether a pod was evicted or deleted while its program was still running.
+def _was_interrupted(pod: Pod, ended_at_ms: int, deleted_by_ffd: bool) -> bool:
+    """Return whether something other than ffd stopped a pod while its program was still running.
 
-    The exit code cannot answer this question, because an interrupted program may save its state and exit with 0.
+    The exit code cannot answer this question, because an interrupted program may save its state and exit with 0. Nor
+    can the phase, which the kubelet derives from the exit code. The kubelet stops only running pods. Other components
+    stop a pod by deleting it, and may find that it has already finished.
 
     A nonzero deletion grace period shows that the pod was still running when it was deleted. However, the kubelet
     resets the grace period to 0 just after the program exits, and a daemon that was down may see only that final value.
     To be safe, any deletion up to `CLEANUP_MS` after the exit also counts as an interruption, and the task is retried.
     """
-    metadata = pod.metadata
-    if pod.status.phase != "Succeeded" and _interruption(pod):
-        return True
+    metadata, status = pod.metadata, pod.status
     deleted_at_ms = timestamp_ms(metadata.deletion_timestamp)
-    return metadata.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
+    was_deleted = metadata.deletion_grace_period_seconds > 0 or 0 < deleted_at_ms <= ended_at_ms + CLEANUP_MS
+    if _interruption(pod) is None:
+        return was_deleted and not deleted_by_ffd
+    is_by_kubelet = status.reason in POD_REASONS or any(each.reason == _BY_KUBELET for each in status.conditions)
+    return is_by_kubelet or status.phase != "Succeeded" or was_deleted
 
 
 def _classify_unknown(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> PodOutcome:

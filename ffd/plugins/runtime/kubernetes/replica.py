@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, cast
 
+from ffd.core.model import INFRASTRUCTURE_CAUSES
 from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
 from ffd.plugins.runtime.kubernetes._client.objects import Pod
 from ffd.plugins.runtime.kubernetes.pod_spec import Key
 from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, outputs_of
 
 WAITING = PodOutcome("waiting")
+_HOSTNAME = "kubernetes.io/hostname"
 
 
 @dataclass(slots=True, eq=False)
@@ -22,7 +24,7 @@ class Replica:
         outcome: The state derived from the pod's latest status.
         node: The pod's target node, or "" until all of the gang's pods exist.
         is_ungated: Whether ffd has removed its scheduling gate.
-        is_delete_requested: Whether ffd requested the pod's deletion.
+        is_delete_requested: Whether ffd requested the pod's deletion before anything else did.
         is_start_reported: Whether the replica's start has been reported.
         is_over: Whether the replica has ended.
         is_forgotten: Whether the exit has been committed and the pod is being removed.
@@ -31,6 +33,8 @@ class Replica:
         final_report: The final report, which is set once the log has been collected.
         patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
         pending: The `kubernetes.pending_ms` timer, started when the gang backend stops holding the pod.
+        tolerate: The taints that the task tolerates. It is set together with `node`.
+        has_left_pending: An event that is set once the replica has started or ended.
     """
 
     key: Key
@@ -47,6 +51,14 @@ class Replica:
     patience: asyncio.TimerHandle | None = None
     pending: asyncio.TimerHandle | None = None
     is_removed: bool = False
+    tolerate: tuple[str, ...] = ()
+    has_left_pending: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def awaits_node(self) -> bool:
+        """Whether the pod can run only on `node`, and is not scheduled there yet. Kueue may choose another node."""
+        spec, is_stopped = self.pod.spec, self.is_over or self.pod.metadata.deletion_timestamp
+        return bool(self.node) and not (spec.node_name or is_stopped or _HOSTNAME in spec.node_selector)
 
     def cancel_timers(self) -> None:
         for timer in (self.patience, self.pending):
@@ -62,7 +74,12 @@ class Replica:
         if outcome.has_failed:
             return LaunchFailed(*self.key, cast(Any, outcome.kind), outcome.message, at_ms)
         outputs = outputs_of(outcome)
-        kind, message = (outputs.failure_kind, outputs.lacks) if outputs.lacks else (outcome.kind, outcome.message)
+        kind, message = outcome.kind, outcome.message
+        if kind not in INFRASTRUCTURE_CAUSES:
+            if self.verdict is not None:  # The program started too late, and may have been stopped halfway.
+                kind, message = self.verdict.kind, self.verdict.message
+            elif outputs.lacks:
+                kind, message = outputs.failure_kind, outputs.lacks
         return ReplicaExited(
             *self.key,
             outcome.exit_code,

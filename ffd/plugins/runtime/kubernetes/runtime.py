@@ -20,15 +20,15 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from ffd.core.effects import Launch, Waiting
-from ffd.core.model import AttemptId, Node, Place
+from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Node, Place
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaStarted
 from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
@@ -41,6 +41,9 @@ from ffd.plugins.runtime.kubernetes._client.objects import Pod
 from ffd.plugins.runtime.kubernetes._client.reflector import Reflector
 from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
 from ffd.plugins.runtime.kubernetes._gangs.gang_ffd import Cluster, gang_name
+from ffd.plugins.runtime.kubernetes._late_starts import blame_late_starts
+from ffd.plugins.runtime.kubernetes._node_failures import NodeFailures
+from ffd.plugins.runtime.kubernetes._pod_stopper import PodStopper, is_forgotten
 from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, as_retryable
 from ffd.plugins.runtime.kubernetes.autoscaling import Placeholders
 from ffd.plugins.runtime.kubernetes.capabilities import capabilities_of
@@ -51,13 +54,8 @@ from ffd.plugins.runtime.kubernetes.ownership import SEPARATE, Ownership
 from ffd.plugins.runtime.kubernetes.pod_client import NO_FINALIZERS, Pods, path_of
 from ffd.plugins.runtime.kubernetes.pod_events import PodEvents
 from ffd.plugins.runtime.kubernetes.pod_secrets import create_secret, refer_to_secret
-from ffd.plugins.runtime.kubernetes.pod_spec import FINALIZER, OWNER, Key, key_of, pod_of, tombstone_pod
-from ffd.plugins.runtime.kubernetes.pod_status import (
-    PodOutcome,
-    classify_pod,
-    classify_removed_pod,
-    cleanup_grace_s,
-)
+from ffd.plugins.runtime.kubernetes.pod_spec import OWNER, Key, key_of, pod_of, tombstone_pod
+from ffd.plugins.runtime.kubernetes.pod_status import classify_pod, classify_removed_pod, cleanup_grace_s
 from ffd.plugins.runtime.kubernetes.pod_streams import PodStreams
 from ffd.plugins.runtime.kubernetes.pod_tokens import PodTokens, invalid_token_error
 from ffd.plugins.runtime.kubernetes.previous_namespaces import earlier_pods
@@ -105,7 +103,7 @@ class KubernetesRuntime(PodStreams):
         self._api: Api | None = None
         self._retries = Retries(Health(), self._spawn)
         self._ownership = Ownership()
-        self._start_timeouts = StartTimeouts(self._settings, self._pending_reason, self._fail_launch)
+        self._node_failures = NodeFailures(self._replicas, lambda replica: self._spawn(self._finalize_lost(replica)))
         self._withdrawn: set[str] = set()  # The UIDs of pods that were deleted only to free their quota.
         self._attempts: dict[AttemptId, dict[int, Replica]] = {}
         self._attempts_by_pod_uid: dict[str, AttemptId] = {}
@@ -134,12 +132,16 @@ class KubernetesRuntime(PodStreams):
             return
         async with self._open_lock:
             if self._api is None:
-                settings = self._settings
+                settings, lost = self._settings, self._node_failures
                 access = await find_access(settings.kubeconfig, settings.context)
                 api = Api(access)
                 self._retries = Retries(api.health, self._spawn)
                 pods = Pods(api, settings, access.namespace)
-                self._nodes = Nodes(api, settings, self._report_inventory, self._on_node_lost, pods.rule)
+                self._nodes = Nodes(api, settings, self._on_nodes_changed, lost.on_lost, pods.rule, lost.on_silent)
+                self._stopper = PodStopper(pods, self._retries, self._spawn)
+                self._start_timeouts = StartTimeouts(
+                    settings, self._pending_reason, self._stopper.fail_launch, self._nodes.is_outage
+                )
                 self._events = PodEvents(api, self._spawn)
                 try:
                     backend = BACKENDS[settings.gang_backend]
@@ -191,6 +193,7 @@ class KubernetesRuntime(PodStreams):
             self._ownership.check_start(bool(self._attempts))
             self._nodes.all()  # Build the initial inventory now, so that it is not reported as a change.
             self._is_adopting = False
+            self._node_failures.on_synced(self._nodes)
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine in the background. If it fails, `watch` raises its exception."""
@@ -218,10 +221,10 @@ class KubernetesRuntime(PodStreams):
                 self._withdrawn.remove(uid)
             return
         if (replica is None or replica.pod.metadata.uid != uid) and not self._ownership.owns(pod, key):
-            self._ownership.track_foreign(pod, exists and not _is_forgotten(pod), self._retries.health)
+            self._ownership.track_foreign(pod, exists and not is_forgotten(pod), self._retries.health)
             return
         if replica is None:
-            if not exists or _is_forgotten(pod):
+            if not exists or is_forgotten(pod):
                 return
             replica = Replica(key, pod)
             self._attempts.setdefault(key[0], {})[key[1]] = replica
@@ -233,6 +236,7 @@ class KubernetesRuntime(PodStreams):
             return
         replica.pod = pod
         self._attempts_by_pod_uid[pod.metadata.uid] = key[0]
+        self._stopper.adopt(replica)
         replica.outcome = (
             classify_pod(pod, replica.is_delete_requested)
             if exists
@@ -259,6 +263,7 @@ class KubernetesRuntime(PodStreams):
                     self._report_start(replica)
         if outcome.stage != "waiting":
             replica.cancel_timers()
+            replica.has_left_pending.set()
         if outcome.stage == "ended":
             replica.is_over = True
             self._spawn(self._finalize(replica))
@@ -266,6 +271,7 @@ class KubernetesRuntime(PodStreams):
             self._events.follow(replica.pod)
             if not self._gangs.is_held(replica.pod):
                 self._start_timeouts.update(replica)
+                self._check_target(replica)
             if replica.node and not replica.is_ungated and self._gangs.release(replica.pod, replica.node):
                 self._spawn(self._retries.until_done(lambda: self._release(replica), "start pods"))
 
@@ -279,29 +285,25 @@ class KubernetesRuntime(PodStreams):
         for attempt, ranks in list(self._attempts.items()):
             for replica in ranks.values() if gang_name(self._settings, attempt) == gang else ():
                 if replica.outcome.stage == "waiting":
-                    self._fail_launch(replica, "error", reason)
+                    self._stopper.fail_launch(replica, "error", reason)
 
-    def _fail_launch(self, replica: Replica, kind: str, reason: str) -> None:
-        if replica.verdict is None:
-            replica.verdict = LaunchFailed(*replica.key, cast(Any, kind), reason, _now_ms())
-            self._spawn(self._retries.until_done(lambda: self._delete(replica, 1), "stop pods"))
+    def _replicas(self) -> Iterator[Replica]:
+        return (replica for ranks in self._attempts.values() for replica in ranks.values() if not replica.is_over)
 
-    def _on_node_lost(self, node: str, reason: str) -> None:
-        """Mark all replicas on a deleted or unreachable node as lost, and delete their pods.
+    def _on_nodes_changed(self) -> None:
+        if not self._is_adopting:
+            self._report(InventoryReported(self._nodes.all()))
+            for replica in self._replicas():
+                self._check_target(replica)
 
-        If the node comes back, its kubelet terminates those pods.
-        """
-        for ranks in list(self._attempts.values()):
-            for replica in ranks.values():
-                if replica.pod.spec.node_name == node and not replica.is_over:
-                    replica.is_over = True
-                    replica.outcome = PodOutcome(
-                        "ended", has_run=replica.outcome.has_run, kind="node-lost", message=reason
-                    )
-                    self._spawn(self._finalize_lost(replica))
+    def _check_target(self, replica: Replica) -> None:
+        """Fail the launch of an unscheduled pod whose node was removed or closed, so that it is placed again."""
+        refusal = self._nodes.refusal(replica.node, replica.tolerate) if replica.awaits_node else None
+        if refusal is not None and not self._gangs.is_held(replica.pod):
+            self._stopper.fail_launch(replica, *refusal)
 
     async def _finalize_lost(self, replica: Replica) -> None:
-        await self._retries.until_done(lambda: self._delete(replica, 1), "stop pods")
+        await self._retries.until_done(lambda: self._pods.delete(replica.pod, 1), "stop pods")
         await self._collector.finish(replica.key, wait_s=0)
         self._report_exit(replica, "")
 
@@ -316,6 +318,9 @@ class KubernetesRuntime(PodStreams):
         if has_failed:
             with contextlib.suppress(OSError, FfdError):  # The exit must be reported even if the log is unavailable.
                 tail = tail_of((await self._store.read(*replica.key, -self._tail_bytes, self._tail_bytes)).data)
+        if has_failed or replica.is_delete_requested:
+            gang = list(self._attempts.get(replica.key[0], {}).values())
+            await blame_late_starts(replica, gang, self._stopper, self._pending_reason)
         self._report_exit(replica, tail)
 
     def _report_exit(self, replica: Replica, tail: str) -> None:
@@ -340,10 +345,6 @@ class KubernetesRuntime(PodStreams):
     def _report(self, report: AnyReport) -> None:
         self._reports.append(report)
         self._wakeup.set()
-
-    def _report_inventory(self) -> None:
-        if not self._is_adopting:
-            self._report(InventoryReported(self._nodes.all()))
 
     # ------------------------------------------------------------------------------------------------------ starting
 
@@ -382,7 +383,7 @@ class KubernetesRuntime(PodStreams):
     async def _provide_secrets(self, replica: Replica, order: Launch) -> None:
         assert self._api is not None
         if replica.outcome.stage == "waiting" and (problem := await create_secret(self._api, replica.pod, order)):
-            self._fail_launch(replica, "error", problem)
+            self._stopper.fail_launch(replica, "error", problem)
 
     async def _create_pods(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
         pod_credentials = self._pod_credentials(credentials())
@@ -450,7 +451,8 @@ class KubernetesRuntime(PodStreams):
             self._reject_gang(gang_name(self._settings, launch.attempt), str(error))
             return
         for rank, replica in ranks.items():
-            replica.node = launch.places[rank].node
+            replica.node, replica.tolerate = launch.places[rank].node, launch.resources.tolerate
+            self._check_target(replica)
         await gather_all([self._release(replica) for replica in ranks.values()])
 
     async def _release(self, replica: Replica) -> None:
@@ -465,7 +467,7 @@ class KubernetesRuntime(PodStreams):
         try:
             await self._pods.patch(replica.pod, patch)
         except Refused as error:
-            self._fail_launch(replica, "error", f"Kubernetes rejected the pod: {error.message}")
+            self._stopper.fail_launch(replica, "error", f"Kubernetes rejected the pod: {error.message}")
         except BaseException:
             replica.is_ungated = False
             raise
@@ -492,9 +494,9 @@ class KubernetesRuntime(PodStreams):
         self._create_errors.pop(attempt, None)
         self._quota_line.leave(attempt)
         with self._retries.tracked(attempt, "stop pods"):
-            await gather_all([self._stop((attempt, rank), grace_s, project) for rank in range(ranks)])
+            await gather_all([self._stop((attempt, rank), grace_s, reason, project) for rank in range(ranks)])
 
-    async def _stop(self, key: Key, grace_s: int, project: str) -> None:
+    async def _stop(self, key: Key, grace_s: int, reason: str, project: str) -> None:
         replica = self._replica(key)
         if replica is not None and replica.is_over:
             self._resend_status(replica)
@@ -503,7 +505,7 @@ class KubernetesRuntime(PodStreams):
             await self._create_tombstone(key, "stopped", project)
             replica = self._replica(key)  # The real pod may exist if an earlier create response was lost.
         if replica is not None and not replica.is_over:
-            await self._delete(replica, grace_s)
+            await self._stopper.stop(replica, grace_s, is_recorded=reason not in CANCELLATION_CAUSES)
 
     async def _create_pod(self, key: Key, pod: dict[str, Any], project: str) -> None:
         """Create a pod in the same namespace as its gang's existing pods, or else in its project's namespace."""
@@ -535,16 +537,11 @@ class KubernetesRuntime(PodStreams):
             _log.warning("cannot create the placeholder pod that prevents a stopped replica from starting: %s", error)
             self._on_pod(msgspec.convert(pod, Pod), True)
 
-    async def _delete(self, replica: Replica, grace_s: int) -> None:
-        replica.is_delete_requested = True
-        await self._pods.delete(replica.pod, grace_s)
-
     # ------------------------------------------------------------------------------------------------ runtime interface
 
     async def list(self) -> list[Found]:
         await self._open()
-        active = [member for ranks in self._attempts.values() for member in ranks.values() if not member.is_over]
-        return sorted(Found(*member.key, member.pod.metadata.name) for member in active)
+        return sorted(Found(*replica.key, replica.pod.metadata.name) for replica in self._replicas())
 
     async def watch(self) -> AsyncIterator[Reports]:
         await self._open()
@@ -562,6 +559,10 @@ class KubernetesRuntime(PodStreams):
 
     def degraded(self) -> str:
         return self._retries.health.summary()
+
+    def is_unobserved(self, attempt: AttemptId) -> bool:
+        gang = self._attempts.get(attempt, {}).values()
+        return any(self._nodes.is_outage() or self._collector.is_unreadable(replica.key) for replica in gang)
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         reasons = {attempt: reason for attempt, reason in self._create_errors.items() if attempt.workflow == workflow}
@@ -581,8 +582,7 @@ class KubernetesRuntime(PodStreams):
 
     def _awaited_nodes(self) -> set[str]:
         """Return the nodes on which a task's pod is about to be scheduled."""
-        replicas = (replica for ranks in self._attempts.values() for replica in ranks.values())
-        return {replica.node for replica in replicas if not (replica.pod.spec.node_name or replica.is_over)} - {""}
+        return {replica.node for replica in self._replicas() if not replica.pod.spec.node_name} - {""}
 
     async def identify(self, token: str) -> AttemptId:
         await self._open()
@@ -620,7 +620,7 @@ class KubernetesRuntime(PodStreams):
         for replica in ranks:
             replica.is_forgotten = True
         is_whole_gang = len(ranks) == len(self._attempts[attempt])
-        await gather_all([self._delete(replica, cleanup_grace_s(replica.pod)) for replica in ranks])
+        await gather_all([self._pods.delete(replica.pod, cleanup_grace_s(replica.pod)) for replica in ranks])
         if is_whole_gang:
             await self._gangs.dissolve(attempt, ranks[0].pod)
         await gather_all([self._pods.patch(replica.pod, NO_FINALIZERS) for replica in ranks])
@@ -643,17 +643,12 @@ class KubernetesRuntime(PodStreams):
             await self._api.close()
 
 
-def _is_forgotten(pod: Pod) -> bool:
-    """Return whether a pod is being deleted and ffd has already removed its finalizer."""
-    return bool(pod.metadata.deletion_timestamp) and FINALIZER not in pod.metadata.finalizers
-
-
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
-    from ffd.plugins import ports
+    from ffd.plugins import _unobserved, ports
 
     _runtime: type[ports.Runtime] = KubernetesRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = KubernetesRuntime
@@ -664,3 +659,4 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _supports_ownership: type[ports.SupportsOwnership] = KubernetesRuntime
     _supports_project_checks: type[ports.SupportsProjectChecks] = KubernetesRuntime
     _supports_project_stop: type[ports.SupportsProjectStop] = KubernetesRuntime
+    _supports_unobserved: type[_unobserved.SupportsUnobserved] = KubernetesRuntime

@@ -17,6 +17,7 @@ LINUX_CAPABILITY = re.compile(r"(?!ALL$|SYS_ADMIN$)[A-Z_]+")  # ALL and SYS_ADMI
 RESERVED_PREFIX = "ffd/"  # Labels and annotations with this prefix are reserved for ffd.
 _WORD = r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?"
 QUALIFIED_NAME, LABEL_VALUE = re.compile(rf"([a-z0-9.-]+/)?{_WORD}"), re.compile(f"({_WORD})?")
+_NODE_CONDITION = re.compile(rf"(?!Ready(=|$)){QUALIFIED_NAME.pattern}(=(True|False|Unknown))?")
 VARIABLE = re.compile(r"(?!FFD_)[A-Za-z_][A-Za-z0-9_]*")
 EXTENDED_RESOURCE = re.compile(rf"hugepages-\w+|[a-z0-9.-]+/{_WORD}")
 AMOUNT = re.compile(r"[1-9][0-9]*([kMGT]|[KMGT]i)?")
@@ -125,9 +126,16 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     placeholder_image: str = "registry.k8s.io/pause:3.10"  # Image of those pods.
     envs_dir: str = ""  # Directory on every node that keeps Python environments; "" = each pod installs its own.
     envs_bytes: int = ENVS_BYTES  # Size per project and node above which unused environments are deleted.
+    outage_ms: int = 3_600_000  # Replaces `lost_ms` while most nodes are not ready.
+    # Node conditions that keep new tasks off a node, as `TYPE` (if it is True) or `TYPE=STATUS`.
+    unhealthy_conditions: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         errors = _metadata_errors(self.labels, self.annotations, self.env)
+        for condition in self.unhealthy_conditions:
+            if not _NODE_CONDITION.fullmatch(condition):
+                expected = "expected a node condition other than Ready, such as GpuUnhealthy or GpuReady=False"
+                errors.append(f"unhealthy_conditions: {expected}, got {condition!r}")
         if self.envs_dir and not self.envs_dir.startswith("/"):
             errors.append(f"envs_dir: expected an absolute path, got {self.envs_dir!r}")
         if 0 < self.cpu_limit_percent < 100:

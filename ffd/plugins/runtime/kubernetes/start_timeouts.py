@@ -15,6 +15,7 @@ class StartTimeouts:
     Args:
         pending_reason: Returns why a replica's pod is pending.
         fail_launch: Fails a replica's launch, given the failure category and the reason.
+        is_outage: Returns whether the control plane has an outage. A timer that expires during one starts again.
     """
 
     def __init__(
@@ -22,7 +23,9 @@ class StartTimeouts:
         settings: KubernetesSettings,
         pending_reason: Callable[[Replica], str],
         fail_launch: Callable[[Replica, str, str], None],
+        is_outage: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_outage = is_outage
         self._settings = settings
         self._pending_reason = pending_reason
         self._fail_launch = fail_launch
@@ -49,7 +52,11 @@ class StartTimeouts:
     def _fail_if_stuck(self, replica: Replica) -> None:
         outcome = replica.outcome
         replica.patience = None
-        if outcome.stage == "waiting" and outcome.kind:
+        if outcome.stage != "waiting" or not outcome.kind:
+            return
+        if self._is_outage() and not outcome.is_final:
+            self._on_start_error(replica)
+        else:
             self._fail_launch(replica, outcome.kind, self._pending_reason(replica))
 
     def _on_pending_timeout(self, replica: Replica) -> None:
@@ -57,7 +64,10 @@ class StartTimeouts:
 
         This covers problems that the pod's status does not show, such as a stuck volume mount or a scheduler outage.
         """
-        if replica.outcome.stage == "waiting":
+        if replica.outcome.stage == "waiting" and self._is_outage():
+            replica.pending = None
+            self.update(replica)
+        elif replica.outcome.stage == "waiting":
             fallback = (
                 "the node did not start the pod"
                 if replica.pod.spec.node_name

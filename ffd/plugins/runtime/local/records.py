@@ -4,8 +4,9 @@
     <root>/<replica path>.record                              archived afterwards, to prevent a second start
 
 The process supervisor appends the lines `boot <id>` and `start` before it starts the process, then `pid <n>`, and
-finally `exit <code>` or `signal <n>`. The daemon appends `barred` to prevent a replica from starting. A process is
-started only while the file is locked and contains neither `start` nor `barred`, so each replica starts at most once.
+finally `exit <code>` or `signal <n>`, after `interrupted` if the machine is shutting down. The daemon appends `barred`
+to prevent a replica from starting. A process is started only while the file is locked and contains neither `start` nor
+`barred`, so each replica starts at most once.
 
 The lock (flock) also shows whether the replica is running, without relying on PIDs. The replica's processes inherit the
 locked file descriptor, so the lock is released when the last process that holds it exits.
@@ -26,6 +27,7 @@ from ffd.plugins.runtime.exit_report import Exit
 Key = tuple[AttemptId, int]  # Identifies a replica by attempt and rank.
 
 MAX_RECORD_BYTES = 4096  # A typical record has about 100 bytes.
+_TICK_MS = 10  # A file's modification time can lag this far behind the clock.
 
 
 class RecordContents(msgspec.Struct, frozen=True):
@@ -37,6 +39,8 @@ class RecordContents(msgspec.Struct, frozen=True):
         exit_code: The exit code, or -1 if there is none.
         signal: The number of the signal that killed the replica, or 0.
         is_barred: Whether the replica was stopped before it started, and therefore must never start.
+        is_interrupted: Whether the replica exited while the machine was shutting down.
+        changed_by_ms: A time just after the last change to the file, or 0 if unknown.
     """
 
     boot_id: str = ""
@@ -45,6 +49,8 @@ class RecordContents(msgspec.Struct, frozen=True):
     exit_code: int = -1
     signal: int = 0
     is_barred: bool = False
+    is_interrupted: bool = False
+    changed_by_ms: int = 0
 
     @property
     def is_spent(self) -> bool:
@@ -126,7 +132,9 @@ def _read_snapshot(path: str) -> RecordSnapshot | None:
         return None
     try:
         is_held = not _try_lock(fd, fcntl.LOCK_SH)
-        return RecordSnapshot(parse(os.read(fd, MAX_RECORD_BYTES)), is_held)
+        facts = parse(os.read(fd, MAX_RECORD_BYTES))
+        changed_by_ms = os.fstat(fd).st_mtime_ns // 1_000_000 + _TICK_MS + 1
+        return RecordSnapshot(msgspec.structs.replace(facts, changed_by_ms=changed_by_ms), is_held)
     finally:
         os.close(fd)
 
@@ -153,6 +161,7 @@ def parse(data: bytes) -> RecordContents:
         _number(fields.get(b"exit"), -1),
         _number(fields.get(b"signal"), 0),
         b"barred" in fields,
+        b"interrupted" in fields,
     )
 
 
@@ -180,6 +189,8 @@ def exit_of(facts: RecordContents, boot_id: str) -> Exit:
     `boot_id` is the machine's current boot ID. If the record has no exit status, a different boot ID shows that a
     reboot ended the replica.
     """
+    if facts.has_ended and facts.is_interrupted:
+        return Exit(facts.exit_code, facts.signal, "evicted", "the machine or the daemon's service was shutting down")
     if facts.has_ended:
         return Exit(facts.exit_code, facts.signal)
     if facts.is_barred:

@@ -391,7 +391,8 @@ class LocalRuntime:
         if replica.kill_at_s or replica.has_run_commands:
             self._kill_orphans(replica)
         elif message.is_free:
-            self._finalize(replica, RecordContents(exit_code=message.exit, signal=message.signal))
+            facts = RecordContents(exit_code=message.exit, signal=message.signal, is_interrupted=message.is_interrupted)
+            self._finalize(replica, facts)
         else:
             self._finalize_from_record(replica)
 
@@ -432,10 +433,11 @@ class LocalRuntime:
 
     def _exit_report(self, key: Key, prefix: str, record: RecordContents) -> ReplicaExited:
         status = exit_of(record, self._boot_id)
-        if signal.SIGKILL in (status.signal, status.code - 128) and self._claim_oom_kill():
+        if signal.SIGKILL in (status.signal, status.code - 128) and not status.kind and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
+        at_ms = min(record.changed_by_ms, _now_ms()) if record.has_ended and record.changed_by_ms else _now_ms()
         exited = exit_report.exit_report(
-            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, _now_ms()
+            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, at_ms
         )
         return msgspec.structs.replace(exited, masks_secrets=True)
 

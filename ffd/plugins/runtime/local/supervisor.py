@@ -63,6 +63,9 @@ POOL_DIR = f"blank-{PROTOCOL}"  # The directory of pre-created empty files.
 MIN_POOL_SIZE, MAX_POOL_SIZE = 16, 2048  # Bounds of the file pool's target size. Each start uses two files.
 IDLE_MS = 50  # The pool is not refilled for this long after a start or exit, to keep launches fast.
 LOW_POOL_IDLE_MS = 5  # The delay after a start when the pool is low. After an exit, a low pool is refilled immediately.
+# A machine that shuts down sends SIGTERM to all processes. A replica that exits this soon after the supervisor got that
+# signal may have been stopped halfway, whatever its exit code.
+_SHUTDOWN_S = 600
 IN_USE = 3  # The exit code when another supervisor already holds the lock for ROOT.
 
 SPENT = (b"start\n", b"barred\n")  # A record that contains one of these lines must not be started.
@@ -143,14 +146,19 @@ class Supervisor:
         for fd in (self.wakeup, write_end):
             os.set_blocking(fd, False)
         signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
-        for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, lambda *_: None)  # Signals only wake the loop, which runs until all children exit.
+        self.interrupted_until_s: dict[str, float] = {}  # By record name, for the replicas that ran at a SIGTERM.
+        signal.signal(signal.SIGTERM, self._on_sigterm)
         self.ignored = [number for number in signal.valid_signals() if signal.getsignal(number) == signal.SIG_IGN]
         self.adopts = adopt_orphans()
         self.children_file = open_children_file()
         self.root = os.open(".", os.O_RDONLY | os.O_CLOEXEC)
         self.poll.register(self.wakeup, select.POLLIN)
         self.poll.register(listener, select.POLLIN)
+
+    def _on_sigterm(self, number: int, frame: object) -> None:
+        self.interrupted_until_s = dict.fromkeys(self.pids, time.monotonic() + _SHUTDOWN_S)
 
     def run(self) -> None:
         """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup."""
@@ -392,11 +400,13 @@ class Supervisor:
         name = self.names.pop(ended.si_pid)
         self._pipes.drain(self._logs.get(name, ""))  # Whoever sees the exit must also see the complete log.
         word = "exit" if ended.si_code == os.CLD_EXITED else "signal"
-        is_free = append_to_record(f"live/{name}", f"{word} {ended.si_status}\n".encode())
+        is_interrupted = time.monotonic() < self.interrupted_until_s.pop(name, 0)
+        lines = ("interrupted\n" if is_interrupted else "") + f"{word} {ended.si_status}\n"
+        is_free = append_to_record(f"live/{name}", lines.encode())
         os.waitpid(ended.si_pid, 0)
         del self.pids[name]
         self.marks.pop(name, None)
-        self.ending[name] = Ending(word, ended.si_status, is_free)
+        self.ending[name] = Ending(word, ended.si_status, is_free, is_interrupted)
 
     def kill_orphans(self) -> None:
         """Send SIGKILL to the processes that exited replicas left running, and report the replicas that are fully gone.
@@ -420,6 +430,7 @@ class Supervisor:
                 self._pipes.drain(self._logs.pop(name, ""))
                 is_free = ending.is_free or is_unlocked(f"live/{name}")
                 outcome = f'"is_free":{"true" if is_free else "false"},"{ending.word}":{ending.status}'
+                outcome += ',"is_interrupted":true' if ending.is_interrupted else ""
                 for connection in self.connections.values():
                     connection.queue_json(f'{{"name":{_quote(name)},"told":"ended",{outcome}}}')
 
@@ -456,12 +467,14 @@ class Ending:
         word: Either "exit" or "signal".
         status: The exit code or signal number.
         is_free: Whether the lock on the replica's record had been released when the exit was recorded.
+        is_interrupted: Whether the machine seemed to be shutting down.
         rest: The PIDs of leftover processes that were killed but have not exited yet.
     """
 
-    __slots__ = ("is_free", "rest", "status", "word")
+    __slots__ = ("is_free", "is_interrupted", "rest", "status", "word")
 
-    def __init__(self, word: str, status: int, is_free: bool) -> None:
+    def __init__(self, word: str, status: int, is_free: bool, is_interrupted: bool = False) -> None:
+        self.is_interrupted = is_interrupted
         self.word = word
         self.status = status
         self.is_free = is_free

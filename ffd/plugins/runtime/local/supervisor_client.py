@@ -40,6 +40,7 @@ class SupervisorMessage(msgspec.Struct, frozen=True):
         is_free: Whether the record's lock was released. If not, the runtime must check for leftover processes.
         id: The ID of the query, in an `asked` message.
         pids: The PIDs of the running replicas by record name, in an `asked` message.
+        is_interrupted: Whether the machine seemed to be shutting down, in an `ended` message.
     """
 
     told: str
@@ -51,6 +52,7 @@ class SupervisorMessage(msgspec.Struct, frozen=True):
     is_free: bool = False
     id: int = 0
     pids: dict[str, int] = {}
+    is_interrupted: bool = False
 
 
 _decode = msgspec.json.Decoder(SupervisorMessage).decode

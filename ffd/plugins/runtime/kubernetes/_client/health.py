@@ -37,6 +37,9 @@ class Health:
         oldest, others = next(iter(self._problems.values()), ""), len(self._problems) - 1
         return f"{oldest} (and {others} more)" if others > 0 else oldest
 
+    def is_failing(self, operation: Hashable) -> bool:
+        return operation in self._failure_counts
+
     def failed(self, operation: Hashable, kind: str, reason: str) -> None:
         """Record a failure. `kind`, such as "delete pods", completes the phrase "cannot ...".
 

@@ -40,6 +40,7 @@ class Condition(KubeStruct, frozen=True, gc=False):
     status: str = ""
     reason: str = ""
     message: str = ""
+    last_transition_time: str | None = None
 
 
 class Waiting(KubeStruct, frozen=True, gc=False):
