@@ -278,11 +278,18 @@ class AttemptRunning(Event, frozen=True, gc=False):
 
 
 class ReplicaEnded(Event, frozen=True, gc=False):
-    """One replica of a gang has ended. Other replicas may still be running."""
+    """One replica of a gang has ended. Other replicas may still be running.
+
+    Attributes:
+        root_cause: The replica's failure, if it replaces the cause for which the attempt is stopping.
+        failed_at_ms: When the replica failed, if its failure is the attempt's cause so far. Otherwise 0.
+    """
 
     attempt: AttemptId
     rank: int
     exit_code: int  # 128+n for signal n; -1 if the status is unknown or the replica never ran
+    root_cause: Cause | None = None
+    failed_at_ms: int = 0
 
 
 class AttemptStopping(Event, frozen=True, gc=False):

@@ -97,7 +97,7 @@ IDLE_TIMEOUT = "no log line, progress or heartbeat"  # the start of the message 
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The reason why an attempt, task or workflow did not succeed.
 
-    For a gang, the cause describes the first replica that failed.
+    For a gang, the cause describes the replica whose failure explains the others (see `handlers._root_cause`).
 
     Attributes:
         tail: The last lines of that replica's log, limited in size. Remove control characters before printing them.
@@ -294,6 +294,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     warnings: dict[str, str] | None = None  # output name -> warning; the key "" refers to the output file
     max_run_ms: int = 0  # the project's maximum run time when the attempt was admitted, or 0
     queued_ms: int = 0  # how much of `timeout.queue` was used before the attempt was admitted
+    failed_at_ms: int = 0  # when the replica in `stop_cause` failed, by the runtime's clock; 0 if unknown
 
 
 class Recovery(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -19,6 +19,7 @@ from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core.cluster.gpu_assignment import place_on
 from ffd.core.cluster.node_health import blamed_node, end_at_ms, gpu_error_line, proven_nodes
+from ffd.core.handlers._root_cause import is_root_cause
 from ffd.core.handlers.drain import drain_timer_fired
 from ffd.core.handlers.quarantine import node_timer_fired, review_hardware
 from ffd.core.handlers.step_context import StepContext
@@ -151,7 +152,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         edited = some(report.edited_files)
         warnings[EDITED_FILES_WARNING] = f"{edited} changed after the workflow started, so this result is not cached"
     code = 128 + report.signal if report.signal else report.exit_code
-    _replica_ended(work, report.attempt, current, report.rank, code, cause, outputs, warnings, report.metrics)
+    _replica_ended(work, report, current, code, cause, outputs, warnings, report.metrics)
 
 
 def _warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
@@ -170,14 +171,13 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     _correct_place(work, report.attempt, current, report.rank, report.place)
     message, node = report.message[: work.state.limits.tail_bytes], running.places[report.rank].node
     cause = Cause(_kind(report.kind), message, rank=report.rank, node=node)
-    _replica_ended(work, report.attempt, current, report.rank, -1, cause, {}, {}, {})
+    _replica_ended(work, report, current, -1, cause, {}, {}, {})
 
 
 def _replica_ended(
     work: StepContext,
-    attempt_id: AttemptId,
+    report: reports.ReplicaExited | reports.LaunchFailed,
     current: AttemptLookup,
-    rank: int,
     code: int,
     cause: Cause | None,
     outputs: dict[str, Any],
@@ -186,22 +186,25 @@ def _replica_ended(
 ) -> None:
     """Record that a replica has exited or failed to launch.
 
-    The first failure stops the rest of the gang, and the last exit ends the attempt. `outputs` and `warnings` come from
-    the replica's output file.
+    The first failure stops the rest of the gang, a later one may turn out to be the root cause (see `_root_cause`), and
+    the last exit ends the attempt. `outputs` and `warnings` come from the replica's output file.
     """
     live, _, item, attempt = current
+    attempt_id, rank = report.attempt, report.rank
     spec = live.dag.tasks[attempt_id.task]
+    root = cause if cause is not None and is_root_cause(cause, report.at_ms, attempt) else None
     if len(attempt.places) > 1:
         if outputs or warnings:
             work.emit(ev.OutputsSet(attempt_id, outputs, warnings or None))
             outputs, warnings = {}, {}
-        work.emit(ev.ReplicaEnded(attempt_id, rank, code))
+        is_first_failure = cause is not None and attempt.stop_cause is None
+        work.emit(ev.ReplicaEnded(attempt_id, rank, code, root, report.at_ms if root or is_first_failure else 0))
         if len(attempt.exited) < len(attempt.places):
             _stop_rest(work, attempt_id, item, attempt, rank, cause, spec)
             if item.state == "launching" and len(_started_ranks(attempt)) == len(attempt.places):
                 work.emit(ev.AttemptRunning(attempt_id))  # the last replica exited before its start was reported
             return
-    outcome, cause = _outcome(attempt, cause)
+    outcome, cause = _outcome(root or attempt.stop_cause, cause, len(attempt.places))
     if outcome == "succeeded":
         all_warnings = _all_warnings(attempt, spec, outputs, warnings)
         is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
@@ -256,26 +259,27 @@ def _stop_rest(
         work.emit(ev.AttemptStopping(attempt_id, done, work.stop_grace_ms(spec)))
 
 
-def _outcome(attempt: Attempt, cause: Cause | None) -> tuple[Outcome, Cause | None]:
+def _outcome(stopped: Cause | None, cause: Cause | None, replicas: int) -> tuple[Outcome, Cause | None]:
     """Return the outcome and cause of an attempt whose replicas have all exited.
 
-    If the attempt was stopped, the reason for the stop takes precedence over the exit statuses. This applies even if a
-    replica succeeded before the stop request reached it.
+    `stopped` is the reason why the attempt was stopped, and `cause` is the last replica's failure. The reason for a
+    stop takes precedence, even if a replica succeeded before the stop request reached it.
     """
-    stopped = attempt.stop_cause
     if stopped is None:
         return ("failed", cause) if cause else ("succeeded", None)
     if stopped.kind == "leader-done":
         return "succeeded", None
-    if stopped.kind == "timeout" and cause is not None and len(attempt.places) == 1:
+    if stopped.kind == "timeout" and cause is not None and replicas == 1:
         stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # the log tail shows where it hung
     return ("cancelled" if stopped.kind in CANCELLATION_CAUSES else "failed"), stopped
 
 
 def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) -> Cause | None:
-    """Return the failure cause for a replica's exit, or None if the replica succeeded."""
+    """Return the failure cause for a replica's exit, or None if the replica did not fail."""
     if report.exit_code == 0 and not report.signal and not report.kind:
         return None
+    if attempt.stop_cause is not None and report.exit_code < 0 and not report.signal and not report.kind:
+        return None  # the stop kept the replica from starting
     tail, node = _truncate_tail(report.tail, tail_bytes), attempt.places[report.rank].node
     message = report.message[:tail_bytes] or _exit_text(report)
     return Cause(_kind(report.kind), message, report.rank, report.exit_code, report.signal, tail, node=node)

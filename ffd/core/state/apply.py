@@ -415,6 +415,10 @@ class State(TenantState):
         live = self._live_attempt(e.attempt)
         assert live.exited is not NO_EXITS, e.attempt.label()
         live.exited[e.rank] = e.exit_code
+        if e.root_cause is not None:
+            live.stop_cause = e.root_cause
+        if e.root_cause is not None or e.failed_at_ms:
+            live.failed_at_ms = e.failed_at_ms
 
     def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: TimestampMs) -> None:
         _, _, item = self._transition_item(e.attempt, "AttemptStopping", at_ms)

@@ -1,0 +1,49 @@
+"""Choose the root cause of a failed attempt from its replicas' failures, whatever the order of their reports.
+
+When one rank of a gang disappears, the others fail too, and their reports often arrive first:
+
+    rank 0 exits with code 1, because its peer is gone     the attempt is stopping, with the cause `error`
+    rank 2 is killed by that stop                          no change
+    rank 1 is reported as lost, a minute later             the cause becomes `node-lost`, and the attempt ends
+
+The kind of failure that comes first in `PRECEDENCE` is the root cause. Of several failures of that kind, it is the one
+that happened first.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ffd.core.model import Attempt, Cause
+
+UNSTARTED: Final = "unstarted"  # stands for an `error` without an exit status, such as a missing image
+INTERRUPTIONS: Final = ("node-lost", "preempted", "evicted")
+# Each kind can make other replicas fail with a later kind. For example, a lost node causes NVLink errors on its peers.
+PRECEDENCE: Final = (*INTERRUPTIONS, "gpu-error", "image-pull", "launch", "input", UNSTARTED, "oom", "timeout", "error")
+# ffd's own reasons for a stop that an unnoticed interruption can explain: the other ranks hang, or the leader gives up
+# and exits with 0. Its other reasons, such as a cancellation, are final.
+SYMPTOMS: Final = ("timeout", "launch", "leader-done")
+
+
+def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
+    """Return whether a replica's failure replaces the cause for which its attempt is already stopping.
+
+    `at_ms` is the time of the failure, or 0 if it is unknown.
+    """
+    known = attempt.stop_cause
+    if known is None:
+        return False
+    if known.rank < 0 or known.kind not in PRECEDENCE:
+        return known.kind in SYMPTOMS and cause.kind in INTERRUPTIONS
+    position, known_position = _position(cause), _position(known)
+    if position != known_position:
+        return position < known_position
+    if at_ms and attempt.failed_at_ms and at_ms != attempt.failed_at_ms:
+        return at_ms < attempt.failed_at_ms
+    # Timestamps can be as coarse as a second, and an exit status that is reported later may result from the stop.
+    return PRECEDENCE[position] != "error" and cause.rank < known.rank
+
+
+def _position(cause: Cause) -> int:
+    has_status = cause.exit_code >= 0 or cause.signal > 0
+    return PRECEDENCE.index(UNSTARTED if cause.kind == "error" and not has_status else cause.kind)
