@@ -29,6 +29,7 @@ from ffd.core.model import Cause
 from ffd.core.quota.tenant_rules import max_priority
 from ffd.core.state.apply import State
 from ffd.core.state.reload import load_ended
+from ffd.core.workflow._spec_rows import compact_row
 from ffd.core.workflow.live import RETRYABLE_STATES, LiveWorkflow
 from ffd.core.workflow.retry_code import older_code_error, with_downstream
 from ffd.core.workflow.retry_plan import discarded_results_error, not_finished_error, remaining_failure
@@ -185,7 +186,7 @@ def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: 
     )
     if command.mended is None:
         return event
-    return replace(event, mended=msgspec.msgpack.encode(diff.dag.spec), params=diff.params)
+    return replace(event, mended=compact_row(msgspec.msgpack.encode(diff.dag.spec)), params=diff.params)
 
 
 def _loaded(command: Retry, state: State) -> State | None:

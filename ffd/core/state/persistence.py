@@ -16,8 +16,8 @@ from ffd.core.model import TERMINAL, AttemptId, DurationEstimate, Item, Listing,
 from ffd.core.policy import Policy
 from ffd.core.quota.teams import team_of
 from ffd.core.resources import amounts_on
-from ffd.core.spec import Spec
 from ffd.core.state.indexes import IndexedState
+from ffd.core.workflow._spec_rows import decode_spec
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
@@ -25,7 +25,6 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
 _decode_task = msgspec.msgpack.Decoder(Task).decode
 _decode_item = msgspec.msgpack.Decoder(Item).decode
-_decode_spec = msgspec.msgpack.Decoder(Spec).decode
 _decode_nodes = msgspec.msgpack.Decoder(tuple[Node, ...] | int).decode
 _decode_node = msgspec.msgpack.Decoder(Node).decode
 _decode_mark = msgspec.msgpack.Decoder(NodeMark).decode
@@ -167,7 +166,7 @@ class PersistentState(IndexedState):
         """Load the workflow definitions, workflows and tasks in `rows`. Call `adopt_items` next to load the items."""
         for digest, blob in rows.specs.items():
             if digest not in self.dags:
-                self.dags[digest] = Dag(_decode_spec(blob))
+                self.dags[digest] = Dag(decode_spec(blob))
         for workflow in sorted(rows.workflows):
             self._add_workflow(_decode_workflow(rows.workflows[workflow]))
         for (workflow, name), blob in rows.tasks.items():

@@ -16,6 +16,7 @@ from ffd.core.limits import Limits
 from ffd.core.model import Rows
 from ffd.core.spec import Spec, Task
 from ffd.core.state.apply import State
+from ffd.core.workflow._spec_rows import MARK
 from ffd.core.workflow.dag import Dag
 
 T = TypeVar("T")
@@ -32,7 +33,7 @@ def load_ended(rows: Rows, limits: Limits) -> State:
     """
     state = State(limits)
     for digest, blob in rows.specs.items():
-        if len(blob) > LARGE_BYTES:
+        if len(blob) > LARGE_BYTES and not blob.startswith(MARK):
             state.dags[digest] = Dag(_decode_spec_incrementally(blob))
     state.adopt_tasks(rows)
     while rows.items:

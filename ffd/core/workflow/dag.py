@@ -24,6 +24,7 @@ from ffd.core.spec import (
     Template,
     share_parts,
 )
+from ffd.core.workflow._spec_rows import decode_spec
 from ffd.core.workflow.duration_estimates import estimate_key, estimate_ms
 from ffd.core.workflow.outcomes import SATISFYING_OUTCOMES
 
@@ -292,7 +293,7 @@ class Dag:
 
 def dag_of(spec: bytes) -> Dag:
     """Decode an encoded `Spec` and build its dependency graph."""
-    return Dag(msgspec.msgpack.decode(spec, type=Spec))
+    return Dag(decode_spec(spec))
 
 
 def is_timed(task: Task) -> bool:

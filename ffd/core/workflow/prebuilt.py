@@ -7,6 +7,7 @@ data, the state machine builds the same objects itself.
 from __future__ import annotations
 
 from ffd.core.spec import Spec
+from ffd.core.workflow._spec_rows import compact_row
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveTask, new_tasks
 
@@ -15,7 +16,7 @@ class PrebuiltWorkflow:
     """The precomputed data for one workflow submission.
 
     Attributes:
-        row: The encoded spec.
+        row: The spec as it is stored.
         tasks: The initial task objects. They are mutable, so only one workflow may use them.
     """
 
@@ -25,5 +26,5 @@ class PrebuiltWorkflow:
         self.dag = Dag(spec)
         self.dag.requests()
         self.dag.critical_paths()
-        self.row = row
+        self.row = compact_row(row)
         self.tasks: dict[str, LiveTask] = new_tasks(self.dag)

@@ -35,8 +35,8 @@ from ffd.core.events import (
     WorkflowReopened,
     subject_of,
 )
-from ffd.core.spec import Spec
 from ffd.core.storage_format import FORMAT
+from ffd.core.workflow._spec_rows import decode_spec
 from ffd.errors import Fenced, WrongSettings
 from ffd.plugins.ports import Batch, Head, StoryEntry, Verdict
 
@@ -99,7 +99,6 @@ class Commit(msgspec.Struct, frozen=True, gc=False):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[AnyEvent | SpecStored, ...]).decode
-_decode_spec = msgspec.msgpack.Decoder(Spec).decode
 
 
 def _single_event_prefix(kind: type[Event]) -> bytes:
@@ -260,7 +259,7 @@ def _restore_spec(event: AnyEvent | SpecStored, spec_row: bytes | None) -> AnyEv
         return event
     if spec_row is None:
         raise msgspec.DecodeError(f"workflow definition {event.digest} is missing")
-    return SpecAdded(event.digest, _decode_spec(spec_row))
+    return SpecAdded(event.digest, decode_spec(spec_row))
 
 
 # ------------------------------------------------------------------------------------------------------ checking
