@@ -101,7 +101,7 @@ def test_a_stop_neither_hides_nor_imitates_an_interruption(
     event: str, kind: str, restarts: bool, tmp_path: Path
 ) -> None:
     async def scenario() -> None:
-        async with fake_world(tmp_path, lost_ms=LOST_MS) as world, contextlib.AsyncExitStack() as stack:
+        async with fake_world(tmp_path, lost_ms=600_000) as world, contextlib.AsyncExitStack() as stack:
             script(world, CRASHES, STUBBORN)
             watched = await stack.enter_async_context(opened(world))
             await launched_waiting(watched, world, A, 2)

@@ -33,10 +33,12 @@ class NodeFailures:
                 self._lose(replica, reason)
 
     def on_synced(self, nodes: Nodes) -> None:
-        """End the replicas whose nodes were deleted while no daemon was running."""
+        """End the replicas whose nodes were deleted or became unreachable while no daemon was running."""
         for replica in self._replicas():
             if (node := replica.pod.spec.node_name) and not nodes.exists(node):
                 self._lose(replica, f"node {node} is no longer in the cluster")
+            elif replica.pod.metadata.deletion_timestamp and nodes.is_unreachable(node):
+                self._lose(replica, f"node {node} is not responding")
 
     def _lose(self, replica: Replica, reason: str) -> None:
         replica.is_over, replica.verdict = True, None

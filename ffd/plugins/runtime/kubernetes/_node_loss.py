@@ -32,7 +32,7 @@ class NodeLoss:
     Args:
         is_watch_failing: Returns whether changes to nodes currently go unnoticed.
         lost: Called with a node's name and a reason when the node is deleted or lost.
-        silent: Called repeatedly with the same arguments for a node that would be lost if there were no outage.
+        silent: Called with the same arguments for a node that is unreachable, but not lost yet.
     """
 
     def __init__(
@@ -81,6 +81,8 @@ class NodeLoss:
         self._report_health()
         if not exists:
             self._on_lost(name, f"node {name} is no longer in the cluster")
+        elif ready.status == "Unknown":
+            self._on_silent(name, f"node {name} is not responding")
 
     async def _lose_later(self, name: str, since_s: float) -> None:
         """Declare a node lost once it has not been ready for a whole period of `lost_ms` without an outage."""

@@ -196,8 +196,8 @@ class Nodes:
     """The cluster's node inventory, kept up to date by watching nodes and other workloads' pods.
 
     The callback `changed()` runs when the inventory changes. The callback `lost(name, reason)` runs when a node is
-    deleted or lost, and `silent(name, reason)` while an outage postpones that (see `_node_loss`). `namespace` is the
-    pods' namespace or its pattern.
+    deleted or lost, and `silent(name, reason)` while it is unreachable but not lost (see `_node_loss`). `namespace` is
+    the pods' namespace or its pattern.
     """
 
     def __init__(
@@ -267,6 +267,10 @@ class Nodes:
 
     def exists(self, name: str) -> bool:
         return name in self._kube_nodes
+
+    def is_unreachable(self, name: str) -> bool:
+        conditions = self._kube_nodes[name].status.conditions if name in self._kube_nodes else ()
+        return any(condition.type == "Ready" and condition.status == "Unknown" for condition in conditions)
 
     def is_outage(self) -> bool:
         return self._loss.is_outage
