@@ -19,6 +19,14 @@ from ffd.view import terminal
 ENTRY_POINTS = ("train.py", "main.py", "run.py", "__main__.py", "train.sh", "run.sh")  # the likeliest first
 NOT_ENTRY_POINTS = ("setup.py", "conftest.py", "noxfile.py", "__init__.py")
 REQUIREMENTS = ("requirements.txt", "requirements.in")
+# The files of other package managers, which uv cannot read -> the command that writes a requirements file from them.
+_EXPORT_COMMANDS = {
+    "poetry.lock": "poetry export -o requirements.txt",
+    "pdm.lock": "pdm export -o requirements.txt",
+    "Pipfile.lock": "pipenv requirements > requirements.txt",
+    "environment.yml": "pip list --format=freeze > requirements.txt",
+    "environment.yaml": "pip list --format=freeze > requirements.txt",
+}
 EXCLUDED_COUNT = 20  # large directories that are excluded without asking
 READ_BYTES = 1 << 20
 YAML_WORDS = ("true", "false", "null", "yes", "no", "on", "off")
@@ -110,7 +118,8 @@ def workflow_text(tree: Tree, filename: str) -> tuple[str, list[str]]:
         run=_scalar(command) if command else "ls  # Replace this with your command.",
     )
     notes = [f"left out {path}: {reason}" for path, reason in excluded.items()]
-    notes.append(f"python: {{{python}}}" if python else "found no Python requirements")
+    found = [f"python: {{{python}}}"] if python else []
+    notes += [*found, *_unread_file_notes(tree, python)] or ["found no Python requirements"]
     notes.append(f"run: {command}" if command else "found no main script; set `run` to your command")
     return text, notes
 
@@ -142,6 +151,15 @@ def _python_field(tree: Tree) -> str:
         return "project: ."
     name = next((name for name in REQUIREMENTS if name in tree.files), "pyproject.toml" if is_project else "")
     return f"requirements: {name}" if name else ""
+
+
+def _unread_file_notes(tree: Tree, python: str) -> list[str]:
+    """Name the files of other package managers, unless the project has a requirements file or uv.lock as well."""
+    if python and "pyproject.toml" not in python:
+        return []
+    advice = "run `{}` and set python: {{requirements: requirements.txt}}"
+    found = {name: command for name, command in _EXPORT_COMMANDS.items() if name in tree.files}
+    return [f"ffd cannot read {name}; to get its versions, {advice.format(command)}" for name, command in found.items()]
 
 
 def _command(files: list[str], has_environment: bool) -> str:

@@ -1,18 +1,20 @@
 """Resolve a task's `python` field to a lock file, and build a virtual environment from a lock file.
 
-A lock file is a requirements file with exact versions. Its first line has the rest of what decides the environment:
+A lock file is uv's result as a `pylock.toml`, with the URL and the hash of each file. Its paths are relative to the
+snapshot's root. Its first line has the rest of what decides the environment:
 
     # ffd: {"local": {"libs/parser": "9f2c..."}, "python": "3.12", "system": {"torch": "2.6.0"}}
-    --extra-index-url https://user:${TOKEN}@example.com/simple
-    numpy==2.2.1 --hash=sha256:...
-    ./libs/parser
 
     python      the version of the interpreter
-    project     the directory of uv.lock, which the paths below are relative to; only for `python.project`
-    local       the checksum of each package that is installed from the snapshot, so that an edit changes the lock
+    local       the checksum of each package that is installed from a directory, so that an edit changes the lock
+    options     the index options of the requirements, such as `--extra-index-url https://user:${TOKEN}@example.com`
+    settings    the directory of the snapshot from which uv reads the project's settings
+    own_index   whether these settings replace PyPI, so that the operator's mirror is not used
+    mirror      the operator's mirror at the time; its packages are looked up again if it has changed
     system      the packages that the interpreter already has; only for `python.system_packages`
 
-The lock names neither the operator's mirror nor the value of a secret.
+The lock has `${NAME}` in place of a secret. Version 0.2 wrote a requirements file below the first line, in which
+`project` is the directory that paths are relative to. Such locks are stored, so `build` accepts them too.
 """
 
 from __future__ import annotations
@@ -24,9 +26,14 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 from ffd.errors import Refusal
-from ffd.sdk.requirements_files import RequirementSources, local_path, logical_lines, split_option
+from ffd.sdk import _pylock
+from ffd.sdk._pylock import Package
+from ffd.sdk._python_install import add_pip_commands, install, install_requirements, without_login
+from ffd.sdk.lines import notice
+from ffd.sdk.requirements_files import RequirementSources, logical_lines
 from ffd.sdk.system_packages import (
     Interpreter,
     add_system_commands,
@@ -40,36 +47,46 @@ from ffd.sdk.uv_runner import Uv
 
 HEADER = "# ffd: "
 _PIN = re.compile(r"([\w.-]+)==([^\s;]+)")
+_PIN_INDEX = re.compile(r"^([\w.-]+)(?:\[.*\])?==.*\n(?: .*\n)*? +# from (\S+)$", re.MULTILINE)
+_GENERATED = re.compile(r"\..*|__pycache__|build|.*\.egg-info")  # directories that are not a package's sources
 
 
 def resolve(uv: Uv, request: Mapping[str, Any], root: str) -> str:
     """Return the lock file for a request, which is the task's `python` field. `root` is the unpacked snapshot."""
+    root = os.path.realpath(root)
     sources = RequirementSources(
-        request, lambda path: Path(root, path).read_bytes(), lambda path: Path(root, path).exists()
+        request,
+        lambda path: Path(root, path).read_bytes(),
+        lambda path: Path(root, path).exists(),
+        lambda: [str(path.relative_to(root)) for path in Path(root).rglob("pyproject.toml")],
     )
-    header: dict[str, Any] = {"local": {path: _checksum(Path(root, path)) for path in sources.packages}}
+    checksums = {path: _checksum(Path(root, path)) for path in sources.packages}  # before a build adds files
     version = request.get("version", "")
     if request.get("system_packages"):
         python = system_python(uv, version)
     else:
-        wanted = version or (_project_version(Path(root, request["project"])) if "project" in request else "")
+        wanted = version or (_project_version(root, request["project"], sources) if "project" in request else "")
         python = describe(uv, uv.create_venv(f"{uv.scratch}/venv", wanted))
-    header["python"] = version or python.version.rpartition(".")[0]
+    header: dict[str, Any] = {"python": version or python.version.rpartition(".")[0]}
+    mirror = [] if sources.has_default_index else uv.mirror_arguments(sources.options)
     if "project" in request:
-        header["project"] = request["project"]
-        lines, provided = _export(uv, request, os.path.join(root, request["project"]), python)
+        packages, provided = _export(uv, request, root, python, sources)
     else:
-        lines, provided = _compile(uv, request, root, python, sources.options)
+        packages, provided = _Compiler(uv, request, root, python, sources, mirror).resolve()
+    # The project's own code comes from each task's snapshot, and that copy is temporary.
+    packages = [package for package in packages if package.locations() != ["."]]
+    header["local"] = _local_checksums(packages, root, sources, checksums)
+    optional = {
+        "options": sources.options,
+        "settings": sources.settings,
+        "own_index": sources.has_default_index,
+        "mirror": without_login(mirror[-1]) if mirror and "project" not in request else "",
+    }
+    header.update((key, value) for key, value in optional.items() if value)
     if request.get("system_packages"):
         header["system"] = {name: python.packages[name]["version"] for name in provided}
-    entries = []
-    for line in lines:  # The project's own code comes from each task's snapshot, and that copy is temporary.
-        option, value = split_option(line)
-        if option == "--editable":
-            line = value if value.startswith((".", "/", "$")) or ":" in value else f"./{value}"
-        if local_path(line) != ".":
-            entries.append(line)
-    return _without_secrets("\n".join([HEADER + json.dumps(header, sort_keys=True), *entries, ""]), uv.env)
+    lock = f"{HEADER}{json.dumps(header, sort_keys=True)}\n{_pylock.render(packages)}"
+    return _without_secrets(lock, uv.env, sources.variables)
 
 
 def build(uv: Uv, lock: str, root: str, venv: str, *, is_reused: bool) -> None:
@@ -78,7 +95,7 @@ def build(uv: Uv, lock: str, root: str, venv: str, *, is_reused: bool) -> None:
     If the environment `is_reused`, its bytecode is compiled now. Otherwise each task would compile the modules again if
     it cannot write bytecode, for example because of PYTHONDONTWRITEBYTECODE.
     """
-    header, lines = json.loads(lock.partition("\n")[0].removeprefix(HEADER)), logical_lines(lock)
+    header = json.loads(lock.partition("\n")[0].removeprefix(HEADER))
     system = system_python(uv, header["python"]) if "system" in header else None
     for name, version in header.get("system", {}).items():
         if system is not None and system.packages.get(name, {}).get("version") != version:
@@ -87,73 +104,165 @@ def build(uv: Uv, lock: str, root: str, venv: str, *, is_reused: bool) -> None:
     python = uv.create_venv(venv, system.path if system else header["python"])
     if system is not None:  # before the installation, because a source package may need them to build
         link_system_packages(system, site_dir(venv))
-    if any(not line.startswith("-") for line in lines):
-        cwd = os.path.join(root, header.get("project", "."))
-        arguments = ["--python", python, "--no-deps", *uv.mirror_arguments(lines)]
-        arguments += ["--compile-bytecode"] if is_reused else []
-        # uv.lock ties a package to an index, which a requirements file cannot express. The hashes do that instead.
-        arguments += ["--index-strategy", "unsafe-first-match"] if "project" in header else ["--project", uv.scratch]
-        uv.run("pip", "install", "-r", "-", *arguments, cwd=cwd, stdin=lock)
+    installer = install if _pylock.is_pylock(lock) else install_requirements
+    installer(uv, header, lock, root, python, ["--compile-bytecode"] if is_reused else [])
     if system is not None:
         add_system_commands(system, venv)
+    add_pip_commands(venv)
 
 
 def site_dir(venv: str) -> str:
     return str(next(Path(venv).glob("lib/*/site-packages")))
 
 
-def _compile(
-    uv: Uv, request: Mapping[str, Any], root: str, python: Interpreter, options: Sequence[str]
-) -> tuple[list[str], list[str]]:
-    """Resolve `python.requirements`. Return the lines of the lock, and the system packages that it relies on."""
-    requirements = request.get("requirements", [])
-    if not requirements:
-        return [], []
+class _Compiler:
+    """Resolves `python.requirements`, as `uv pip install -r` would in the snapshot's root."""
 
-    def compile_(*arguments: str) -> list[str]:
-        command = ["pip", "compile", "--python", python.path, "--no-header", "--no-annotate", *arguments]
-        command += ["--project", uv.scratch, *uv.mirror_arguments(options)]  # ignore the snapshot's uv settings
-        command += [f"--extra={extra}" for extra in request.get("extras", ())]
-        if not uv.env.get("UV_OFFLINE"):
-            command.append("--refresh")  # otherwise uv's cached index pages could hide a new release
-        if isinstance(requirements, str):
-            return logical_lines(uv.run(*command, f"./{requirements}", cwd=root))
-        return logical_lines(uv.run(*command, "-", cwd=root, stdin="\n".join(requirements)))
+    def __init__(
+        self,
+        uv: Uv,
+        request: Mapping[str, Any],
+        root: str,
+        python: Interpreter,
+        sources: RequirementSources,
+        mirror: Sequence[str],
+    ) -> None:
+        self._uv, self._root, self._python, self._sources = uv, root, python, sources
+        self._requirements = request.get("requirements", [])
+        self._uses_system = request.get("system_packages", False)
+        self._arguments = ["--project", os.path.join(root, sources.settings) if sources.settings else uv.scratch]
+        self._arguments += [*mirror, *(f"--extra={extra}" for extra in request.get("extras", ()))]
+        self._is_refreshed = bool(uv.env.get("UV_OFFLINE"))
 
-    if not request.get("system_packages"):
-        return [*options, *compile_("--generate-hashes")], []
-    stubs = write_stubs(python, f"{uv.scratch}/stubs")
-    preferences, constraints = Path(uv.scratch, "preferences.txt"), Path(uv.scratch, "constraints.txt")
-    prefer = ("--find-links", f"{uv.scratch}/stubs", "--output-file", str(preferences))
-    installed = "".join(f"{name}=={python.packages[name]['version']}\n" for name in stubs)
-    preferences.write_text(installed)
-    provided = _provided(compile_(*prefer), python)
-    # An index may have the same version with other dependencies, such as CUDA libraries. Resolve again without them.
-    preferences.write_text(installed)
-    constraints.write_text("".join(f"{name} @ {Path(stubs[name]).as_uri()}\n" for name in provided))
-    lines = compile_(*prefer, "--constraints", str(constraints), "--generate-hashes")
-    used = {*_provided(lines, python), *(name for name in provided if any(_name(line) == name for line in lines))}
-    return [*options, *(line for line in lines if _name(line) not in used)], sorted(used)
+    def resolve(self) -> tuple[list[Package], list[str]]:
+        """Return the packages of the lock, and the system packages that it relies on."""
+        if not self._requirements:
+            return [], []
+        pins, provided, arguments = self._prefer_system() if self._uses_system else (self._pins(), [], [])
+        indexes = {normalized(name): without_login(url) for name, url in _PIN_INDEX.findall(pins)}
+        lock = self._compile("pylock.toml", "--generate-hashes", *arguments)
+        packages = [
+            package if package.has("index") else package.with_index(indexes.get(package.field("name"), ""))
+            for package in _located(lock, self._uv.scratch, self._root)
+            if package.field("name") not in provided
+        ]
+        return self._with_allowed_files(packages, provided), provided
+
+    def _run(self, *command: str) -> None:
+        is_file = isinstance(self._requirements, str)
+        source, stdin = (f"./{self._requirements}", "") if is_file else ("-", "\n".join(self._requirements))
+        self._uv.run(*command[:2], *self._arguments, *command[2:], source, cwd=self._root, stdin=stdin)
+
+    def _compile(self, name: str, *arguments: str) -> str:
+        """Resolve to the file `name`, whose extension selects the format. uv prefers the versions that it has."""
+        output = Path(self._uv.scratch, name)
+        refresh = [] if self._is_refreshed else ["--refresh"]  # uv's cached index pages could hide a new release
+        self._is_refreshed = True
+        self._run("pip", "compile", "--python", self._python.path, "--output-file", str(output), *refresh, *arguments)
+        return output.read_text("utf-8")
+
+    def _pins(self, *arguments: str, preferred: str = "") -> str:
+        """Resolve to a requirements file. Only this format tells which index each package comes from."""
+        Path(self._uv.scratch, "pins.txt").write_text(preferred)
+        return self._compile("pins.txt", "--no-header", "--no-annotate", "--emit-index-annotation", *arguments)
+
+    def _prefer_system(self) -> tuple[str, list[str], list[str]]:
+        """Return the pins, the system packages among them, and the arguments that make uv repeat this result."""
+        python, constraints = self._python, Path(self._uv.scratch, "constraints.txt")
+        stubs = write_stubs(python, f"{self._uv.scratch}/stubs")
+        arguments = ["--find-links", f"{self._uv.scratch}/stubs"]
+        installed = "".join(f"{name}=={python.packages[name]['version']}\n" for name in stubs)
+        provided = _provided(logical_lines(self._pins(*arguments, preferred=installed)), python)
+        # An index may have the same version with other dependencies, such as CUDA libraries. Resolve without them.
+        stub_lines = "".join(f"{name} @ {Path(stubs[name]).as_uri()}\n" for name in provided)
+        constraints.write_text(stub_lines)
+        arguments += ["--constraints", str(constraints)]
+        pins = self._pins(*arguments, preferred=installed)
+        lines = logical_lines(pins)
+        used = {*_provided(lines, python), *(name for name in provided if any(_name(line) == name for line in lines))}
+        constraints.write_text(stub_lines + "".join(f"{line}\n" for line in lines if _PIN.match(line)))
+        return pins, sorted(used), arguments
+
+    def _with_allowed_files(self, packages: list[Package], provided: Sequence[str]) -> list[Package]:
+        """Apply the `--hash` options of the requirements, which `uv pip compile` ignores.
+
+        A package keeps only the files that they allow. If that leaves a doubt, a trial installation decides.
+        """
+        hashes = self._sources.hashes
+        if hashes is None:
+            return packages
+        allowed = [package.with_only(hashes) for package in packages]
+        if any(each is None and not package.has("directory") for each, package in zip(allowed, packages)):
+            excludes = Path(self._uv.scratch, "excludes.txt")
+            excludes.write_text("\n".join(provided))
+            python = self._uv.create_venv(f"{self._uv.scratch}/trial", self._python.path)
+            self._run("pip", "install", "--python", python, *(["--excludes", str(excludes)] if provided else []), "-r")
+        return [each or package for each, package in zip(allowed, packages)]
 
 
-def _export(uv: Uv, request: Mapping[str, Any], project: str, python: Interpreter) -> tuple[list[str], list[str]]:
-    """Convert uv.lock for `python.project`. Return the lines of the lock, and the system packages that it relies on.
+def _export(
+    uv: Uv, request: Mapping[str, Any], root: str, python: Interpreter, sources: RequirementSources
+) -> tuple[list[Package], list[str]]:
+    """Convert uv.lock for `python.project`. Return the packages of the lock, and the system packages that it relies on.
 
     The mirror is not used here, because uv would consider a lock from another index outdated.
     """
+    project = os.path.join(root, request["project"])
     command = [
-        "export", "--locked", "--python", python.path, "--no-emit-project", "--no-editable", "--no-default-groups",
-        "--no-header", "--no-annotate", "--emit-index-url", "--emit-find-links",
+        "export", "--locked", "--python", python.path, "--no-editable", "--no-default-groups", "--no-header",
         *(f"--extra={extra}" for extra in request.get("extras", ())),
     ]  # fmt: skip
+    if sources.lock_dir == request["project"]:  # Tasks could not import a member of a workspace from the snapshot.
+        command.append("--no-emit-project")
+
+    def export(*arguments: str) -> list[Package]:
+        return _located(uv.run(*command, "--format", "pylock.toml", *arguments, cwd=project), project, root)
+
     try:
-        lines = logical_lines(uv.run(*command, cwd=project))
+        packages = export()
     except Refusal as error:
         raise Refusal(error.message, hint="if uv.lock is outdated, run `uv lock` and submit again") from None
-    provided = _provided(lines, python, ignores_build=True) if request.get("system_packages") else []
-    if provided:
-        lines = logical_lines(uv.run(*command, *(f"--prune={name}" for name in provided), cwd=project))
-    return lines, provided
+    released = (package for package in packages if package.has("wheels") or package.has("sdist"))
+    pins = [f"{package.field('name')}=={package.field('version')}" for package in released]
+    provided = _provided(pins, python, ignores_build=True) if request.get("system_packages") else []
+    return (export(*(f"--prune={name}" for name in provided)) if provided else packages), provided
+
+
+def _located(lock: str, base: str, root: str) -> list[Package]:
+    """Parse uv's result, whose paths are relative to `base`. Make those in the snapshot relative to its `root`."""
+
+    def portable(location: str) -> str:
+        if "://" in location and not location.startswith("file:///"):
+            return location
+        path = unquote(location.removeprefix("file://")) if "://" in location else location
+        path = os.path.normpath(os.path.join(os.path.realpath(base), path))
+        if root != "/" and f"{path}/".startswith(f"{root}/"):
+            return os.path.relpath(path, root)
+        return location if "://" in location else path
+
+    return [package.moved(portable) for package in _pylock.parse(lock)]
+
+
+def _local_checksums(
+    packages: Sequence[Package], root: str, sources: RequirementSources, checksums: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the checksum of each local package. Refuse one whose changes would not make the resolver run again."""
+    local = {}
+    for package in packages:
+        for path in (location for location in package.locations() if "://" not in location):
+            if os.path.isabs(path):
+                if package.has("directory"):
+                    notice(f"{path} is outside the code snapshot; submit with --no-cache after you edit it")
+                    local[path] = _checksum(Path(path), skips_generated=True)
+            elif any(each == "." or f"{path}/".startswith(f"{each}/") for each in sources.files):
+                local[path] = checksums.get(path) or _checksum(Path(root, path), skips_generated=True)
+            else:
+                raise Refusal(
+                    f"uv takes {package.field('name')} from {path}, but ffd cannot tell this from the project's files, "
+                    "so it would not notice an edit",
+                    hint=f"add ./{path} to the requirements, or use `python.project` with a uv.lock",
+                )
+    return local
 
 
 def _name(line: str) -> str:
@@ -170,24 +279,39 @@ def _provided(lines: Sequence[str], python: Interpreter, *, ignores_build: bool 
     return names
 
 
-def _project_version(project: Path) -> str:
-    """Return the Python version or range that a uv project asks for, or ""."""
-    if (project / ".python-version").is_file():
-        return next(iter(logical_lines((project / ".python-version").read_text("utf-8", "replace"))), "")
-    match = re.search(r'^requires-python = "(.+)"', (project / "uv.lock").read_text("utf-8", "replace"), re.MULTILINE)
+def _project_version(root: str, project: str, sources: RequirementSources) -> str:
+    """Return the Python version or range that a uv project or its workspace asks for, or ""."""
+    for path in (Path(root, directory, ".python-version") for directory in (project, sources.lock_dir)):
+        if path.is_file():
+            return next(iter(logical_lines(path.read_text("utf-8", "replace"))), "")
+    lock = Path(root, sources.lock_dir, "uv.lock").read_text("utf-8", "replace")
+    match = re.search(r'^requires-python = "(.+)"', lock, re.MULTILINE)
     return match[1] if match else ""
 
 
-def _checksum(path: Path) -> str:
-    digest = hashlib.sha256()
-    for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
-        if file.is_file():
-            digest.update(os.fsencode(file.relative_to(path)) + b"\0" + hashlib.sha256(file.read_bytes()).digest())
+def _checksum(path: Path, *, skips_generated: bool = False) -> str:
+    """Hash a file, or the names, modes and contents of a directory's files, also those behind links."""
+    digest, visited, files = hashlib.sha256(), set(), [path]
+    for directory, directories, names in os.walk(path, followlinks=True):
+        is_new = os.path.realpath(directory) not in visited
+        visited.add(os.path.realpath(directory))
+        kept = (name for name in directories if not (skips_generated and _GENERATED.fullmatch(name)))
+        directories[:] = sorted(kept) if is_new else []
+        files += (Path(directory, name) for name in sorted(names))
+    for file in filter(Path.is_file, files):
+        name = os.fsencode(file.relative_to(path)) + (b"\0x" if file.stat().st_mode & 0o100 else b"\0-")
+        digest.update(name + hashlib.sha256(file.read_bytes()).digest())
     return digest.hexdigest()
 
 
-def _without_secrets(lock: str, env: Mapping[str, str]) -> str:
-    """Replace a secret in the credentials of a URL with a reference to its variable, which uv expands again."""
+def _without_secrets(lock: str, env: Mapping[str, str], variables: Sequence[str]) -> str:
+    """Replace each secret in a URL with a reference to its variable, which is expanded again for the installation.
+
+    A secret is looked for in the credentials. One of the `variables` of the requirements may also be in the path.
+    """
     for name in filter(env.get, env.get("FFD_SECRET_NAMES", "").split(",")):
-        lock = re.sub(rf"(://(?:[^\s/@]*:)?){re.escape(env[name])}(?=[:@])", rf"\1${{{name}}}", lock)
+        value, reference = re.escape(env[name]), rf"\1${{{name}}}"
+        lock = re.sub(rf"(://(?:[^\s/@]*:)?){value}(?=[:@])", reference, lock)
+        if name in variables:
+            lock = re.sub(rf'((?:url|index) = "(?:[^"]*?[/=])?){value}(?=[/&"])', reference, lock)
     return lock

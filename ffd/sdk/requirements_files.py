@@ -8,17 +8,20 @@ one of them resolves the requirements again. For example, `requirements.txt` may
     ./libs/parser
 
 Then `files` is `[requirements.txt, conf/base.txt, libs/parser]`, `packages` is `[libs/parser]`, and `options` has the
-second line. A *request* is the task's `python` field as a dict.
+second line. The project files of `libs/parser` may name further local packages, which are added in turn. A *request*
+is the task's `python` field as a dict.
 """
 
 from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
 from typing import Any
 
 from ffd.errors import Refusal
+from ffd.sdk._uv_settings import UvSettings, direct_paths
 
 FILES_COUNT = 200  # maximum number of files and directories that the requirements of one environment may refer to
 FILE_BYTES = 16 << 20  # maximum size of a requirements file or uv.lock
@@ -35,6 +38,8 @@ _OPTION = re.compile(r"(-[a-z]|--[a-z-]+)[\s=]*(.*)")
 _NAMED = re.compile(r"[\w.-]+\s*(\[[^]]*\])?\s*@\s*")
 _ARCHIVE = re.compile(r".*\.(whl|zip|tar\.\w+|tgz)")
 _LOCKED_PATH = re.compile(r'^source = \{ (?:editable|directory|path|registry) = "([^"]+)"', re.MULTILINE)
+_HASH = re.compile(r"--hash[\s=]+\w+:(\w+)")
+_COMPUTED_PATH = re.compile(r"file://|as_uri\(")  # in a setup.py
 _DYNAMIC_FILE = re.compile(r"""[\w./-]+\.(?:txt|in)\b""")
 
 
@@ -63,34 +68,73 @@ def _is_relative(location: str) -> bool:
     return not location.startswith(("/", "$", "~")) and ":" not in location
 
 
+def _joined(directory: str, path: str) -> str:
+    return posixpath.normpath(posixpath.join(directory, path))
+
+
+def _upwards(directory: str) -> Iterator[str]:
+    """Yield a directory of the snapshot and its parents, up to "."."""
+    while (directory := posixpath.normpath(directory)) != ".":
+        yield directory
+        directory = posixpath.dirname(directory)
+    yield "."
+
+
+def _same_name(first: str, second: str) -> bool:
+    return re.split(r"[-_.]+", first.lower()) == re.split(r"[-_.]+", second.lower())
+
+
 class RequirementSources:
     """The files and options of one request. Raises `Refusal` if the request refers to a file that is missing.
 
     Args:
         read: Returns the content of a file in the snapshot.
         exists: Returns whether the snapshot has a file or directory.
+        list_files: Returns the paths of the snapshot's files, or at least of each `pyproject.toml`.
 
     Attributes:
         files: The files and directories that decide what is installed.
         packages: The `files` that are installed themselves, such as wheels. The project is never one of them.
         options: The lines with index options, with paths relative to the snapshot's root.
+        hashes: The digests in `--hash` options, or None if the requirements ask for no check of hashes.
+        variables: The variables that the requirements refer to as `${NAME}`.
+        settings: The directory in which uv starts its search for the project's settings, or "" if there are none.
+        has_default_index: Whether the settings replace PyPI.
+        lock_dir: The directory of `uv.lock`; only for `python.project`.
     """
 
-    def __init__(self, request: Mapping[str, Any], read: Callable[[str], bytes], exists: Callable[[str], bool]) -> None:
+    def __init__(
+        self,
+        request: Mapping[str, Any],
+        read: Callable[[str], bytes],
+        exists: Callable[[str], bool],
+        list_files: Callable[[], Iterable[str]] = tuple,
+    ) -> None:
         self.files: list[str] = []
         self.packages: list[str] = []
         self.options: list[str] = []
-        self._read, self._exists = read, exists
-        requirements = request.get("requirements", [])
+        self.hashes: set[str] | None = None
+        self.variables: list[str] = []
+        self.settings = self.lock_dir = ""
+        self.has_default_index = False
+        self._read, self._exists, self._list_files = read, exists, list_files
+        self._projects: list[str] = []  # the directories whose dependencies uv reads
+        self._settings: dict[str, UvSettings] = {}  # by path
+        requirements, start = request.get("requirements", []), "."
         if "project" in request:
             self._add_project(request["project"])
-        elif not isinstance(requirements, str):
+            return
+        if not isinstance(requirements, str):
             self._add_lines("\n".join(requirements), "", "python.requirements")
         elif posixpath.basename(requirements) in METADATA_FILES:
             self._add(requirements, "python.requirements")
-            self._add_metadata(posixpath.dirname(requirements))
+            self._add_metadata(start := posixpath.dirname(requirements) or ".")
         else:
             self._add_file(requirements, "python.requirements")
+        if self.files:  # A list of packages alone has nothing to do with the project.
+            self._add_settings(start)
+        for directory in self._projects:  # The list grows.
+            self._add_dependencies(directory)
 
     def _add(self, path: str, origin: str) -> bool:
         """Add a path that `origin` refers to, and return whether it is new."""
@@ -108,6 +152,7 @@ class RequirementSources:
         self._add(path, origin)
         if path not in self.packages:
             self.packages.append(path)
+            self._projects.append(path)
 
     def _text(self, path: str) -> str:
         data = self._read(path)
@@ -123,7 +168,11 @@ class RequirementSources:
     def _add_lines(self, text: str, directory: str, origin: str) -> None:
         for line in logical_lines(text):
             option, value = split_option(line)
-            beside = posixpath.normpath(posixpath.join(directory, value))
+            beside = _joined(directory, value)
+            self.variables += re.findall(r"\$\{(\w+)\}", line)
+            if option == "--require-hashes" or _HASH.search(line):
+                self.hashes = self.hashes or set()
+                self.hashes.update(map(str.lower, _HASH.findall(line)))
             if option in ("--requirement", "--constraint") and _is_relative(value):
                 self._add_file(beside, origin)
             elif option in INDEX_OPTIONS:
@@ -133,29 +182,96 @@ class RequirementSources:
                 self.options.append(f"{option} {value}".strip())
             elif option in ("", "--editable") and (path := local_path(f"_ @ {value}" if option else value)):
                 if path == ".":
-                    self._add_metadata("")
+                    self._add_metadata(".")
                 else:
                     self._add_package(path, origin)
 
     def _add_metadata(self, directory: str) -> None:
         """Add the files that declare a project's dependencies, and the requirements files that they seem to read."""
-        for path in (posixpath.normpath(posixpath.join(directory, name)) for name in METADATA_FILES):
+        if directory not in self._projects:
+            self._projects.append(directory)
+        for path in (_joined(directory, name) for name in METADATA_FILES):
             if self._exists(path):
                 self._add(path, path)
                 for name in _DYNAMIC_FILE.findall(self._text(path)):
-                    if self._exists(other := posixpath.normpath(posixpath.join(directory, name))):
+                    if self._exists(other := _joined(directory, name)):
                         self._add(other, path)
 
-    def _add_project(self, project: str) -> None:
-        def inside(name: str) -> str:
-            return posixpath.normpath(posixpath.join(project, name))
+    def _settings_in(self, directory: str, name: str = "pyproject.toml") -> UvSettings:
+        path = _joined(directory, name)
+        if path not in self._settings:
+            self._settings[path] = UvSettings(self._text(path) if self._exists(path) else "", name == "uv.toml")
+        return self._settings[path]
 
-        self._add(inside("pyproject.toml"), "python.project")
-        if not self._exists(inside("uv.lock")):
-            hint = "run `uv lock` and submit again, or write python: {requirements: pyproject.toml}"
-            raise Refusal(f"python.project needs {inside('uv.lock')}, which is not in the code snapshot", hint=hint)
-        for path in filter(self._exists, map(inside, ("uv.lock", "uv.toml", ".python-version"))):
-            self._add(path, "python.project")
-        for path in _LOCKED_PATH.findall(self._text(inside("uv.lock"))):
-            if _is_relative(path) and path != ".":
-                self._add_package(inside(path), inside("uv.lock"))
+    def _add_settings(self, start: str) -> None:
+        """Add the files with indexes, constraints and other settings that uv may find from the directory `start`."""
+        for directory in _upwards(start):
+            for name in ("uv.toml", "pyproject.toml"):
+                if (settings := self._settings_in(directory, name)).configures_pip:
+                    self._add(_joined(directory, name), "python")
+                    self._add_locations(directory, settings.locations)
+                    self.has_default_index |= settings.has_default_index
+                    self.settings = start
+
+    def _add_locations(self, directory: str, locations: Iterable[str]) -> None:
+        """Add those of the locations that are in the snapshot. uv reports a missing one if it needs it."""
+        for path in (_joined(directory, location) for location in locations if _is_relative(location)):
+            if path == ".":
+                self._add_metadata(".")
+            elif path.split("/")[0] != ".." and path != directory and self._exists(path):
+                self._add_package(path, "python")
+
+    def _add_dependencies(self, directory: str) -> None:
+        """Add the local packages that the project in `directory` may depend on."""
+        for path in filter(self._exists, (_joined(directory, name) for name in METADATA_FILES)):
+            text = self._text(path)
+            others = filter(self._exists, (_joined(directory, name) for name in _DYNAMIC_FILE.findall(text)))
+            for each in (text, *map(self._text, others)):
+                for base in (directory, "."):
+                    self._add_locations(base, direct_paths(each))
+            if path.endswith("setup.py") and _COMPUTED_PATH.search(text):
+                self._add(".", path)
+        own = self._settings_in(directory)
+        self._add_locations(directory, own.locations)
+        workspace = next((each for each in _upwards(directory) if self._settings_in(each).members), None)
+        if workspace is None:
+            return
+        shared = self._settings_in(workspace)  # The members inherit its sources.
+        names = [*own.workspace_sources, *shared.workspace_sources]
+        if names or shared.locations:
+            self._add(_joined(workspace, "pyproject.toml"), "python")
+        self._add_locations(workspace, shared.locations)
+        patterns = [_joined(workspace, f"{pattern}/pyproject.toml") for pattern in (".", *shared.members)]
+        for path in sorted(self._list_files()) if names else ():
+            if any(fnmatchcase(path, pattern) for pattern in patterns):
+                member = posixpath.dirname(path) or "."
+                if member != directory and any(_same_name(name, self._settings_in(member).name) for name in names):
+                    self._add_locations(".", [member])
+
+    def _add_project(self, project: str) -> None:
+        self._add(_joined(project, "pyproject.toml"), "python.project")
+        self.settings, self.lock_dir = project, self._find_lock(project)
+        lock = _joined(self.lock_dir, "uv.lock")
+        for directory in dict.fromkeys((project, self.lock_dir)):
+            for name in ("pyproject.toml", "uv.lock", "uv.toml", ".python-version"):
+                if self._exists(path := _joined(directory, name)):
+                    self._add(path, "python.project")
+        self.has_default_index = any(
+            self._settings_in(self.lock_dir, name).has_default_index for name in ("uv.toml", "pyproject.toml")
+        )
+        for path in _LOCKED_PATH.findall(self._text(lock)):
+            if _is_relative(path) and (path != "." or self.lock_dir not in (project, ".")):
+                self._add_package(_joined(self.lock_dir, path), lock)
+
+    def _find_lock(self, project: str) -> str:
+        """Return the directory of the project's uv.lock, which is the root of its workspace if it is in one."""
+        for directory in _upwards(project):
+            has_lock = self._exists(_joined(directory, "uv.lock"))
+            if has_lock and (directory == project or self._settings_in(directory).members):
+                return directory
+        lock = _joined(project, "uv.lock")
+        hint = (
+            "run `uv lock` and submit again, or write python: {requirements: pyproject.toml}; "
+            "in a workspace, `code` must include the workspace's root"
+        )
+        raise Refusal(f"python.project needs {lock}, which is not in the code snapshot", hint=hint)

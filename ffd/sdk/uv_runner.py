@@ -7,14 +7,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections import deque
 from collections.abc import Iterable, Mapping
 
 from ffd.errors import Refusal
+from ffd.sdk.lines import notice
 
 MIN_VERSION = (0, 13)  # an older uv in an image is not used
 PYPI = "--index-url https://pypi.org/simple"
 ERROR_LINES, ERROR_CHARS = 200, 600  # the lines of uv's output that are searched for its error, and the length quoted
+_RETRY_DELAYS_S = (2, 4, 8, 16, 30, 30, 30)  # after uv's own retries, which end within seconds
+_TRANSIENT = re.compile(r"Request failed after \d+ retr|HTTP status server error|429 Too Many Requests")
 DEFAULTS = {
     "UV_LOCK_TIMEOUT": "3600",  # by default uv gives up after 300 s if another process is installing the same package
     "UV_PYTHON_PREFERENCE": "system",
@@ -43,7 +47,21 @@ class Uv:
         self._program, self._mirror, self._locks = program, mirror, tuple(locks)
 
     def run(self, *arguments: str, cwd: str = "", stdin: str = "", is_quiet: bool = False) -> str:
-        """Return uv's output, and copy its messages to the task's log. Raise `Refusal` with uv's error if it fails."""
+        """Return uv's output, and copy its messages to the task's log. Raise `Refusal` with uv's error if it fails.
+
+        A command that is not quiet is repeated for two minutes after network errors, unless UV_HTTP_RETRIES is set.
+        """
+        for delay_s in () if is_quiet or "UV_HTTP_RETRIES" in self.env else _RETRY_DELAYS_S:
+            try:
+                return self._run_once(arguments, cwd, stdin, is_quiet)
+            except Refusal as error:
+                if not _TRANSIENT.search(error.message):
+                    raise
+            notice(f"the package index is unavailable; trying again in {delay_s} s")
+            time.sleep(delay_s)
+        return self._run_once(arguments, cwd, stdin, is_quiet)
+
+    def _run_once(self, arguments: Iterable[str], cwd: str, stdin: str, is_quiet: bool) -> str:
         lines: deque[str] = deque(maxlen=ERROR_LINES)
         with tempfile.TemporaryFile(dir=self.scratch) as source, tempfile.TemporaryFile(dir=self.scratch) as output:
             source.write(stdin.encode())

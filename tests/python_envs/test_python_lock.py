@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import os
+import re
+import shutil
 import subprocess
 import sys
 import tempfile
 import threading
+import tomllib
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import uv
 from tiny_wheels import publish, wheel
 
 from ffd.errors import Refusal
-from ffd.sdk import python_lock
-from ffd.sdk.requirements_files import RequirementSources, logical_lines
+from ffd.sdk import python_lock, uv_runner
+from ffd.sdk.requirements_files import RequirementSources
 from ffd.sdk.uv_runner import Uv, is_usable
 
 PROJECT = """[project]
@@ -73,7 +78,7 @@ def machine(tmp_path: Path) -> Machine:
 
 
 def pins(lock: str) -> list[str]:
-    return [line.split()[0] for line in logical_lines(lock) if not line.startswith("-")]
+    return [f"{package['name']}=={package.get('version')}" for package in tomllib.loads(lock)["packages"]]
 
 
 def output(*command: object) -> str:
@@ -82,7 +87,7 @@ def output(*command: object) -> str:
 
 def test_an_environment_has_the_locked_versions_working_commands_and_bytecode(machine: Machine) -> None:
     lock = machine.resolve(requirements=["top"], version="{}.{}".format(*sys.version_info))
-    assert pins(lock) == ["low==2.0", "top==1.0"] and "--hash=sha256:" in lock and machine.mirror not in lock
+    assert pins(lock) == ["low==2.0", "top==1.0"] and "sha256 = " in lock
     publish(machine.index, "low", "3.0")
     venv = machine.build(lock, is_reused=True)
     assert list(venv.rglob("low.*.pyc"))
@@ -197,6 +202,110 @@ def test_a_private_index_is_read_afresh_and_its_password_stays_out_of_the_lock(m
     assert pins(lock) == ["low==0.6"] and password not in lock and (venv / "bin/low").exists()
 
 
+def test_a_stored_lock_of_version_0_2_is_still_installed(machine: Machine) -> None:
+    digest = hashlib.sha256((machine.index / "low/low-1.0-py3-none-any.whl").read_bytes()).hexdigest()
+    wheel(machine.root, "own", "1.0")
+    header = '# ffd: {{"local": {{}}, "python": "{}.{}"}}'.format(*sys.version_info)
+    venv = machine.build(f"{header}\nlow==1.0 --hash=sha256:{digest}\n./own-1.0-py3-none-any.whl\n")
+    assert output(venv / "bin/python", "-c", "import own, low; print(low.VERSION)") == "1.0"
+
+
+def test_a_lock_follows_the_mirror_when_that_moves(machine: Machine) -> None:
+    lock = machine.resolve(requirements=["top"])
+    machine.mirror = machine.index.rename(machine.home / "moved").as_uri()
+    assert (machine.build(lock) / "bin/low").exists()
+
+
+def test_a_project_that_was_locked_with_pypi_is_installed_from_the_mirror(machine: Machine) -> None:
+    machine.lock_project()
+    path = machine.root / "uv.lock"
+    text = re.sub(r'registry = ".*"', 'registry = "https://pypi.org/simple"', path.read_text())
+    digests = {file.name: hashlib.sha256(file.read_bytes()).hexdigest() for file in machine.index.rglob("*.whl")}
+    entry = '{{ url = "https://files.invalid/{}", hash = "sha256:{}" }}'
+    path.write_text(re.sub(r"\{ .*/(\S+\.whl).* \}", lambda file: entry.format(file[1], digests[file[1]]), text))
+    lock = machine.resolve(project=".")  # uv is offline
+    assert "files.invalid" in lock and (machine.build(lock) / "bin/low").exists()
+
+
+@pytest.mark.parametrize("algorithm", ["sha256", "sha512"])
+def test_the_hashes_in_the_requirements_are_checked(machine: Machine, algorithm: str) -> None:
+    digest = hashlib.new(algorithm, (machine.index / "low/low-1.0-py3-none-any.whl").read_bytes()).hexdigest()
+    lock = machine.resolve(requirements=["--require-hashes", f"low==1.0 --hash={algorithm}:{digest}"])
+    assert (machine.build(lock) / "bin/low").exists()
+    with pytest.raises(Refusal, match="Hash mismatch"):
+        machine.resolve(requirements=[f"low==1.0 --hash={algorithm}:{digest[::-1]}"])
+    with pytest.raises(Refusal, match="require-hashes"):
+        machine.resolve(requirements=["--require-hashes", f"low==1.0 --hash={algorithm}:{digest}", "tool"])
+
+
+def test_a_file_without_an_allowed_hash_is_left_out_of_the_lock(machine: Machine) -> None:
+    allowed = machine.index / "low/low-1.0-py3-none-any.whl"
+    shutil.copy(wheel(machine.home, "low", "1.0", main="pass"), allowed.with_name("low-1.0-1-py3-none-any.whl"))
+    publish(machine.index, "low", "1.0")
+    lock = machine.resolve(requirements=[f"low==1.0 --hash=sha256:{hashlib.sha256(allowed.read_bytes()).hexdigest()}"])
+    assert [file["url"] for file in tomllib.loads(lock)["packages"][0]["wheels"]] == [allowed.as_uri()]
+
+
+def test_the_default_index_of_a_project_takes_precedence_over_the_mirror(machine: Machine) -> None:
+    url = publish(machine.home / "own", "low", "0.5")
+    (machine.root / "uv.toml").write_text(f'[[index]]\nurl = "{url}"\ndefault = true\n')
+    (machine.root / "requirements.txt").write_text("low")
+    assert pins(machine.resolve(requirements="requirements.txt")) == ["low==0.5"]
+    assert pins(machine.resolve(requirements=["low"])) == ["low==2.0"]
+
+
+def test_an_edit_of_a_package_outside_the_snapshot_is_installed_after_resolving_again(machine: Machine) -> None:
+    module = machine.home / "lib/src/lib/__init__.py"
+    module.parent.mkdir(parents=True)
+    build_system = '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
+    (machine.home / "lib/pyproject.toml").write_text(f'[project]\nname = "lib"\nversion = "1"\n{build_system}')
+    locks = set()
+    for edition in "12":
+        module.write_text(f"print({edition})")
+        locks.add(lock := machine.resolve(requirements=[str(machine.home / "lib")]))
+        assert output(machine.build(lock) / "bin/python", "-c", "import lib") == edition
+    assert len(locks) == 2
+
+
+def test_a_local_package_whose_edits_would_go_unnoticed_is_refused(machine: Machine) -> None:
+    machine.env["WHEEL"] = wheel(machine.root, "own", "1.0").as_uri()
+    with pytest.raises(Refusal, match=r"uv takes own from own-1\.0.* would not notice an edit"):
+        machine.resolve(requirements=["own @ ${WHEEL}"])
+
+
+def test_an_outage_of_the_index_is_waited_out_and_a_secret_in_its_path_stays_out_of_the_lock(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    publish(machine.home / "private/t0ken", "low", "0.5")
+    waits = []
+    monkeypatch.setattr(uv_runner, "time", SimpleNamespace(sleep=waits.append))
+
+    class Handler(SimpleHTTPRequestHandler):
+        def send_head(self):
+            return super().send_head() if len(waits) == 2 else self.send_error(503)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Handler, directory=machine.home / "private")) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        machine.env |= {"TOKEN": "t0ken", "FFD_SECRET_NAMES": "TOKEN", "UV_TEST_NO_HTTP_RETRY_DELAY": "1"}
+        del machine.env["UV_OFFLINE"]
+        try:
+            lock = machine.resolve(requirements=[f"-i http://127.0.0.1:{server.server_port}/${{TOKEN}}", "low"])
+            venv = machine.build(lock)
+        finally:
+            server.shutdown()
+    assert waits == [2, 4] and "t0ken" not in lock and (venv / "bin/low").exists()
+
+
+def test_pip_describes_the_environment_and_says_that_it_installs_elsewhere(machine: Machine) -> None:
+    venv, host = machine.build(machine.resolve()), machine.home / "pip"
+    host.write_text('#!/bin/sh\necho "$@"')
+    host.chmod(0o755)
+    pip = partial(subprocess.run, env={"PATH": f"{venv}/bin:{machine.home}"}, capture_output=True, text=True)
+    assert pip(["pip", "freeze"]).stdout == f"--python {venv}/bin/python freeze\n"
+    done = pip(["pip", "install", "a b"])
+    assert done.stdout == "install a b\n" and "does not change the task's environment" in done.stderr
+
+
 def test_an_old_or_foreign_uv_is_not_used(tmp_path: Path) -> None:
     for name, content in {"old": "#!/bin/sh\necho uv 0.4.30\n", "foreign": "\x7fELF"}.items():
         (tmp_path / name).write_text(content)
@@ -233,6 +342,29 @@ def sources(**request: object) -> RequirementSources:
 )
 def test_every_file_that_decides_the_result_is_found(request_: dict[str, object], files: list[str]) -> None:
     assert sources(**request_).files == files
+
+
+@pytest.mark.parametrize(
+    ("text", "files"),
+    [
+        ('[tool.uv.sources]\na = {path = "libs/a"} # {path = "libs/c"}', ["libs/a", "libs/b"]),
+        ("[tool.uv.sources.b]\r\npath = 'libs/b'\r\n", ["libs/b"]),
+        ('[tool]\nuv.sources.b = [\n  {path = "libs/b", marker = "os_name == \'posix\'"},\n]', ["libs/b"]),
+        ('[tool.uv]\nworkspace.members = [\n"libs/*",\n]\nsources = {"My.C" = {workspace = true}}', ["libs/c"]),
+        ('[project]\ndependencies = ["b @ file://${PROJECT_ROOT}/libs/b"]', ["libs/b"]),
+        ('[tool.hatch.version]\npath = "libs/b"\n[tool.uv.sources]\nb = {path = "../b"}', []),
+    ],
+)
+def test_the_local_packages_of_a_project_are_found_in_any_spelling(text: str, files: list[str]) -> None:
+    tree = {
+        "pyproject.toml": text,
+        "libs/a/pyproject.toml": '[tool.uv.sources]\nb = {path = "../b"}',
+        "libs/b/pyproject.toml": "",
+        "libs/c/pyproject.toml": '[project]\nname = "my_c"',
+    }
+    exists = {*tree, *map(os.path.dirname, tree)}.__contains__
+    found = RequirementSources({"requirements": "pyproject.toml"}, lambda path: tree[path].encode(), exists, tree.keys)
+    assert found.files == ["pyproject.toml", *files]
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,8 @@ from ffd.sdk.requirements_files import RequirementSources
 if TYPE_CHECKING:
     from ffd.sdk.code_archive import Archive
 
+_WITH_SETTINGS = "uv settings"  # excludes the cached locks of version 0.2, which ignored the project's uv settings
+
 
 def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
     """Return `spec` with the `cache.files` of its resolver tasks, or `spec` itself if they need no file.
@@ -40,8 +42,10 @@ def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
     def completed(task: Task) -> Task:
         if task.cache is None or not task.resolves_python:
             return task
-        files = RequirementSources(msgspec.json.decode(str(task.env[PYTHON_REQUEST])), read, exists).files
-        return replace(task, cache=replace(task.cache, files=tuple(files))) if files else task
+        request = msgspec.json.decode(str(task.env[PYTHON_REQUEST]))
+        sources = RequirementSources(request, read, exists, lambda: snapshot.paths if snapshot else ())
+        key = (*task.cache.key, _WITH_SETTINGS) if sources.settings and "project" not in request else task.cache.key
+        return replace(task, cache=replace(task.cache, key=key, files=tuple(sources.files))) if sources.files else task
 
     tasks, finally_tasks = tuple(map(completed, spec.tasks)), tuple(map(completed, spec.finally_tasks))
     if (tasks, finally_tasks) == (spec.tasks, spec.finally_tasks):

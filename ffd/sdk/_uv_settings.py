@@ -1,0 +1,71 @@
+"""Read the few parts of `pyproject.toml` and `uv.toml` that tell which other files uv will read.
+
+The SDK has no TOML parser, so these functions search the text and may find too much. They never decide what is
+installed. If uv's result has a local package that they missed, `python_lock` refuses the requirements.
+"""
+
+from __future__ import annotations
+
+import re
+
+# The keys of `[tool.uv]` that do not configure `uv pip`. uv reads `sources` and `workspace` with the dependencies.
+PROJECT_KEYS = frozenset({
+    "build-backend", "cache-keys", "conflicts", "default-groups", "dependency-groups", "dev-dependencies", "managed",
+    "package", "required-version", "sources", "workspace",
+})  # fmt: skip
+_TABLE = re.compile(r"^[ \t]*\[\[?([\w.\"' -]+)\]\]?[ \t]*(?:#.*)?$", re.MULTILINE)
+_KEY = re.compile(r"""^[ \t]*([\w."' -]+?)[ \t]*=""", re.MULTILINE)
+_STRING = re.compile(r""""([^"\n]*)"|'([^'\n]*)'""")
+_COMMENT = re.compile(rf"({_STRING.pattern})|#.*")
+_VALUE = r"""["']?\s*=\s*(\[[^]]*\]|"[^"\n]*"|'[^'\n]*')"""
+_LOCATION = re.compile(rf"\b(?:path|url|find-links){_VALUE}")
+_MEMBERS = re.compile(rf"\bmembers{_VALUE}")
+_OWN_INDEX = re.compile(r"\b(?:default|no-index)\s*=\s*true|(?<![\w-])index-url\s*=")
+_DIRECT_PATH = re.compile(r"""@\s*(?:(?:file:/*)?(?:\$\{PROJECT_ROOT\}|\{root:uri\})/|file:(?!/)|(?=\.))([^\s"';#]+)""")
+
+
+class UvSettings:
+    """The uv settings in one `pyproject.toml`, or in one `uv.toml` if `is_uv_toml`.
+
+    Attributes:
+        name: The name of the project, or "".
+        configures_pip: Whether a setting, such as an index or a constraint, may change what `uv pip` installs.
+        has_default_index: Whether the settings replace PyPI.
+        locations: The paths and URLs of sources and indexes.
+        members: The glob patterns of the workspace's members.
+        workspace_sources: The dependencies that come from the workspace.
+    """
+
+    def __init__(self, text: str, is_uv_toml: bool = False) -> None:
+        entries = _entries(text, "tool.uv" if is_uv_toml else "")
+        own = [(key.split(".")[2:], entry) for key, entry in entries if f"{key}.".startswith("tool.uv.")]
+        whole = "\n".join(entry for _, entry in own)
+        self.name = next((name for key, entry in entries if key == "project.name" for name in _strings(entry)), "")
+        self.configures_pip = any(not key or key[0] not in PROJECT_KEYS for key, _ in own)
+        self.has_default_index = _OWN_INDEX.search(whole) is not None
+        self.locations = [location for value in _LOCATION.findall(whole) for location in _strings(value)]
+        self.members = [pattern for value in _MEMBERS.findall(whole) for pattern in _strings(value)]
+        self.workspace_sources: list[str] = []
+        for key, entry in own:
+            if key[:1] == ["sources"] and re.search(r"\bworkspace\s*=\s*true", entry):
+                self.workspace_sources += key[1:2] or re.findall(r"""([\w.-]+)["']?\s*=\s*[{\[]""", entry)
+                self.workspace_sources += [".".join(key[1:])] if len(key) > 2 else []  # a name with dots
+
+
+def direct_paths(text: str) -> list[str]:
+    """Return the relative paths in requirements such as `lib @ file:libs/lib`, anywhere in a text."""
+    return _DIRECT_PATH.findall(text)
+
+
+def _entries(text: str, prefix: str) -> list[tuple[str, str]]:
+    """Split a TOML file into its `key = value` entries. Return the full dotted key and the text of each."""
+    tables, entries = ["", *_TABLE.split(_COMMENT.sub(lambda match: match[1] or "", text.replace("\r", "")))], []
+    for table, body in zip(tables[::2], tables[1::2]):
+        parts = _KEY.split(body)
+        for key, value in zip(parts[1::2], parts[2::2]):
+            entries.append((re.sub(r"""["' ]""", "", ".".join(filter(None, (prefix, table, key)))), f"{key} ={value}"))
+    return entries
+
+
+def _strings(text: str) -> list[str]:
+    return [double or single for double, single in _STRING.findall(text)]
