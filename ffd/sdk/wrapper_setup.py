@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypedDict
 from ffd._checkpoint_dir import CheckpointLink, is_inside
 from ffd.errors import FfdError
 from ffd.sdk import wrapper_s3
+from ffd.sdk._import_path import snapshot_entries
 from ffd.sdk.blobs import download, parse_uri
 from ffd.sdk.code_archive import unpack
 from ffd.sdk.errors import Superseded
@@ -150,7 +151,7 @@ def unpack_code(setup: Setup) -> None:
         setup.copies.update((f"{setup.directory}/{name}", signature(f"{tree}/{name}")) for name in names)
         for _, taken in merge(tree, setup.directory):
             setup.copies.pop(taken, None)
-    roots = [path for path in (setup.directory, f"{setup.directory}/src") if os.path.isdir(path)]
+        roots = snapshot_entries(setup.directory, setup.temporary_path)
     setup.env["PYTHONPATH"] = os.pathsep.join(filter(None, (*roots, setup.env.get("PYTHONPATH"))))
 
 
