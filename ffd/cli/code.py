@@ -53,7 +53,7 @@ def ls(file: str, code_dir: str, form: str) -> int:
     from ffd.sdk.code_tree import DEFAULT_BYTES, size_text
     from ffd.sdk.code_upload import select_tree, tree_warnings
 
-    source = read_source(file)
+    source = read_source(file, code_dir)
     try:
         request = code_field(source)
     except Refusal as refusal:

@@ -22,7 +22,7 @@ START = "import runpy, sys; sys.path[0] = sys.argv.pop(1); runpy.run_module('ffd
 SUPPORTS_SDK = "import sys; sys.exit(sys.version_info < (3, 9))"
 
 
-def build_document(path: str, name: str) -> bytes:
+def build_document(path: str, name: str, code_dir: str = "") -> bytes:
     """Return the JSON document of the workflow `name` in the file `path`. The build prints its own errors."""
     with tempfile.TemporaryDirectory(prefix="ffd-") as scratch:
         for relative, content in sdk_files().items():
@@ -30,7 +30,7 @@ def build_document(path: str, name: str) -> bytes:
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_bytes(content)
         output = Path(scratch, "document.json")
-        command = [_choose_python(), "-c", START, scratch, path, name, str(output)]
+        command = [_choose_python(), "-c", START, scratch, path, name, str(output), code_dir]
         built = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=2, check=False)
         if built.returncode or not output.exists():
             raise Refusal(f"cannot build the workflow in {path}")

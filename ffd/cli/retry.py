@@ -95,7 +95,7 @@ def retry(
             raise click.BadParameter(f"specify the whole task, {task}, to retry its unsuccessful items")
     if path is not None and len(targets) > 1:
         raise click.UsageError("--with can only be used when retrying a single workflow")
-    source = Source(b"", "") if path is None else read_source(path)
+    source = Source(b"", "") if path is None else read_source(path, code_dir)
     document = None if path is None else _submission(source, pairs)
 
     async def retry_one(client: Client, target: refs.Target) -> tuple[Done | None, int]:

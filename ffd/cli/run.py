@@ -86,7 +86,7 @@ def run(
     if logs and progress in ("json", "quiet"):
         raise click.UsageError(f"--logs cannot be combined with --progress {progress}")
     request = WorkflowSubmission(
-        read_source(file),
+        read_source(file, code_dir),
         *collect_params(pairs, params_file),
         priority,
         secrets.token_hex(16),

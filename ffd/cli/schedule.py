@@ -73,7 +73,7 @@ def set_(
     from ffd.protocol.schedule_shapes import Timetable
 
     typed, texts = collect_params(pairs, params_file)
-    source = read_source(file)
+    source = read_source(file, code_dir)
 
     async def work(client: Client) -> SchedulePage:
         submission = Submission(

@@ -37,9 +37,9 @@ class Source(NamedTuple):
     documents: dict[str, bytes] = {}
 
 
-def read_source(path: str) -> Source:
+def read_source(path: str, code_dir: str = "") -> Source:
     """Read a workflow file and its sub-workflow files. The path `-` means stdin, and `flow.py:NAME` a
-    workflow that is written in Python.
+    workflow that is written in Python, whose import paths depend on `code_dir`, the value of `--code`.
 
     Raise `click.FileError` if a file cannot be read.
     """
@@ -51,7 +51,7 @@ def read_source(path: str) -> Source:
             from ffd.cli.python_source import build_document
 
             Path(match[1]).open().close()
-            data = build_document(match[1], match[2] or "")
+            data = build_document(match[1], match[2] or "", code_dir)
             return Source(data, f"{match[1]}:{match[2] or 'workflow'}", used_files(data, match[1]))
         data = Path(path).read_bytes()
         return Source(data, path, used_files(data, path))

@@ -158,7 +158,7 @@ def submit(
         raise click.UsageError("--idempotency-key can only be used with a single FILE")
     typed, texts = collect_params(pairs, params_file)
     requests = [
-        WorkflowSubmission(read_source(path), typed, texts, priority, key, dry_run, no_cache, code_dir)
+        WorkflowSubmission(read_source(path, code_dir), typed, texts, priority, key, dry_run, no_cache, code_dir)
         for path in files
     ]
 

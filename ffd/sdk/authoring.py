@@ -14,13 +14,14 @@ as JSON in which each task is on the line of the Python statement that added it,
 
 from __future__ import annotations
 
+import ast
 import asyncio
 import functools
 import inspect
 import json
 import os
-import shutil
 import sys
+import textwrap
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -28,7 +29,9 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ffd.sdk.local_rank import is_first_process
+from ffd._task_fields import merge_fields
+from ffd.sdk._call_targets import target_of, warn_of_unsent_modules
+from ffd.sdk._returned_files import hand_over
 from ffd.sdk.placeholders import (
     KINDS,
     AuthoringError,
@@ -36,6 +39,7 @@ from ffd.sdk.placeholders import (
     Placeholder,
     Step,
     Value,
+    _as_strings,
     cel,
     depends_on_run,
     element_kind,
@@ -83,17 +87,34 @@ def step(name: str, **fields: Any) -> Step:
     draft = _current_draft()
     if name in draft.tasks:
         raise AuthoringError(f"the workflow already has a task {name!r}", hint='use .options(name="...") to rename one')
-    needs = fields.get("needs")
-    if isinstance(needs, dict):
-        fields["needs"] = {_name_of(need): outcome for need, outcome in needs.items()}
-    elif needs is not None:
-        fields["needs"] = [_name_of(need) for need in (needs if isinstance(needs, (list, tuple)) else [needs])]
-    fields = {key.rstrip("_"): plain(value, f"`{key}` of {name}") for key, value in fields.items()}
+    fields = _plain_fields(fields, name)
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code is not draft.function.__code__:
         frame = frame.f_back
     draft.tasks[name] = (frame.f_lineno if frame else 0, fields)
     return Step(name, fields)
+
+
+def _plain_fields(keywords: Mapping[str, Any], task: str) -> dict[str, Any]:
+    """Convert keyword arguments to the fields of a workflow file."""
+    fields = {key.rstrip("_"): value for key, value in keywords.items()}
+    needs = fields.get("needs")
+    if isinstance(needs, dict):
+        fields["needs"] = {_name_of(need): outcome for need, outcome in needs.items()}
+    elif needs is not None:
+        fields["needs"] = [_name_of(need) for need in (needs if isinstance(needs, (list, tuple)) else [needs])]
+    if "with" in fields and "use" not in fields:
+        fields["with"] = _as_strings(fields["with"])
+    return {key: plain(value, f"`{key}` of {task}") for key, value in fields.items()}
+
+
+def _without_none(fields: dict[str, Any]) -> dict[str, Any]:
+    """Remove the keys whose value is None, except for arguments and a sub-workflow's document, where it is a value."""
+    return {
+        key: _without_none(value) if isinstance(value, dict) and key not in ("with", "use") else value
+        for key, value in fields.items()
+        if value is not None
+    }
 
 
 def _name_of(need: Any) -> Any:
@@ -122,8 +143,13 @@ class TaskFunction:
         return self._function(*args, **kwargs)
 
     def options(self, **fields: Any) -> TaskFunction:
-        """Return a copy with further task fields, such as `when`, or another `name`."""
-        return TaskFunction(self._function, {**self._fields, **fields})
+        """Return a copy with further task fields, such as `when`, or another `name`.
+
+        They override the decorator's fields as a task overrides `defaults`: maps are merged. None removes a key.
+        """
+        name = getattr(self._function, "__name__", "a task")
+        merged = merge_fields(_plain_fields(self._fields, name), _plain_fields(fields, name))
+        return TaskFunction(self._function, _without_none(merged))
 
     def step(self, /, *args: Any, **kwargs: Any) -> Step:
         """Add a task that calls the function with these arguments."""
@@ -156,26 +182,31 @@ class TaskFunction:
         return self._add((), arguments, fan_out)
 
     def _add(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fan_out: Mapping[str, Any]) -> Step:
-        function, fields = self._function, {**self._fields, **fan_out}
-        target, hints = _target_of(function, _current_draft().root), _hints_of(function)
+        function, draft = self._function, _current_draft()
+        target = target_of(function, self._is_same_task, draft.function.__globals__, draft.root)
+        own_name, hints = target.partition(":")[2], _hints_of(function)
+        fields = merge_fields(_plain_fields(self._fields, own_name), _plain_fields(fan_out, own_name))
         signature = inspect.signature(function)
         try:
             signature.bind(*args, **kwargs)
         except TypeError as error:
-            raise AuthoringError(f"{function.__name__}{signature}: {error}") from None
+            raise AuthoringError(f"{own_name}{signature}: {error}") from None
         arguments = {**dict(zip(signature.parameters, args)), **kwargs}
         inputs = {}
         for name, value in arguments.items():
+            value = _as_strings(value) if _expects_strings(hints.get(name), value) else value
             if _holds_files(hints.get(name)):
                 arguments[name] = f"{INPUTS_DIR}/{name}"
                 inputs[arguments[name]] = value
             elif _is_file(value):
                 raise AuthoringError(f"`{name}` receives a file", hint="annotate it as ffd.File or list[ffd.File]")
-            elif not _accepts(hints.get(name), kind := kind_of(value)):
+            elif _accepts(hints.get(name), kind := kind_of(value)):
+                arguments[name] = plain(value, f"`with` of {own_name}")
+            else:
                 expected = inspect.formatannotation(hints[name])
                 given = "list" if isinstance(kind, ListOf) else kind.__name__
                 raise AuthoringError(
-                    f"the argument `{name}` of {function.__name__} is annotated as {expected}, but receives {given}",
+                    f"the argument `{name}` of {own_name} is annotated as {expected}, but receives {given}",
                     hint="pass a value of that type, or change the annotation",
                 )
         results = _results_of(function, hints) if "outputs" not in fields else {}
@@ -184,9 +215,12 @@ class TaskFunction:
         for key, added in (("with", arguments), ("inputs", inputs), ("outputs", outputs), ("artifacts", files)):
             if added:
                 fields[key] = {**fields.get(key, {}), **added}
-        name = fields.pop("name", function.__name__)
+        name = fields.pop("name", own_name)
         is_wrapped = inputs or files or (results and _is_open(hints["return"]))
         return step(name, call=f"{target}.with_files" if is_wrapped else target, **fields)
+
+    def _is_same_task(self, other: object) -> bool:
+        return isinstance(other, TaskFunction) and other._function is self._function
 
     def with_files(self, /, **arguments: Any) -> Any:
         """Call the function in a task, converting between `File` values and the task's inputs and artifacts.
@@ -208,26 +242,14 @@ class TaskFunction:
         outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
         for name, kind in _results_of(self._function, hints).items():
             path = outputs.pop(name, None) if kind is File else None
-            if path is not None and os.environ.get("FFD_RANK", "0") == "0" and is_first_process():
-                _copy(os.fspath(path), places[f"FFD_ARTIFACT_{name}"])
+            if path is not None:
+                hand_over(os.fspath(path), places[f"FFD_ARTIFACT_{name}"])
         return outputs
 
 
 def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
     """Mark a function as a task. The keywords are task fields, such as `resources` or `retry`."""
     return TaskFunction(function, fields) if function else lambda function: TaskFunction(function, fields)
-
-
-def _copy(source: str, destination: str) -> None:
-    """Copy a file or directory, with hard links where possible."""
-    if os.path.isdir(source):
-        shutil.copytree(source, destination, copy_function=_copy, dirs_exist_ok=True)
-        return
-    os.makedirs(os.path.dirname(destination), exist_ok=True)
-    try:
-        os.link(os.path.realpath(source), destination)
-    except OSError:
-        shutil.copy(source, destination)
 
 
 def _is_file(value: Any) -> bool:
@@ -247,6 +269,17 @@ def _mentions_file(hint: Any) -> bool:
 def _is_open(hint: Any) -> bool:
     """Return whether an annotation allows values of several types."""
     return hint is Any or typing.get_origin(hint) in _UNIONS
+
+
+def _expects_strings(hint: Any, value: Any) -> bool:
+    """Return whether an annotation allows a string as the `value`, or as an element if that is a list or dict."""
+    origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+    if origin in _UNIONS:
+        return any(_expects_strings(each, value) for each in arguments)
+    if origin in (list, tuple, dict):
+        elements = arguments[origin is dict :] or (Any,)
+        return not isinstance(value, str) and any(_expects_strings(each, None) for each in elements)
+    return hint not in (int, float, bool, File, type(None), Ellipsis)
 
 
 def _accepts(hint: Any, kind: Any) -> bool:
@@ -288,23 +321,6 @@ def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[
     return results
 
 
-def _target_of(function: Callable[..., Any], root: str) -> str:
-    """Return the `module:function` under which a task can import the function from the snapshot in `root`."""
-    path, name = os.path.realpath(function.__code__.co_filename), function.__qualname__
-    owner = function.__globals__.get(name)
-    if not os.path.isfile(path) or not isinstance(owner, TaskFunction) or owner._function is not function:
-        hint = "define it with @ffd.task at the top level of a .py file; lambdas, closures and notebooks cannot be sent"
-        raise AuthoringError(f"a task cannot import the function {name}", hint=hint)
-    parts = os.path.splitext(os.path.relpath(path, root))[0].split(os.sep)
-    if function.__module__ != "__main__" and (parts[0] == os.pardir or "site-packages" in parts):
-        return f"{function.__module__}:{name}"  # it is installed
-    parts = [part for part in parts[parts[0] == "src" and len(parts) > 1 :] if part != "__init__"]
-    if not parts or not all(part.isidentifier() for part in parts):
-        hint = "keep it inside the `code` directory, and use only letters, digits and _ in its path"
-        raise AuthoringError(f"a task cannot import {path} from the code snapshot {root}", hint=hint)
-    return f"{'.'.join(parts)}:{name}"
-
-
 class Workflow:
     """A function that `@ffd.workflow` has decorated. Pass it to `ffd.submit`, or call `submit`."""
 
@@ -325,10 +341,18 @@ class Workflow:
 
     def source_text(self) -> tuple[str, str]:
         """Build the document. Return it as JSON, and its name for error messages, `FILE:FUNCTION`."""
+        return self._build("")
+
+    def _build(self, code_dir: str) -> tuple[str, str]:
+        """Do the work of `source_text`. `code_dir` is the directory that is sent in place of `code`, or ""."""
         function, code = self._function, self._fields["code"]
         path = function.__code__.co_filename
         directory = code.get("path", ".") if isinstance(code, dict) else code
-        draft = _Draft(function, os.path.realpath(os.path.join(os.path.dirname(path), directory)), {})
+        root = os.path.realpath(os.path.join(os.path.dirname(path), directory))
+        # A directory that does not contain the file is taken to be another copy of `code`.
+        if code_dir and os.path.realpath(path).startswith(os.path.join(os.path.realpath(code_dir), "")):
+            root = os.path.realpath(code_dir)
+        draft = _Draft(function, root, {})
         params, values = _params_of(function)
         token, formatted_token = _draft.set(draft), formatted.set({})
         try:
@@ -338,6 +362,7 @@ class Workflow:
             formatted.reset(formatted_token)
         if not draft.tasks:
             raise AuthoringError(f"{function.__name__} adds no task", hint="add tasks with .step(...) or .map(...)")
+        warn_of_unsent_modules(function, root)
         header = plain({**({"params": params} if params else {}), **self._fields}, "a workflow field")
         dump = functools.partial(json.dumps, ensure_ascii=False)
         line = function.__code__.co_firstlineno
@@ -362,10 +387,36 @@ def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, 
     for name, parameter in inspect.signature(function).parameters.items():
         is_required = parameter.default is parameter.empty
         hint = hints.get(name, None if is_required else type(parameter.default))
+        hint = str if hint is type(None) else _without_optional(hint)
+        if parameter.default is None:
+            _check_optional(function, name, hint)
         kind = "string" if hint is File else _PARAM_TYPES.get(typing.get_origin(hint) or hint)
         if kind is None:
-            advice = "annotate it as int, float, str, bool, list, dict or ffd.File"
+            advice = "annotate it as int, float, str, bool, list, dict or ffd.File, or as one of these | None"
             raise AuthoringError(f"the parameter `{name}` of {function.__name__} has no supported type", hint=advice)
         params[name] = {"type": kind, **({"required": True} if is_required else {"default": parameter.default})}
         values[name] = Value(f"params.{name}", _holds_files(hint), KINDS.get(kind))
     return params, values
+
+
+def _without_optional(hint: Any) -> Any:
+    """Return `T` for `T | None`, and any other annotation as it is."""
+    others = [each for each in typing.get_args(hint) if each is not type(None)]
+    return others[0] if typing.get_origin(hint) in _UNIONS and len(others) == 1 else hint
+
+
+def _check_optional(function: Callable[..., Any], name: str, hint: Any) -> None:
+    """Refuse the uses of an optional parameter that cannot work. A placeholder cannot detect `is None` by itself."""
+    if _holds_files(hint):
+        advice = "use list[ffd.File] with the default []"
+        raise AuthoringError(f"the file parameter `{name}` of {function.__name__} cannot be None", hint=advice)
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
+    except (OSError, SyntaxError):
+        return
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Compare) and ast.unparse(node) in (f"{name} is None", f"{name} is not None"):
+            raise AuthoringError(
+                f"`{name}` has no value until the workflow runs, so `{ast.unparse(node)}` cannot be decided yet",
+                hint=f"write when=({name} != None), or test it inside the task",
+            )

@@ -8,18 +8,25 @@ import sys
 import traceback
 from types import TracebackType
 
+from ffd.sdk._import_path import comes_last
 from ffd.sdk.authoring import Workflow
 from ffd.sdk.placeholders import AuthoringError
 
 
-def main(path: str, name: str, output: str) -> None:
-    """Import the file `path`, and write the document of its workflow `name`, or of its only one, to `output`."""
+def main(path: str, name: str, output: str, code_dir: str = "") -> None:
+    """Import the file `path`, and write the document of its workflow `name`, or of its only one, to `output`.
+
+    `code_dir` is the value of `--code`.
+    """
     directory = package_root = os.path.dirname(os.path.abspath(path))
     module = os.path.splitext(os.path.basename(path))[0]
     while os.path.exists(os.path.join(package_root, "__init__.py")):
         package_root, package = os.path.split(package_root)
         module = f"{package}.{module}"
-    sys.path[:0] = [package_root, os.path.join(directory, "src")]
+    sys.path.insert(0, package_root)
+    for root in filter(None, (directory, code_dir and os.path.abspath(code_dir))):  # as in a task
+        sys.path.insert(len(sys.path) if comes_last(f"{root}/src") else 1, f"{root}/src")
+    sys.path += [os.path.abspath(code_dir)] if code_dir else []
     sys.argv = [path]
     is_importable = all(part.isidentifier() for part in module.split(".")) and module not in sys.modules
     names = vars(__import__(module, fromlist=["_"])) if is_importable else runpy.run_path(path)
@@ -29,7 +36,7 @@ def main(path: str, name: str, output: str) -> None:
         raise AuthoringError(
             f"{path} has no workflow {name!r}" if name or not workflows else "which workflow?", hint=hint
         )
-    text, _ = (workflows[name] if name else next(iter(workflows.values()))).source_text()
+    text, _ = (workflows[name] if name else next(iter(workflows.values())))._build(code_dir)
     with open(output, "w", encoding="utf-8") as file:
         file.write(text)
 

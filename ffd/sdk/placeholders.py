@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import re
+import warnings
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple, NoReturn, cast
@@ -83,6 +84,9 @@ class Value(Placeholder):
         return f"`{self.source}`"
 
     def __str__(self) -> str:
+        return _Formatted(self)
+
+    def _template(self) -> str:
         text = "${{ " + self.source + " }}"
         formatted.get({})[text] = self
         return text
@@ -127,6 +131,66 @@ class Value(Placeholder):
     __and__, __or__ = _operator("({0} && {1})", bool), _operator("({0} || {1})", bool)
 
 
+class _Formatted(str):
+    """What `f"{x}"` and `str(x)` give for a placeholder: the text `${{ x }}`, which objects to string operations.
+
+    They would act on this text and not on the value. Python makes a plain `str` of a longer f-string.
+    """
+
+    value: Value
+
+    def __new__(cls, value: Value) -> _Formatted:
+        text = super().__new__(cls, value._template())
+        text.value = value
+        return text
+
+    def __getnewargs__(self) -> tuple[Any, ...]:
+        return (self.value,)
+
+    def __bool__(self) -> bool:
+        return True
+
+
+# The methods of `_Formatted` whose result is wrong for most values are refused. The others get a warning.
+_REFUSED_METHODS = (
+    "__contains__", "__eq__", "__getitem__", "__iter__", "__len__", "__ne__", "center", "count", "endswith", "find",
+    "index", "isalnum", "isalpha", "isdigit", "isnumeric", "ljust", "partition", "rfind", "rindex", "rjust",
+    "rpartition", "rsplit", "split", "splitlines", "startswith", "zfill",
+)  # fmt: skip
+_DOUBTFUL_METHODS = ("lower", "lstrip", "removeprefix", "removesuffix", "replace", "rstrip", "strip")
+# The arguments with which os.path.join and shlex.quote call them, to a correct result.
+_HARMLESS_ARGUMENTS = {"startswith": "/", "endswith": "/", "replace": "'"}
+
+
+def _guarded(name: str) -> Callable[..., Any]:
+    def method(text: _Formatted, *args: Any, **kwargs: Any) -> Any:
+        first = args[0] if args else None
+        if name in ("__eq__", "__ne__") and not (isinstance(first, str) and not depends_on_run(first)):
+            return getattr(str, name)(text, first)
+        if first is None or first != _HARMLESS_ARGUMENTS.get(name):
+            hint = "pass the placeholder to a task, and work with the string there"
+            if name in _REFUSED_METHODS:
+                text.value._unknown(f"in the string operation {name.strip('_')}", hint)
+            warnings.warn(f"{name}() has no effect on the value of {text.value._describe()}; {hint}", stacklevel=2)
+        result = getattr(str, name)(text.value._template(), *args, **kwargs)
+        return text if result == text.value._template() else result
+
+    return method
+
+
+for _name in (*_REFUSED_METHODS, *_DOUBTFUL_METHODS):
+    setattr(_Formatted, _name, _guarded(_name))
+
+
+def _as_strings(value: Any) -> Any:
+    """Make each `f"{x}"` in a function's argument a string. A lone `${{ x }}` would keep the type of `x`."""
+    if isinstance(value, _Formatted):
+        return value.value._template() + ("" if value.value.kind is str else "${{ '' }}")
+    if isinstance(value, (list, tuple)):
+        return [_as_strings(each) for each in value]
+    return {key: _as_strings(each) for key, each in value.items()} if isinstance(value, dict) else value
+
+
 class Step(Placeholder):
     """A task that was added to the workflow. Read its outputs as `step.loss` or `step["loss"]`.
 
@@ -169,7 +233,7 @@ class Step(Placeholder):
             return Value(f"{prefix}outputs.{name}", kind=ListOf(kind) if is_list else kind)
         if self._part and name in fields.get("matrix", ()):
             return Value(f"{prefix}matrix.{name}", kind=kind_of(fields["matrix"][name]))
-        if self._part and fields.get("with", {}).get(name) == str(Value("item")):
+        if self._part and fields.get("with", {}).get(name) == Value("item")._template():
             return Value(f"{prefix}item")
         known = ", ".join([*fields.get("outputs", ()), *fields.get("artifacts", ())])
         hint = f"its outputs are: {known}" if known else "declare outputs with the function's return annotation"
@@ -185,6 +249,8 @@ def kind_of(value: Any) -> Any:
     """Return the type that a placeholder or a constant has at run time, in the form of `Value.kind`."""
     if isinstance(value, Placeholder):
         return value_of(value).kind
+    if isinstance(value, _Formatted):
+        return value.value.kind
     if isinstance(value, (list, tuple, range)):
         kinds = {kind_of(each) for each in (value[:1] if isinstance(value, range) else value)}
         return ListOf(kinds.pop() if len(kinds) == 1 else None)
@@ -202,7 +268,7 @@ def depends_on_run(value: Any) -> bool:
     """Return whether a value is or contains a placeholder, including one in an f-string."""
     if isinstance(value, (list, tuple, dict)):
         return any(map(depends_on_run, value.values() if isinstance(value, dict) else value))
-    return isinstance(value, Placeholder) or (isinstance(value, str) and "${{" in value)
+    return isinstance(value, (Placeholder, _Formatted)) or (isinstance(value, str) and "${{" in value)
 
 
 def _concatenation(text: str) -> str:
@@ -225,8 +291,8 @@ def cel(value: Any) -> str:
         return value_of(value).source
     if isinstance(value, (list, tuple)):
         return f"[{', '.join(map(cel, value))}]"
-    if isinstance(value, str) and "${{" in value:
-        return _concatenation(value)
+    if isinstance(value, str) and depends_on_run(value):
+        return _concatenation(plain(value, "an expression"))
     if isinstance(value, dict):
         return "{" + ", ".join(f"{cel(key)}: {cel(each)}" for key, each in value.items()) + "}"
     return json.dumps(plain(value, "an expression"), ensure_ascii=False)
@@ -234,8 +300,8 @@ def cel(value: Any) -> str:
 
 def plain(value: Any, where: str) -> Any:
     """Convert a value to JSON data, with `${{ }}` in place of each placeholder. `where` names it in errors."""
-    if isinstance(value, Placeholder):
-        return str(value)
+    if isinstance(value, (Placeholder, _Formatted)):
+        return (value_of(value) if isinstance(value, Placeholder) else value.value)._template()
     if isinstance(value, (list, tuple, range)):
         return [plain(each, where) for each in value]
     if isinstance(value, dict) and all(isinstance(key, str) for key in value):

@@ -69,7 +69,10 @@ async def submit(
     code: str = "",
 ) -> RunCalls:
     """Submit a workflow with its sub-workflow files. If it is invalid, raise `Refusal` with all validation errors."""
-    text, filename, source_format = read_source(source)
+    if code and hasattr(source, "_build"):  # The import paths of a Python workflow depend on the directory.
+        (text, filename), source_format = source._build(os.fspath(code)), "auto"
+    else:
+        text, filename, source_format = read_source(source)
     request = {
         "source": text,
         "filename": filename,

@@ -15,10 +15,12 @@ import os
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import NamedTuple
 
 from ffd._checkpoint_dir import is_inside as is_inside
 from ffd.sdk import wrapper_s3
+from ffd.sdk._returned_files import collect_returned, send_returned
 from ffd.sdk.blobs import _upload, download, upload, uri_of
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_setup import Setup, StagingError, failing_as, merge, signatures
@@ -76,6 +78,7 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
     for artifact in artifacts:
         name, path = artifact.name, artifact.path
         with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
+            collect_returned(setup, name, path, parts)
             _add_parts(setup, artifact, [each.get(name, "") for each in parts])
             if not os.path.exists(path):
                 raise StagingError(
@@ -102,6 +105,9 @@ def _copy(setup: Setup, artifact: Artifact) -> str:
 
 def _upload_parts(setup: Setup, artifacts: list[Artifact]) -> dict[str, str]:
     parts = {}
+    for name, path, *_ in artifacts:
+        with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
+            parts.update(send_returned(setup, name, path, partial(_is_shared, setup)))
     artifacts = [artifact for artifact in artifacts if not _is_shared(setup, os.path.realpath(artifact.path))]
     if artifacts and setup.checkpoint and setup.checkpoint.is_intact():
         os.unlink(setup.checkpoint.path)  # Rank 0 stores the checkpoint directory, which all replicas share.

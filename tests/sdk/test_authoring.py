@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib.util
+import json
 import subprocess
 import sys
 
@@ -10,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.cli.source import read_source, render_diagnostics
+from ffd.errors import Refusal
 from ffd.sdk.placeholders import AuthoringError
 from ffd.source import compile_source
 
@@ -166,11 +168,76 @@ def test_a_validation_error_has_the_line_of_the_statement(build):
         ("maybe.step(n)", "receives int"),
         ("maybe.map(text=[f'a{lr}'])", "only str, int and bool"),
         ("unstorable.step()", "cannot store"),
+        ("import os; os.path.basename(f'{n}')", "string operation rfind"),
+        ("f'{n}' == '3'", "string operation eq"),
+        ("str(split.step(1))[:2]", "string operation getitem"),
+        ("f'{split.step(1)}'.endswith('.json')", "string operation endswith"),
     ],
 )
 def test_what_cannot_be_a_workflow_is_refused_with_a_hint(build, body, message):
     with pytest.raises(AuthoringError, match=message):
         build(body)
+
+
+def test_an_f_string_is_a_string_unless_the_annotation_wants_a_number(build):
+    body = """import shlex
+square.step(f'{n}')
+maybe.step(f'{n}')
+ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
+    number, string, other = build(body).spec.tasks
+    assert number == replace(build("square.step(n)").spec.tasks[0], line=number.line) and other.gang.replicas == 3
+    assert string.with_ == build("maybe.step(f'{n}' + \"${{ '' }}\")").spec.tasks[0].with_
+    with pytest.warns(UserWarning, match=r"rstrip\(\) has no effect"):
+        build("maybe.step(f'{n}'.rstrip('0'))")
+
+
+def test_none_in_options_removes_a_key_but_is_a_valid_argument(build):
+    body = """first = maybe.options(env={'A': '1', 'B': '2'}, retry=2, with_={'text': 'a'})
+first.options(env={'A': None}, retry=None).step(None)"""
+    (task,) = build(body).spec.tasks
+    assert (task.env, task.retry.max_count, task.with_) == ({"B": "2"}, 0, {"text": None})
+
+
+def document_of(root, files, path, code_dir=""):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    return json.loads(read_source(str(root / path), code_dir).data)
+
+
+def test_wrapped_and_assigned_functions_are_tasks_and_code_decides_their_module(tmp_path, capfd):
+    flow = """import functools, ffd
+from proj import lib
+fit = ffd.task(lib.train)
+@ffd.task
+@functools.lru_cache
+def cached(n: int) -> int: ...
+@ffd.workflow
+def w(): fit.step(); cached.step(1)
+"""
+    files = {"proj/__init__.py": "", "proj/lib.py": "def train(): ...", "proj/flows/__init__.py": ""}
+    for code_dir, module in (("", "flow"), (str(tmp_path), "proj.flows.flow")):
+        tasks = document_of(tmp_path, {**files, "proj/flows/flow.py": flow}, "proj/flows/flow.py", code_dir)["tasks"]
+        assert [task["call"] for task in tasks.values()] == [f"{module}:fit", f"{module}:cached"]
+        assert (f"submit with --code {tmp_path}" in capfd.readouterr().err) == (not code_dir)
+
+
+def test_a_module_of_the_package_src_keeps_its_short_name_if_that_works(tmp_path):
+    task = "import ffd\n@ffd.task\ndef {}(): ...\n".format
+    flow = "import ffd\nfrom src import a, b, types\n@ffd.workflow\ndef w(): a.a.step(); b.b.step(); types.c.step()"
+    files = {"src/__init__.py": "", "src/a.py": task("a"), "src/b.py": task("b") + "from . import a"}
+    tasks = document_of(tmp_path, {**files, "src/types.py": task("c"), "flow.py": flow}, "flow.py")["tasks"]
+    assert [task["call"] for task in tasks.values()] == ["a:a", "src.b:b", "src.types:c"]
+
+
+def test_an_optional_parameter_cannot_be_tested_with_is(tmp_path, capfd):
+    flow = "import ffd\n@ffd.workflow\ndef w(resume: str | None = None):\n ffd.step('a', run='x', when=resume {} None)"
+    built = document_of(tmp_path, {"flow.py": flow.format("!=")}, "flow.py")
+    assert built["params"] == {"resume": {"type": "string", "default": None}}
+    assert compile_source(json.dumps(built).encode()).faults == ()
+    with pytest.raises(Refusal):
+        document_of(tmp_path, {"other.py": flow.format("is not")}, "other.py")
+    assert "write when=(resume != None)" in capfd.readouterr().err
 
 
 def test_the_command_line_runs_files_between_tasks_and_names_the_line_of_an_error(tmp_path):

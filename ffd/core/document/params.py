@@ -67,7 +67,7 @@ def compile_params(raw: dict[str, Any], faults: Diagnostics, limits: DocumentLim
 
 def _short_form(name: str, value: Any, path: Path, faults: Diagnostics, limits: DocumentLimits) -> Param | None:
     if value is None:
-        hint = "write a default value, or {type: string, required: true}"
+        hint = "write a default value, {type: string, required: true}, or {type: string, default: null}"
         faults.add(path, "the parameter needs a default value or a declaration", hint=hint)
         return None
     kind = _INFERRED[type(value)]
@@ -83,20 +83,19 @@ def _long_form(
     raw = read_as(RawParam, value, path, faults)
     if raw is None:
         return None
-    sample = raw.default if raw.default is not msgspec.UNSET else (raw.enum[0] if raw.enum else "")
+    default = None if raw.default is msgspec.UNSET else raw.default
+    sample = default if default is not None else (raw.enum[0] if raw.enum else "")
     kind = _INFERRED.get(type(sample), "string") if raw.type is msgspec.UNSET else raw.type
     has_default = raw.default is not msgspec.UNSET
     if raw.required is True and has_default:
         faults.add(
             (*path, "required"), "a required parameter cannot have a default", hint="remove `required` or `default`"
         )
-    if raw.required is False and not has_default:
-        faults.add((*path, "required"), "an optional parameter must have a default")
     param = Param(
         name=name,
         type=kind,
-        required=not has_default,
-        default=_default(raw.default, kind, (*path, "default"), faults, limits) if has_default else None,
+        required=not has_default and raw.required is not False,
+        default=None if default is None else _default(default, kind, (*path, "default"), faults, limits),
         enum=_enum(raw.enum, kind, path, faults, limits),
         min=_bound(raw.min, "min", kind, path, faults),
         max=_bound(raw.max, "max", kind, path, faults),
@@ -269,6 +268,8 @@ def value_of(param: Param, given: Mapping[str, Any], from_text: bool, limits: Do
             raise InvalidScalar(f"a value is required (expected {_TYPE_NAMES.get(param.type, 'a JSON value')})")
         return param.default
     value = given[param.name]
+    if value is None and not param.required and param.default is None:
+        return None
     if from_text:
         value = _from_text(str(value), param.type)
     value = _check_type(value, param.type, limits)

@@ -30,12 +30,12 @@ from ffd.core.expr import (
     Program,
     Scope,
     compile_expr,
-    declared_type,
     evaluate,
     parse_text,
     references,
     render_text,
 )
+from ffd.core.expr.scope import _param_types
 from ffd.core.spec import Param
 
 DOCUMENT_FIELDS = ("description", "labels", "priority", "max_parallel", "fail_fast", "timeout", "ttl", "storage")
@@ -215,7 +215,7 @@ class SubmitTimeEvaluator:
 
     @cached_property
     def _scope(self) -> Scope:
-        return Scope(params={param.name: declared_type(param.type) for param in self._declared}, is_submitted=False)
+        return Scope(params=_param_types(self._declared), is_submitted=False)
 
 
 def has_no_submit_time_expressions(raw: RawDocument) -> bool:

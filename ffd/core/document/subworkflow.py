@@ -32,6 +32,7 @@ from ffd.core.document.subworkflow_library import Document, Place, find_document
 from ffd.core.document.subworkflow_library import Library as Library  # re-exported
 from ffd.core.document.subworkflow_library import Readable as Readable  # re-exported
 from ffd.core.expr import ExprError, Scope, compile_expr, declared_type, evaluate, nearest, references, render_text
+from ffd.core.expr.scope import _param_types
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, OutputType, Param, Spec, Task, Template
 
 _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejected the last three.
@@ -88,7 +89,7 @@ class SubworkflowReader:
         self._compile = compile_child
         self._budget = budget or Budget(limits)
         self._values = {f"params.{name}": value for name, value in known_values(params, given, limits).items()}
-        self._scope = Scope(params={param.name: declared_type(param.type) for param in params})
+        self._scope = Scope(params=_param_types(params))
 
     def read(self, task: Task, raw: RawTask, path: Path) -> Subworkflow | None:
         """Compile the sub-workflow that a task includes. Return None if there are errors."""

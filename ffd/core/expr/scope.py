@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from ffd.core.expr.limits import Problem
-from ffd.core.spec import Spec, Task
+from ffd.core.spec import Param, Spec, Task
 from ffd.core.text import did_you_mean
 
 # User-facing type names. `dyn` means that the type is only known at run time.
@@ -38,6 +38,14 @@ def declared_type(declared: str, *, fanout: bool = False) -> str:
     """
     name = _DECLARED.get(declared, declared)
     return f"list<{name}>" if fanout else name
+
+
+def _param_types(params: Iterable[Param]) -> dict[str, str]:
+    """Return the type of each parameter in expressions. That of an optional one is dynamic, because it may be null."""
+    return {
+        param.name: "dyn" if param.default is None and not param.required else declared_type(param.type)
+        for param in params
+    }
 
 
 def element_type(kind: str) -> str:
@@ -91,7 +99,7 @@ class Scope(msgspec.Struct, frozen=True):
     def of_spec(cls, spec: Spec) -> Scope:
         """Build a scope with the variables that all tasks in the workflow share."""
         return cls(
-            params={param.name: declared_type(param.type) for param in spec.params},
+            params=_param_types(spec.params),
             tasks={task.name: output_types(task) for task in (*spec.tasks, *spec.finally_tasks)},
             fanouts={task.name: task for task in (*spec.tasks, *spec.finally_tasks) if task.is_fanout},
         )
