@@ -105,3 +105,10 @@ def test_output_that_cannot_be_written_is_reported_in_the_log(tmp_path: Path) ->
     pipes.drain(str(log))
     assert log.read_text() == "\nffd: 5 bytes of output were lost because the log could not be written\nkept\n"
     assert not pipes.logs
+
+
+@in_loop
+async def test_long_script_is_deleted_when_its_replica_exits(world: LocalWorld) -> None:
+    await run(world, launch_of(A, script=f"wc -c < $0 # {'x' * 10_000}"))
+    assert int(log_of(world)) > 10_000
+    assert not list(world.state_dir.rglob("*.script"))

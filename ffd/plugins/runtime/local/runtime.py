@@ -47,6 +47,7 @@ from ffd.plugins.replica_access import Command, Connection, Process, not_running
 from ffd.plugins.runtime import exit_report
 from ffd.plugins.runtime.launch import Unstartable
 from ffd.plugins.runtime.local import processes
+from ffd.plugins.runtime.local._cleanup import remove_large_inputs
 from ffd.plugins.runtime.local._visible_gpus import GpuVisibility
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
 from ffd.plugins.runtime.local.exec_process import run_in_replica
@@ -423,6 +424,7 @@ class LocalRuntime:
         exited = self._exit_report(replica.key, replica.own, record)
         self._drop(replica)
         self._truncator.unwatch(f"{replica.own}.log")
+        remove_large_inputs(replica.own)
         self._report_exit(exited)
 
     def _drop(self, replica: Replica) -> None:
