@@ -137,7 +137,7 @@ def tombstone_pod(settings: KubernetesSettings, key: Key, why: str, project: str
         "containers": [
             {"name": CONTAINER, "image": "none", "securityContext": container_security_context(settings.user_id)}
         ],
-        "securityContext": pod_security_context(settings.user_id),
+        "securityContext": pod_security_context(settings.user_id, use_fs_group=settings.use_fs_group),
     }
     if settings.cpu_limit_percent:  # The namespace may reject a pod without a CPU limit.
         pod["spec"]["containers"][0]["resources"] = {"limits": {"cpu": "100m"}}
@@ -199,7 +199,7 @@ def pod_of(
         "shareProcessNamespace": True,  # Otherwise the program would be PID 1, which ignores unhandled signals.
         "containers": [container],
         "volumes": volumes,
-        "securityContext": pod_security_context(user_id),
+        "securityContext": pod_security_context(user_id, use_fs_group=settings.use_fs_group),
         "tolerations": [{"key": key, "operator": "Exists"} for key in (*settings.tolerate, *order.resources.tolerate)],
         "imagePullSecrets": [{"name": name} for name in settings.pull_secrets],
     }
@@ -266,10 +266,12 @@ def _base_manifest(settings: KubernetesSettings, key: Key, project: str, templat
 # ---------------------------------------------------------------------------------------------------------- security
 
 
-def pod_security_context(user_id: int) -> dict[str, Any]:
+def pod_security_context(user_id: int, *, use_fs_group: bool = True) -> dict[str, Any]:
     context: dict[str, Any] = {"seccompProfile": {"type": "RuntimeDefault"}}
     if user_id:
-        context |= {"runAsNonRoot": True, "runAsUser": user_id, "fsGroup": user_id}
+        context |= {"runAsNonRoot": True, "runAsUser": user_id}
+    if user_id and use_fs_group:
+        context["fsGroup"] = user_id
         context["fsGroupChangePolicy"] = "OnRootMismatch"  # Avoid walking every file of a volume at each start.
     return context
 
