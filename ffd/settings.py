@@ -136,6 +136,7 @@ MAY_BE_ZERO = frozenset(
         "scheduling.max_grace_ms",
         "scheduling.min_runtime_ms",
         "scheduling.starvation_ms",
+        "scheduling.recovery_ms",
     }
 )
 AT_MOST = {
@@ -148,6 +149,7 @@ CHOICES = {
     "telemetry.log_level": ("debug", "info", "warning", "error"),
     "scheduling.order": ("fair", "fifo", "sjf"),
     "scheduling.preempt": ("all", "reclaim", "off"),
+    "scheduling.recovery_preemption": ("off", "quota", "all"),
     "scheduling.placement": ("default", "fgd", "bestfit"),
 }
 

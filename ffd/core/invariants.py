@@ -14,6 +14,7 @@ from ffd.core.cluster.capacity import ClusterCapacity
 from ffd.core.cluster.node_health import closed_text
 from ffd.core.model import ALLOCATED_STATES, TERMINAL, Attempt, AttemptId, Item
 from ffd.core.queue.deferred_work import DeferredWork
+from ffd.core.queue.groups import NEVER
 from ffd.core.quota.teams import team_of
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW, Tenant, TenantTree
 from ffd.core.resources import amounts_on
@@ -40,6 +41,7 @@ def check(state: State) -> list[str]:
         *_check_counters(state),
         *_check_tenants(state),
         *_check_queue(state),
+        *_check_recovery_holds(state),
     ]
     for live in state.workflows.values():
         violations.extend(_check_workflow(live))
@@ -380,6 +382,31 @@ def _check_queue(state: State) -> Iterator[str]:
             victims = [victim.label() for victim in proposal.victims]
             action = f"preempt {victims} for" if victims else "admit"
             yield f"L2 a scheduling cycle would {action} {proposal.attempt.label()}, but no cycle was requested"
+
+
+def _check_recovery_holds(state: State) -> Iterator[str]:
+    """Check that exactly the recovering gangs have holds, that none has expired, and that their resources are free."""
+    holds, expected = state.ready_queue.recovery_holds, set()
+    for live in state.workflows.values():
+        for name, task in live.tasks.items():
+            for number, item in enumerate(task.items):
+                if item.recovery is not None:
+                    expected.add((live.row.id, task.vertex.order, number))
+                    if item.state not in ("backoff", "ready"):
+                        yield f"L9 {live.row.handle}/{name}[{number}] is {item.state}, but has a recovery hold"
+    if set(state.recovering) != expected:
+        yield f"S7 the recovering gangs are {sorted(state.recovering)}, expected {sorted(expected)}"
+    if state.ready_queue.recovery_planned_at == (NEVER, NEVER):
+        return  # The first step after a restart plans the holds.
+    if set(holds) != expected:
+        yield f"L9 the gangs {sorted(holds)} have recovery holds, expected {sorted(expected)}"
+    with state.capacity.trial():
+        for hold in holds.values():
+            if hold.until_at_ms <= state.now_ms:
+                yield f"L9 the recovery hold of {hold.attempt.label()} has expired"
+            if error := state.capacity.placement_error(hold.places, hold.task.resources):
+                yield f"L9 the recovery hold of {hold.attempt.label()} is not intact: {error}"
+            state.capacity.allocate(hold.places, hold.task.resources)
 
 
 def _is_any_stopping(state: State) -> bool:

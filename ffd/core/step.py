@@ -19,6 +19,7 @@ from ffd.core import events as ev
 from ffd.core.decision import Decision
 from ffd.core.expr import Meter
 from ffd.core.handlers import cache_lookup, completion, control, launch, nodes, queue_timeouts, report_handlers
+from ffd.core.handlers._recovery import review_recoveries, update_after
 from ffd.core.handlers.cancel_item import cancel_item
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.handlers.submit import submit
@@ -126,6 +127,8 @@ def step(
         _dispatch_events(work)
         if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
             break  # the loop repeats only when cache hits lead to further cache lookups
+    if state.recovering or state.ready_queue.recovery_holds:
+        review_recoveries(work)
     review_if_due(state)
     is_done = _schedule(work)
     _set_schedule_timer(work)
@@ -177,10 +180,14 @@ def _schedule(work: StepContext) -> bool:
         while (proposal := cycle.next()) is not None:
             if verify(state, proposal):
                 _apply_proposal(work, proposal)
+                if proposal.changes_holds:
+                    update_after(work, proposal)
             else:
                 cycle.refuse(proposal)
                 all_verified = False
         _dispatch_events(work)
+        if state.recovering or state.ready_queue.recovery_holds:
+            review_recoveries(work)
         state.ready_queue.drop_empty()
         if cycle.needs_rerun or any(not shape.kinds_count for shape in state.reservations):
             state.ready_queue.is_dirty = True  # dropping an unneeded reservation may allow a new one
@@ -194,7 +201,7 @@ def _schedule(work: StepContext) -> bool:
 
 
 def _set_schedule_timer(work: StepContext) -> None:
-    """Make sure that a step runs when the scheduler next has to decide about a preemption."""
+    """Make sure that a step runs when the scheduler next has to decide about a preemption or a recovery hold."""
     queue, at_ms = work.state.ready_queue, next_check_ms(work.state)
     if at_ms is not None and (queue.timer_at_ms == NEVER or at_ms < queue.timer_at_ms):
         queue.timer_at_ms = at_ms

@@ -14,9 +14,10 @@ from random import Random
 
 from ffd.core import events as ev
 from ffd.core.commands import SetQuota
-from ffd.core.model import Node
+from ffd.core.decision import Decision
+from ffd.core.model import Node, Rows
 from ffd.core.policy import Policy
-from ffd.core.reports import InventoryReported
+from ffd.core.reports import InventoryReported, Recovered, ReplicaExited
 from ffd.core.spec import Checkpoint, Gang, Resources, Timeouts
 from ffd.core.state.apply import State
 from ffd.plugins.simulated_task import Behaviour
@@ -25,6 +26,7 @@ from ffd.testing.builders import spec, submit, task
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 NODE_GPUS, NODE_CPUS = 8, 64
+FAULTS = ("node-lost", "gpu-error", "restart")
 Quotas = dict[str, dict[str, tuple[int, int | None]]]  # tenant -> resource -> (nominal, borrowing limit)
 
 
@@ -56,6 +58,16 @@ class Job:
         return +total
 
 
+@dataclass(eq=False)
+class _RecoveringJob(Job):
+    """A job that uses its whole quota, although it has only some of its nodes."""
+
+    models: tuple[str, ...] = ()
+
+    def usage(self, models: list[str] | None = None) -> Counter[str]:
+        return super().usage(list(self.models * self.replicas)[: self.replicas])
+
+
 def pool(count: int, model: str = "H100", gpus: int = NODE_GPUS) -> list[Node]:
     """Build nodes of one GPU model, in racks of four."""
     size = {"gpu_type": model, "gpu_count": gpus, "cpu_millis": NODE_CPUS * 1_000}
@@ -63,15 +75,26 @@ def pool(count: int, model: str = "H100", gpus: int = NODE_GPUS) -> list[Node]:
 
 
 class SharedCluster:
-    def __init__(self, nodes: list[Node], quotas: Quotas, policy: Policy | None = None, *, check: int = 0) -> None:
+    def __init__(
+        self,
+        nodes: list[Node],
+        quotas: Quotas,
+        policy: Policy | None = None,
+        *,
+        check: int = 0,
+        has_faults: bool = False,
+    ) -> None:
         self.nodes, self.quotas, self.jobs = nodes, quotas, list[Job]()
         self._by_name = {node.name: node for node in nodes}
+        self._faults_count = 0
         self._by_attempt: dict[object, Job] = {}
-        self.world = World(State(UNBOUNDED, policy), lambda _, job: Behaviour(job.run_ms), check_every_count=check)
+        self._rows = Rows()
+        state, keep = State(UNBOUNDED, policy), self._store if has_faults else None
+        self.world = World(state, lambda _, job: Behaviour(job.run_ms), check_every_count=check, keep=keep)
         self.world.on(ev.ItemAdmitted, self._admitted)
         self.world.on(ev.AttemptStopping, self._stopping)
         self.world.on(ev.AttemptEnded, self._ended)
-        self.world.send(InventoryReported(tuple(sorted(nodes, key=lambda node: node.name))))
+        self._report_nodes()
         for tenant, limits in quotas.items():
             changes = {}
             for resource, (nominal, borrow) in limits.items():
@@ -97,7 +120,46 @@ class SharedCluster:
 
     def run(self, until_ms: int, *, or_start_of: Job | None = None) -> None:
         while self.world.run(until_ms, steps_count=20) and not (or_start_of and or_start_of.starts):
-            assert self.world.step_count < 200 + 10 * len(self.jobs), "the scheduler does not come to rest"
+            assert self.world.step_count < 200 + 10 * len(self.jobs) + self._faults_count * 400, (
+                "the scheduler does not come to rest"
+            )
+
+    def inject_fault(self, rng: Random, kinds: tuple[str, ...] = FAULTS) -> None:
+        """Restart the daemon, or fail a node, preferably one of a multi-node job. Needs `has_faults`."""
+        self._faults_count += 1
+        world, kind = self.world, rng.choice(kinds)
+        attempts = [each for each in self._by_attempt.items() if each[1].nodes and each[1].gpus]
+        if kind == "restart":
+            unfinished = world.state.workflows
+            rows = self._rows
+            tasks = {key: row for key, row in rows.tasks.items() if key[0] in unfinished}
+            items = {key: row for key, row in rows.items.items() if key[0] in unfinished}
+            specs = {digest: rows.specs[digest] for digest in world.state.dags}
+            meta = {key: row for key, row in rows.meta.items() if row}
+            stored = Rows({key: rows.workflows[key] for key in unfinished}, tasks, items, specs, meta)
+            world.state = State.load(stored, UNBOUNDED, world.state.policy)
+            world.send(Recovered(()))
+        elif attempts:
+            wide = [each for each in attempts if len({node.name for node in each[1].nodes}) > 1]
+            attempt, job = rng.choice(wide or attempts)
+            rank = rng.randrange(len(job.nodes))
+            if kind == "gpu-error":
+                world.send(ReplicaExited(attempt, rank, 1, kind=kind))
+            else:
+                self.nodes = [node for node in self.nodes if node is not job.nodes[rank]]
+                self._report_nodes()
+        self.run(world.now_ms)
+
+    def repair(self) -> None:
+        self.nodes = list(self._by_name.values())
+        self._report_nodes()
+
+    def _report_nodes(self) -> None:
+        self.world.send(InventoryReported(tuple(sorted(self.nodes, key=lambda node: node.name))))
+
+    def _store(self, at_ms: int, decision: Decision) -> None:
+        for table in Rows.__struct_fields__:
+            getattr(self._rows, table).update(getattr(decision.rows, table))
 
     def _admitted(self, at_ms: int, event: ev.ItemAdmitted) -> None:
         job = self._by_attempt[event.attempt] = self.world.tags[event.attempt.workflow]
@@ -135,6 +197,18 @@ class Reference:
         self.free = {node.name: [node.gpu_count, NODE_CPUS] for node in cluster.nodes}
         for job in self.running:
             self._add(job, 1)
+        for hold in cluster.world.state.ready_queue.recovery_holds.values():
+            self._add_hold(hold)
+
+    def _add_hold(self, hold) -> None:
+        """Count a recovering job as running on the nodes that it keeps. Its awaited nodes are of no use to others."""
+        job = self.cluster.world.tags[hold.attempt.workflow]
+        kept = [self.cluster._by_name[place.node] for place in hold.places]
+        recovery = hold.live.tasks[hold.task.name].items[0].recovery
+        self.running.append(_RecoveringJob(**{**vars(job), "nodes": kept}, models=recovery.models))
+        self._add(self.running[-1], 1)
+        for name in hold.awaited:
+            self.free[name] = [-NODE_GPUS, 0]
 
     def _add(self, job: Job, sign: int) -> None:
         for tenant in ancestry(job.project):
@@ -183,7 +257,7 @@ class Reference:
 
     @staticmethod
     def _slots(job: Job, gpus: int, cpus: int) -> int:
-        return min(gpus // job.gpus, cpus // job.cpus if job.cpus else NODE_GPUS)
+        return max(0, min(gpus // job.gpus, cpus // job.cpus if job.cpus else NODE_GPUS))
 
     def can_reclaim(self, job: Job, rng: Random) -> bool:
         """Search for victims that `job` may preempt one after another, and without which it fits."""
@@ -222,8 +296,10 @@ class Reference:
             if rng.random() < 0.5:
                 rack = nodes[0].labels["rack"]
                 nodes.sort(key=lambda node: node.labels["rack"] != rack)
-            position = {node.name: k for k, node in enumerate(nodes)}
-            yield sorted(candidates, key=lambda job: min(position.get(node.name, len(nodes)) for node in job.nodes))
+            position, last = {node.name: k for k, node in enumerate(nodes)}, len(nodes)
+            yield sorted(
+                candidates, key=lambda job: min((position.get(node.name, last) for node in job.nodes), default=last)
+            )
 
     def _try(self, job: Job, model: str, order: list[Job], *, is_checked: bool = True) -> bool:
         stopped = []

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from ffd.core.commands import SetQuota, SetTenant
 from ffd.core.model import AttemptId, Node
 from ffd.core.policy import Policy
-from ffd.core.spec import Checkpoint, Gang, Need, Resources, Spec, Task, Timeouts
+from ffd.core.spec import Checkpoint, Gang, Need, Resources, Retry, Spec, Task, Timeouts
 from ffd.testing.builders import spec
 from ffd.testing.cluster import Behaviour
 
@@ -72,6 +72,7 @@ def gang_tasks(draw: st.DrawFn, name: str, parent: str = "") -> Task:
         name, "run", script="work", needs=(Need(parent),) if parent else (), gang=gang,
         resources=draw(st.sampled_from(RESOURCES)), timeouts=draw(st.sampled_from(TIMEOUTS)),
         checkpoint=draw(st.sampled_from(CHECKPOINTS)), foreach=draw(st.sampled_from((None, None, (1, 2, 3)))),
+        retry=Retry(max_count=draw(st.sampled_from((0, 2)))),
     )  # fmt: skip
     return task if fits_empty(task) else Task(name, "run", script="work", needs=task.needs, resources=RESOURCES[1])
 
@@ -123,6 +124,8 @@ def policies() -> st.SearchStrategy[Policy]:
         aging_admissions_count=st.sampled_from((1, 5, 100)),
         usage_half_life_ms=st.sampled_from((0, 0, 10_000)),
         quarantine_failures_count=st.just(100),
+        recovery_ms=st.sampled_from((0, 8_000, 600_000, 600_000)),
+        recovery_preemption=st.sampled_from(("off", "quota", "all")),
     )
 
 

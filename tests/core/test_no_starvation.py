@@ -20,8 +20,12 @@ def trickle(cluster: SharedCluster, job: Job, every_ms: int = RUN // 2, until_ms
         cluster.submit(at_ms, replace(job, starts=[], stops=[]))
 
 
-def check_no_starvation(seed: int) -> None:
-    """Submit up to three large gangs to a random cluster with streams of small jobs, and check the bound for each."""
+def check_no_starvation(seed: int, has_faults: bool) -> None:
+    """Submit up to three large gangs to a random cluster with streams of small jobs, and check the bound for each.
+
+    With `has_faults`, some of the jobs are two-node gangs, and a node, a GPU or the daemon fails every few hours. A
+    failed job runs again from the start, which doubles the longest run time.
+    """
     rng = Random(seed)
     sizes = {model: rng.choice((1, 2, 4, 8)) for model in rng.sample(("H100", "A100"), rng.randint(1, 2))}
     projects = rng.choice((("a",), ("a", "b"), ("org/a", "org/b"), ("org/a", "org/b", "c")))
@@ -31,9 +35,9 @@ def check_no_starvation(seed: int) -> None:
     top = projects[0].partition("/")[0]
     quotas: Quotas = {top: {resource: (amount, 0) for resource, amount in limits.items()}} if limits else {}
     nodes = [node for name, count in sizes.items() for node in pool(count, name)]
-    cluster = SharedCluster(nodes, quotas, Policy(preempt=rng.choice(("all", "off"))), check=97)
+    cluster = SharedCluster(nodes, quotas, Policy(preempt=rng.choice(("all", "off"))), check=97, has_faults=has_faults)
     gang_count = rng.randint(1, 3)
-    turn_ms = STARVATION + 4 * RUN
+    turn_ms = STARVATION + 4 * RUN * (2 if has_faults else 1)
     until_ms = 2 * HOUR + gang_count * turn_ms
     for project in projects:
         stream = Job(project, rng.choice((0, 1, 1, 2)), cpus=2, priority=rng.choice((500, 500, 510, 600)))
@@ -42,6 +46,8 @@ def check_no_starvation(seed: int) -> None:
         for at_ms in range(0, until_ms, 20 * MINUTE):
             run_ms = rng.randint(RUN // 2, RUN - 1)
             cluster.submit(at_ms, replace(stream, run_ms=run_ms, declared_ms=RUN * is_declared, starts=[], stops=[]))
+    for at_ms in range(0, until_ms, RUN) if has_faults else ():
+        cluster.submit(at_ms, Job(projects[-1], 5, 2, RUN // 2, cpus=2))
     gangs = []
     for k in range(gang_count):
         per_replica = rng.choice((1, 4, 8))
@@ -50,6 +56,11 @@ def check_no_starvation(seed: int) -> None:
         gang.model = model if len(sizes) > 1 and rng.random() < 0.7 else ""
         if not quotas or gang.project.startswith(top):
             gangs.append(cluster.submit(HOUR + k * MINUTE, gang))
+    for at_ms in range(HOUR + 5 * MINUTE, until_ms - HOUR, 3 * HOUR) if has_faults else ():
+        cluster.run(at_ms)
+        cluster.inject_fault(rng)
+        cluster.run(at_ms + 20 * MINUTE)
+        cluster.repair()
     cluster.run(until_ms)
     for k, gang in enumerate(gangs):
         deadline_ms = HOUR + k * MINUTE + len(gangs) * turn_ms
@@ -57,11 +68,17 @@ def check_no_starvation(seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(20), pytest.param(range(20, 600), marks=pytest.mark.slow)], ids=["quick", "many"]
+    ("seeds", "has_faults"),
+    [
+        pytest.param(range(20), False, id="quick"),
+        pytest.param(range(8), True, id="quick with faults"),
+        pytest.param(range(20, 600), False, id="many", marks=pytest.mark.slow),
+        pytest.param(range(8, 600), True, id="many with faults", marks=pytest.mark.slow),
+    ],
 )
-def test_every_gang_starts_within_the_bound(seeds: range) -> None:
+def test_every_gang_starts_within_the_bound(seeds: range, has_faults: bool) -> None:
     for seed in seeds:
-        check_no_starvation(seed)
+        check_no_starvation(seed, has_faults)
 
 
 def small(project: str, **fields: object) -> Job:

@@ -39,8 +39,12 @@ def random_gang(rng: Random, project: str, models: list[str], max_nodes: int) ->
     return Job(project, gpus, replicas, cpus=cpus, model=model, topology=topology)
 
 
-def check_reclaim(seed: int) -> bool:
-    """Fill a random cluster, then submit a gang. Return whether the reference found that it must start."""
+def check_reclaim(seed: int, has_faults: bool) -> bool:
+    """Fill a random cluster, then submit a gang. Return whether the reference found that it must start.
+
+    With `has_faults`, nodes and GPUs fail and the daemon restarts before the gang arrives, so that some of the jobs in
+    its way are recovering.
+    """
     rng = Random(seed)
     scale = rng.choice((1, 2, 2, 4, 4, 12))
     sizes = {model: scale * rng.randint(1, 3) for model in rng.sample(("H100", "A100", "L4"), rng.randint(1, 3))}
@@ -49,8 +53,11 @@ def check_reclaim(seed: int) -> bool:
     quotas = random_quotas(rng, tuple(dict.fromkeys((*projects, *parents))), sizes)
     owner, total = projects[0], sum(sizes.values()) * NODE_GPUS
     quotas.setdefault(owner, {"gpus": (total // 2, None)})
-    cluster = SharedCluster([node for model, count in sizes.items() for node in pool(count, model)], quotas)
-    gang_odds, demand = rng.choice((0, 0.05, 0.3)), 0
+    nodes = [node for model, count in sizes.items() for node in pool(count, model)]
+    cluster = SharedCluster(nodes, quotas, has_faults=has_faults)
+    gang_odds, demand = max(rng.choice((0, 0.05, 0.3)), 0.3 * has_faults), 0
+    for project in projects[1:] if has_faults else ():
+        cluster.submit(0, Job(project, NODE_GPUS, 2, topology=rng.choice(("any", "same-rack"))))
     while demand < total * 1.1:
         project = rng.choice((*projects[1:] * 4, owner, "guest"))
         if rng.random() < 0.08:
@@ -64,11 +71,16 @@ def check_reclaim(seed: int) -> bool:
         demand += job.gpus * job.replicas
     for at_ms in range(3 * HOUR, 4 * HOUR, 3 * MINUTE):  # These look as if they were always about to end.
         cluster.submit(at_ms + 1, Job("guest", run_ms=4 * MINUTE, declared_ms=5 * MINUTE))
+    for minutes in (50, 35, 20) if has_faults else ():
+        cluster.run(3 * HOUR - minutes * MINUTE)
+        cluster.inject_fault(rng)
     cluster.run(3 * HOUR)
     if any(job.project == owner and not job.nodes for job in cluster.jobs):
         return False  # The owner's earlier jobs would use its quota first.
     gang = random_gang(rng, owner, list(sizes), max(1, min(sizes.values()) // rng.choice((1, 2, 2))))
     reference = Reference(cluster)
+    if not all(any(node.gpu_type == model for node in cluster.nodes) for model in sizes):
+        return False
     if any(reference.fits(gang, model) for model in sizes) or not reference.can_reclaim(gang, rng):
         return False
     cluster.submit(3 * HOUR, gang)
@@ -78,10 +90,16 @@ def check_reclaim(seed: int) -> bool:
 
 
 @pytest.mark.parametrize(
-    "seeds", [range(40), pytest.param(range(40, 1_500), marks=pytest.mark.slow)], ids=["quick", "many"]
+    ("seeds", "has_faults"),
+    [
+        pytest.param(range(40), False, id="quick"),
+        pytest.param(range(16), True, id="quick with faults"),
+        pytest.param(range(40, 1_500), False, id="many", marks=pytest.mark.slow),
+        pytest.param(range(16, 600), True, id="many with faults", marks=pytest.mark.slow),
+    ],
 )
-def test_gang_starts_whenever_the_reference_finds_victims(seeds: range) -> None:
-    assert sum(map(check_reclaim, seeds)) >= len(seeds) // 5
+def test_gang_starts_whenever_the_reference_finds_victims(seeds: range, has_faults: bool) -> None:
+    assert sum(check_reclaim(seed, has_faults) for seed in seeds) >= len(seeds) // (8 if has_faults else 5)
 
 
 def own(amount: int, resource: str = "gpus") -> dict[str, tuple[int, int | None]]:

@@ -1,4 +1,4 @@
-"""Test the scheduler on a small simulated cluster with random user commands, operator commands and node failures.
+"""Test the scheduler on a small simulated cluster with random user commands, operator commands and hardware failures.
 
 Every step is checked against the state invariants (`core.invariants`) and the ledger's history invariants (S6, S8, S9,
 S17). This module also checks that no preemption is futile (L7) and that every workflow eventually ends (L6, L8).
@@ -185,6 +185,18 @@ class Scheduler(RuleBasedStateMachine):
         if not is_back:
             self.cluster.lose(node.name)
         self.cluster.send(rp.InventoryReported(NODES if is_back else self.cluster.state.nodes))
+
+    @precondition(lambda self: self.cluster.state.allocation_count)
+    @rule(data=st.data(), kind=st.sampled_from(("gpu-error", "gpu-error", "node-lost", "launch", "error")))
+    def fails_a_replica(self, data: Any, kind: str) -> None:
+        """Fail a replica, preferably of a multi-node gang, and give the others time to stop."""
+        attempts = sorted(self.cluster.state.active_attempts(), key=lambda each: -len({*each[1].places}))
+        attempt, running, _ = data.draw(st.sampled_from(attempts[:2]))
+        rank = data.draw(st.integers(0, len(running.places) - 1))
+        self.cluster.change += 1
+        if rank not in running.exited:
+            self.cluster._end(attempt, rank, rp.ReplicaExited(attempt, rank, 1, kind=kind))
+        self.cluster.run(data.draw(st.sampled_from((0, 1_000, 5_000))))
 
     # -------------------------------------------------------------------------------------------------------- time
 

@@ -16,7 +16,7 @@ from ffd.core.commands import Drain, SetQuota, SetTenant
 from ffd.core.model import AttemptId, Node
 from ffd.core.pages import Explain
 from ffd.core.policy import Policy
-from ffd.core.reports import Poke
+from ffd.core.reports import InventoryReported, Poke, ReplicaExited
 from ffd.core.spec import Gang, Timeouts
 from ffd.core.views.why import explain
 from ffd.testing.builders import gpus, nodes, spec, submit, task
@@ -25,7 +25,15 @@ from ffd.testing.cluster import Behaviour, Cluster
 MINUTE_MS, HOUR_MS = 60_000, 3_600_000
 # In seed 211, a reservation passes to a gang of another project that has the same request.
 QUICK_SEEDS = (*range(14), 211)
-SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(300)]
+QUICK_FAULT_SEEDS = range(6)
+SEEDS = pytest.mark.parametrize(
+    ("seed", "has_faults"),
+    [
+        pytest.param(seed, has_faults, marks=() if seed in quick else pytest.mark.slow)
+        for has_faults, quick in ((False, QUICK_SEEDS), (True, QUICK_FAULT_SEEDS))
+        for seed in range(300)
+    ],
+)
 
 
 def exact_cluster(inventory: tuple[Node, ...], policy: Policy | None = None) -> Cluster:
@@ -37,7 +45,7 @@ def exact_cluster(inventory: tuple[Node, ...], policy: Policy | None = None) -> 
     return world
 
 
-def busy_cluster(seed: int) -> Cluster:
+def busy_cluster(seed: int, has_faults: bool = False) -> Cluster:
     rng = Random(seed)
     inventory = tuple(Node(f"n{k}", rng.choice(["H100", "H100", "A100"]), 4) for k in range(rng.randint(2, 5)))
     policy = Policy(reservations_count=rng.choice([1, 1, 2]), aging_admissions_count=rng.choice([1, 100]))
@@ -60,8 +68,25 @@ def busy_cluster(seed: int) -> Cluster:
         job = spec(task("t", resources=request, gang=gang, timeouts=timeouts), name=f"job{number}")
         world.send(submit(job, project=rng.choice(projects), priority=rng.choice(priorities), by=rng.choice("uv")))
         world.run(rng.choice([1_000, 1_000, 7 * MINUTE_MS, 50 * MINUTE_MS]))
+        if has_faults and rng.random() < 0.3:
+            inject_fault(world, rng, inventory)
     world.send(Poke())
     return world
+
+
+def inject_fault(world: Cluster, rng: Random, inventory: tuple[Node, ...]) -> None:
+    """Restart the daemon, repair all nodes, or fail a node or a GPU of the gang with the most nodes."""
+    kind = rng.choice(["node-lost", "node-lost", "gpu-error", "gpu-error", "restart", "repair"])
+    running = sorted(world.state.active_attempts(), key=lambda each: len({place.node for place in each[1].places}))
+    if kind == "restart":
+        world.restart()
+    elif kind == "repair" or not running:
+        world.send(InventoryReported(inventory))
+    elif kind == "node-lost":
+        world.lose(running[-1][1].places[0].node)
+    else:
+        world._end(running[-1][0], 0, ReplicaExited(running[-1][0], 0, 1, kind=kind))
+    world.run(10_000)
 
 
 def answers(world: Cluster) -> dict[int, Explain]:
@@ -91,9 +116,9 @@ def contradictions(page: Explain, pending_count: int) -> Iterator[str]:
         yield "the text and start_at_ms disagree"
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_lines_never_contradict_each_other(seed: int) -> None:
-    world = busy_cluster(seed)
+@SEEDS
+def test_lines_never_contradict_each_other(seed: int, has_faults: bool) -> None:
+    world = busy_cluster(seed, has_faults)
     for _ in range(4):
         pages = answers(world)
         for page in pages.values():
@@ -103,9 +128,9 @@ def test_lines_never_contradict_each_other(seed: int) -> None:
         world.send(Poke())
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_start_times_come_true(seed: int) -> None:
-    world = busy_cluster(seed)
+@SEEDS
+def test_start_times_come_true(seed: int, has_faults: bool) -> None:
+    world = busy_cluster(seed, has_faults)
     pages, seen_count = answers(world), len(world.event_log)
     world.run()
     for workflow, page in pages.items():

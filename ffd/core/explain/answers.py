@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from msgspec.structs import replace
 
 from ffd.core.event_text import any_of
+from ffd.core.explain._recovery import hold_of, own_hold_notes
 from ffd.core.explain.queued_answer import BASES, NEEDS_ACTION
 from ffd.core.explain.sentences import clauses, sentence, shell_ref
 from ffd.core.explain.shortfall import basis_of
@@ -221,6 +222,8 @@ def active_answer(state: State, live: LiveWorkflow, task: str, number: int, now_
         cause = cause or Cause("error")
         answer = _with_cause(live, task, number, "failed and will retry", cause, when, ())
         answer = replace(answer, actions=answer.actions or ("nothing: it starts by itself",))
+        if (hold := hold_of(state, live, task, number)) is not None:
+            answer = with_details(answer, *own_hold_notes(hold, now_ms))
     elif item.state == "stopping" and cause is not None:
         when = f"It should have stopped {time_until_text(end_at_ms(state, attempt, now_ms), now_ms)} at the latest."
         answer = _with_cause(live, task, number, "is stopping", cause, when, ())

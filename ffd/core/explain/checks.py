@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from ffd.core.explain._recovery import hold_of, other_hold_text, own_hold_notes, own_hold_text
 from ffd.core.explain.admission_checks import enabled, parallel, quota, suspended
 from ffd.core.explain.cluster_check import cluster_check
 from ffd.core.explain.findings import Findings
@@ -42,6 +43,14 @@ from ffd.core.queue.groups import (
 )
 from ffd.core.quota.admission import QuotaBlock, allowed_models
 from ffd.core.resources import MODEL_PREFIX, amounts_on
+from ffd.core.scheduler._recovery_holds import (
+    holds_against,
+    kept_quota_block,
+    quota_set_aside,
+    set_aside,
+    stopping_to_recover,
+)
+from ffd.core.scheduler._recovery_overrides import overridable_holds
 from ffd.core.scheduler._reservation_slots import has_free_slot, has_separate_slots, is_multi_node
 from ffd.core.scheduler.backfill import (
     Reservation,
@@ -72,6 +81,7 @@ from ffd.core.text import counted, duration_text, some
 MAX_LANES = 1_000  # maximum number of sub-queues (lanes) searched for the gang that will use a reservation
 MAX_ACTIVE_ATTEMPTS = 20_000  # with more active attempts than this, skip start estimates and victim searches
 WILL_PREEMPT = "it will preempt other gangs when its turn comes"
+RECOVERY_GOES_FIRST = "it goes ahead of the queue, because it is recovering from a failure"
 VICTIMS_TOO_YOUNG = "not yet: some running gangs have not reached the minimum run time that protects them"
 NO_VICTIMS = "the running gangs are protected from it, are already stopping, or would not free enough resources"
 
@@ -115,9 +125,11 @@ def examine(state: State, it: PendingItem, sight: Visibility, now_ms: int) -> Ch
 @contextmanager
 def _usable_hardware(state: State, it: PendingItem, now_ms: int) -> Iterator[None]:
     """Temporarily exclude the nodes and GPUs that the scheduler rules out for this particular item."""
+    hold = hold_of(state, it.live, it.name, it.number)
     with (
         exclude_expiring_nodes(state, it.live, it.task, now_ms),
         exclude_suspect(state, it.live, it.task, it.number, now_ms),
+        set_aside(state, (), hold.avoided if hold is not None else ()),
     ):
         yield
 
@@ -137,6 +149,11 @@ def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
     """
     results, block = brief_checks(state, it, now_ms)
     check = results.check(results.reason)
+    hold = hold_of(state, it.live, it.name, it.number)
+    if hold is not None and results.reason in ("space", "cluster"):
+        return f"recovering: {own_hold_text(hold, now_ms)}"
+    if results.findings.is_behind_recovery and results.reason == "reservation":
+        return "held back: a gang that is recovering from a failure keeps the resources"
     if results.reason == "quota" and block is not None:
         return block.text()
     return BRIEF_REASONS.get(results.reason) or (
@@ -165,7 +182,9 @@ class _Examination:
         self.is_brief = is_brief
         self.state, self.subject, self.visibility, self.now_ms = state, it, sight, now_ms
         self.live, self.tenant, self.sizes = it.live, it.live.tenant, it.sizes()
-        self.lane: Lane = state.lane_for(it.live, it.task, it.is_small)
+        self.lane: Lane = state.lane_for(it.live, it.task, it.is_small, state.lane_owner(it.live, it.name, it.number))
+        self.recovery = hold_of(state, it.live, it.name, it.number)
+        self.kept = holds_against(state, self.lane)  # the recovery holds of other gangs
         self.shape = self.lane.kind.shape
         self.domains = affinity_domains(state, it.live, it.task)
         self.entry: Entry = current_entry(state, self.lane, it)
@@ -187,14 +206,17 @@ class _Examination:
         self.ahead = ahead = (
             ahead_of(state, self.lane, subject, self.visibility) if is_queued and not self.is_brief else None
         )
-        checks += [
-            self._order(ahead),
-            cluster_check(state, subject, self.findings, is_brief=self.is_brief),
-            self._capacity(),
-        ]
-        if is_queued and all(check.verdict != "fail" for check in checks) and not needs_new_nodes(state, subject.task):
-            reservation, preemption = self._reservation(), self._preemption()
-            checks += [self._with_start(reservation), preemption]
+        checks += [self._order(ahead), cluster_check(state, subject, self.findings, is_brief=self.is_brief)]
+        may_start = is_queued and all(check.verdict != "fail" for check in checks)
+        may_start = may_start and not needs_new_nodes(state, subject.task)
+        fits_on_kept_nodes = bool(self.kept) and self._find_places() is not None
+        with set_aside(state, self.kept):
+            checks.append(self._capacity(fits_on_kept_nodes=fits_on_kept_nodes and may_start and self.block is None))
+            if may_start:
+                reservation, preemption = self._reservation(), self._preemption()
+                checks += [self._with_start(reservation), preemption]
+        if self.recovery is not None:
+            self.findings.recovery = own_hold_notes(self.recovery, self.now_ms)
         if not state.ready_queue.journal.is_open and not self.is_brief:
             state.ready_queue.drop_empty()  # remove the temporary lane created for an item that is not queued
         reason, start = self._reason(checks), self.start
@@ -251,26 +273,34 @@ class _Examination:
     def _order(self, ahead: QueuePosition | None) -> Check:
         if ahead is None:
             return Check(name="order", verdict="pass", detail="it is not in the queue")
+        if self.recovery is not None:
+            return Check(name="order", verdict="pass", detail=RECOVERY_GOES_FIRST)
         is_next = not ahead.before_count
         return Check(name="order", verdict="pass" if is_next else "wait", detail=ahead_text(ahead), facts=ahead.facts())
 
     def _models(self, size: int) -> Models:
         return allowed_models(self.state.tenancy, self.tenant, self.subject.ask, size)
 
-    def _capacity(self) -> Check:
+    def _find_places(self) -> tuple[Place, ...] | None:
+        ask, gang = self.subject.ask, self.subject.task.gang
+        found = (find_places(self.state.capacity, ask, gang, n, self.domains, self._models(n)) for n in self.sizes)
+        return next(filter(None, found), None)
+
+    def _capacity(self, *, fits_on_kept_nodes: bool) -> Check:
         state, subject = self.state, self.subject
-        if self.is_brief and state.capacity.version in (self.shape.blocked_at, self.lane.blocked_at):
-            return Check(name="space", verdict="wait", detail="")  # a cycle already found that it does not fit
-        if self.is_brief and self._is_held():
-            return Check(name="space", verdict="pass", detail="")  # a cycle already found that it fits
-        for size in self.sizes:
-            self.places = find_places(
-                state.capacity, subject.ask, subject.task.gang, size, self.domains, self._models(size)
-            )
-            if self.places is not None:
-                nodes = list(dict.fromkeys(place.node for place in self.places))
-                facts = {"replicas": size, "nodes": nodes[:100]}
-                return Check(name="space", verdict="pass", detail=f"fits now on {some(nodes)}", facts=facts)
+        if self.is_brief and not state.recovering:
+            if state.capacity.version in (self.shape.blocked_at, self.lane.blocked_at):
+                return Check(name="space", verdict="wait", detail="")  # a cycle already found that it does not fit
+            if self._is_held():
+                return Check(name="space", verdict="pass", detail="")  # a cycle already found that it fits
+        self.places = self._find_places()
+        if self.places is not None:
+            nodes = list(dict.fromkeys(place.node for place in self.places))
+            facts = {"replicas": len(self.places), "nodes": nodes[:100]}
+            return Check(name="space", verdict="pass", detail=f"fits now on {some(nodes)}", facts=facts)
+        if fits_on_kept_nodes:
+            self.findings.is_behind_recovery = True
+            return Check(name="space", verdict="pass", detail="fits only on nodes that are kept for another gang")
         if self.is_brief:
             return Check(name="space", verdict="wait", detail="")
         self.near = nearest(state, subject, self.domains, self._models(self.sizes[-1]))
@@ -278,6 +308,8 @@ class _Examination:
         suspect = suspect_to_avoid(state, self.live, subject.task, subject.number, self.now_ms)
         if suspect is not None:
             avoided.append(suspect_text(suspect))
+        if self.kept:
+            avoided.append(other_hold_text(state, self.kept, self.visibility, self.now_ms))
         if state.capacity.withheld and subject.ask.gpu_count:
             avoided.append(f"quarantined GPUs on {some(sorted(state.capacity.withheld))} accept no work")
         self.findings.note("space", *self.near.notes, *avoided)
@@ -305,6 +337,10 @@ class _Examination:
         """
         if self.block is None and self.places is not None:
             return self._held_back()
+        if self.findings.is_behind_recovery:
+            return self._held_for_recovery()
+        if self.recovery is not None and self._own_preemption() is None:
+            return Check(name="reservation", verdict="pass", detail=own_hold_text(self.recovery, self.now_ms))
         if self.is_brief:
             return Check(name="reservation", verdict="wait" if self._is_held() else "pass", detail="")
         hold = self._own_hold()
@@ -357,6 +393,8 @@ class _Examination:
         """Add the start time to the reservation check. A gang that preempts others need not wait for their end."""
         if self.reservation is None or self.can_preempt_later:
             return check
+        if not self.reservation.victims and (self.kept or stopping_to_recover(self.state)):
+            return check  # Nobody knows when the recovering gangs will give up their nodes.
         plan, is_first = self.reservation, self.ahead is not None and self.ahead.position == 1
         earliest = self._forecast() if self.is_own and not plan.victims else None
         if earliest is not None and earliest.start_at_ms < plan.start_at_ms:
@@ -446,6 +484,8 @@ class _Examination:
             requested = amounts_on(subject.ask, size, state.models_of(self.places, subject.ask))
             block = reserved_quota_block(state, others, self.tenant, requested)
             block = block or held_quota_block(state, holds, self.tenant, requested, ends_at_ms)
+            if block is None and (block := kept_quota_block(state, self.kept, self.tenant, requested)) is not None:
+                return self._held_for_recovery(f"the {block.resource} quota")
             if block is None:
                 return Check(name="reservation", verdict="pass", detail="would not delay any reservation")
             return self._held(f"the {block.resource} quota that it needs is set aside for another gang")
@@ -469,6 +509,14 @@ class _Examination:
             why = f"starting it now would delay {gang} by {delay}"
         return self._held(why, delayed_count=len(delayed))
 
+    def _held_for_recovery(self, what: str = "") -> Check:
+        self.findings.is_behind_recovery = True
+        why = other_hold_text(self.state, self.kept, self.visibility, self.now_ms, what)
+        if overridable_holds(self.state, self.lane, self.live)[1]:
+            patience = duration_text(self.state.policy.patience_ms)
+            why += f"; that gang is borrowing, so this one may take them after {patience} in the queue"
+        return self._held(why)
+
     def _held(self, why: str, **facts: int) -> Check:
         self.findings.note("reservation", why)
         return Check(name="reservation", verdict="wait", detail=f"held back: {why}", facts=facts)
@@ -480,7 +528,7 @@ class _Examination:
         `backfill.is_enforced`).
         """
         state = self.state
-        if not is_enforced(state, reservation):
+        if self.recovery is not None or not is_enforced(state, reservation):
             return False
         live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
         if live is None:
@@ -524,16 +572,17 @@ class _Examination:
             return "not needed"
         if len(state.allocations) > MAX_ACTIVE_ATTEMPTS or not may_preempt(state, self.shape, self.live):
             return f"cannot preempt other gangs: {self._why_no_victims()}"
-        if block is None and self.reservation is None:
+        if block is None and self.reservation is None and self.recovery is None and not self.kept:
             return "it would not fit on the usable nodes even if all running gangs were preempted"
         if self._starts_soon():
             return f"not yet: enough resources should become free within {duration_text(policy.patience_ms)}"
         candidate = candidate_of(state, self.lane, self.entry)
         is_dirty = state.ready_queue.is_dirty
-        plan = plan_preemption(state, candidate, self.domains, block, self.now_ms)
-        is_too_early = plan == (None, None) and bool(next_unprotected_ms(state, self.now_ms))
-        if is_too_early:
-            plan = plan_preemption(state, candidate, self.domains, block, self.now_ms + policy.min_runtime_ms)
+        with quota_set_aside(state, self.kept):
+            plan = plan_preemption(state, candidate, self.domains, block, self.now_ms)
+            is_too_early = plan == (None, None) and bool(next_unprotected_ms(state, self.now_ms))
+            if is_too_early:
+                plan = plan_preemption(state, candidate, self.domains, block, self.now_ms + policy.min_runtime_ms)
         state.ready_queue.is_dirty = is_dirty  # an explanation must not trigger a scheduling cycle
         self.can_preempt_later = plan != (None, None)
         if plan.yields_to is not None:

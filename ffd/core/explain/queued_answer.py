@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from ffd.core.explain import admission_checks
-from ffd.core.explain.checks import CheckResults
+from ffd.core.explain.checks import RECOVERY_GOES_FIRST, CheckResults
 from ffd.core.explain.findings import Findings
 from ffd.core.explain.sentences import sentence
 from ffd.core.explain.shortfall import gang_text
@@ -133,6 +133,10 @@ def _space(state: State, it: PendingItem, check: Check, findings: Findings) -> B
 
 
 def _reservation(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    if findings.is_behind_recovery:
+        causes = ("what it needs is kept for a recovering gang", "what it needs is kept for another gang")
+        when = "No start estimate: the recovering gang goes first."
+        return Blocker(causes, when, SEE_QUEUE, findings.notes_of("reservation"))
     action = "a short timeout.run may let it run before that gang" if findings.lacks_duration else SEE_QUEUE
     return Blocker(
         ("what it needs is reserved for another gang",),
@@ -186,7 +190,7 @@ def queued_answer(
     """
     blocker, ref = blocker_of(state, it, results), label(it.live, it.name, it.number)
     summary, name = sentence(ref, *(f"is queued: {cause}" for cause in blocker.causes))
-    details = [*name, *blocker.details]
+    details = [*name, *results.findings.recovery, *blocker.details]
     if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
         details.insert(0, f"it needs {request_text(it.ask)}")
     if results.reason == "space" and results.findings.shrinks_at_ms:
@@ -228,6 +232,8 @@ def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int)
         return f"It may start {time_until_text(findings.shrinks_at_ms, now_ms)} with fewer replicas."
     if findings.preempts and results.reason != "preemption":
         return PREEMPTION_TEXTS[findings.preempts]
+    if results.reason == "space" and findings.recovery:
+        return "It restarts as soon as it has replaced its missing nodes."
     if results.reason == "space" and findings.start is not None:
         return "No start estimate: a task in its way has no timeout and no earlier runs."
     return blocker.when
@@ -237,7 +243,9 @@ def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Itera
     """Yield the queue position, and one line for each further obstacle."""
     findings = results.findings
     for check in results.checks:
-        if check.name == "order" and results.ahead is not None:
+        if check.name == "order" and findings.recovery:
+            yield RECOVERY_GOES_FIRST
+        elif check.name == "order" and results.ahead is not None:
             yield ahead_text(results.ahead) if results.ahead.before_count else "it is next in line"
         elif check.name == "reservation" and check.verdict == "pass" and results.reason != "preemption":
             yield from findings.notes_of("reservation")

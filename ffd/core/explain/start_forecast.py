@@ -96,7 +96,7 @@ def _can_lose_its_place(state: State, it: PendingItem) -> bool:
     queue, path = state.ready_queue, it.live.tenant.path
     if any(project not in ("", path) for project in queue.projects):
         return True
-    if queue.holds or any(reservation.victims for reservation in state.reservations.values()):
+    if queue.holds or state.recovering or any(reservation.victims for reservation in state.reservations.values()):
         return True
     lanes, rank = queue.lanes.values(), state.rank(it.live, it.name)
     if sum(lane.count for lane in lanes) <= 1 or not state.is_fair:

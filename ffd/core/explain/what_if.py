@@ -32,6 +32,7 @@ from ffd.core.quota.admission import allowed_models, check_gang
 from ffd.core.quota.tenant_rules import max_priority
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import BYTES, COUNTS, RESOURCES, parse_amount
+from ffd.core.scheduler._recovery_plan import plan_holds
 from ffd.core.scheduler.backfill import affinity_domains, fulfil, register_preemption
 from ffd.core.scheduler.cycle import Cycle
 from ffd.core.scheduler.pending_item import PendingItem, Visibility
@@ -166,12 +167,17 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
     state, admitted_count = dry_run.state, 0
     exempt: set[AttemptId] = set()
     for _ in range(MAX_ADMISSIONS):
+        if state.recovering:
+            plan_holds(state)
         cycle = Cycle(state, now_ms)
         while (proposal := cycle.next()) is not None:
             attempt = proposal.attempt
             _check_max_parallel(state, attempt, exempt)
             if (attempt.workflow, attempt.task, attempt.item) == (subject.live.row.id, subject.name, subject.number):
                 return proposal
+            for ended in proposal.ended_holds:
+                order = state.workflows[ended.workflow].dag.vertices[ended.task].order
+                del state.recovering[ended.workflow, order, ended.item]
             if proposal.reservation is not None:
                 register_preemption(state, proposal.reservation)
                 continue
@@ -182,7 +188,9 @@ def _simulate(dry_run: DryRun, subject: PendingItem, now_ms: int) -> Proposal | 
                 )
             fulfil(state, proposal.lane, proposal.places)
             dry_run.admit(attempt, proposal.places)
-        if cycle.is_done:
+            if proposal.changes_holds:
+                break  # Plan the holds again.
+        if proposal is None and cycle.is_done:
             return None
     raise _WorkLimitError("there is too much work ahead of it to simulate")
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.expr import ExprError, Meter
+from ffd.core.handlers._recovery import start_recovery
 from ffd.core.handlers.cache_lookup import store_result
 from ffd.core.handlers.item_requests import prepare_items
 from ffd.core.handlers.step_context import StepContext
@@ -179,9 +180,11 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):
         work.emit(ev.ProgressMade(attempt))
     if is_requeued:
+        start_recovery(work, attempt, item, cause, 0)
         work.emit(ev.ItemReady(attempt))
     else:
         delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures_in_a_row(item, cause) + 1, attempt)
+        start_recovery(work, attempt, item, cause, delay_ms)
         work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES))
 
 

@@ -166,8 +166,8 @@ class ReadyQueue:
         assert not self.journal.is_open
         journal, counts, flags = self.journal, dict(self.admitted), (self.admitted_count, self.is_dirty)
         journal.is_open = True
-        journal.save_attribute(self, "holds")
-        journal.save_attribute(self, "preemption_checks")
+        for field in ("holds", "preemption_checks", "recovery_holds", "recovery_planned_at"):
+            journal.save_attribute(self, field)
         self.holds, self.preemption_checks = dict(self.holds), dict(self.preemption_checks)
         try:
             yield

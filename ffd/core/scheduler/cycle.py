@@ -1,7 +1,8 @@
 """The scheduling cycle, which decides one gang at a time whether to start (admit) it or preempt others for it.
 
-The cycle first tries the gangs whose preemption victims have ended, and then the starving gangs (`starvation`). After
-that, it repeats these steps on the pending gangs in the ready queue (see `queue.groups`):
+The cycle first tries the gangs whose preemption victims have ended, then those that are recovering from a failure
+(`_recovery_holds`), and then the starving gangs (`starvation`). After that, it repeats these steps on the pending gangs
+in the ready queue (see `queue.groups`):
 
 1. Take the next gang in fair-share order (`queue_order`). A request that did not fit is not tried again until capacity
    is released.
@@ -43,6 +44,15 @@ from ffd.core.queue.groups import (
 )
 from ffd.core.quota.admission import QuotaBlock, allowed_models, check_gang, check_quota
 from ffd.core.resources import MODEL_PREFIX, amounts_on
+from ffd.core.scheduler._recovery_holds import (
+    RecoveryHold,
+    active_holds,
+    holds_against,
+    own_hold,
+    quota_set_aside,
+    set_aside,
+)
+from ffd.core.scheduler._recovery_overrides import holds_ended_by, overriding_gangs, victims_beside
 from ffd.core.scheduler._reservation_slots import competing_reservations, has_free_slot
 from ffd.core.scheduler.backfill import (
     Reservation,
@@ -119,10 +129,12 @@ class Cycle:
         self._has_held_back = False
         self._has_excluded_nodes = False  # whether expiring nodes are excluded for the current gang
         self._has_proposed = False
+        self._are_holds_set_aside = False  # whether all recovery holds are set aside in the capacity index
         self._state = state
         self._now_ms = now_ms
         self._work_left = state.limits.cycle_work_count
         self._skipped_shapes: set[Shape] = set()  # shapes to skip for the rest of the cycle; membership tests only
+        self._refused_shapes: set[Shape] = set()  # membership tests only
         # Cleared whenever the cycle makes a proposal or adds a reservation.
         self._placement_cache: dict[Shape, BackfillPlacement] = {}
         self._search_budget = VictimSearchBudget(state)
@@ -136,6 +148,7 @@ class Cycle:
         self._ahead = Obligations(state, self._enforced, now_ms)
         state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
         self._preemption_checks = list(state.ready_queue.preemption_checks)[::-1]
+        self._recovering = [hold.key for hold in active_holds(state)][::-1] if state.recovering else []
         self._starving = list(state.ready_queue.holds)[::-1]
         self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
 
@@ -147,6 +160,8 @@ class Cycle:
         backfill is off and no gang may overtake it.
         """
         state, shape = self._state, kind.shape
+        if shape.owner is not None:
+            return False  # `_recover` handles this gang.
         if kind.held_at == (state.capacity.version, state.ready_queue.stamp):
             self._has_held_back = True
             return False  # Skipping these items lets a cycle resume after the previous one ran out of budget.
@@ -161,10 +176,31 @@ class Cycle:
 
         The caller must apply the proposal or pass it to `refuse` before calling this method again.
         """
-        while True:
-            if self._work_left <= 0:
-                self.is_done = False
-                return None
+        proposal = self._next_around_holds() if self._state.recovering else self._next_in_order()
+        if proposal is not None:
+            self._work_left -= ADMISSION_UNITS
+            self._has_proposed = True
+            self.needs_rerun = self.needs_rerun or self._has_held_back
+            self._placement_cache.clear()
+            if proposal.lane.kind.shape.owner is not None:
+                proposal.changes_holds = True
+            if not proposal.victims:
+                self._before_admission(proposal)
+            self._ahead.is_insisting = False
+        return proposal
+
+    def _next_around_holds(self) -> Proposal | None:
+        """Return the next proposal while there are recovery holds, which most gangs must see as resources in use."""
+        proposal = self._admit_preemptor() or self._recover()
+        if proposal is None:
+            self._are_holds_set_aside = True
+            with set_aside(self._state, active_holds(self._state)):
+                proposal = self._next_in_order()
+            self._are_holds_set_aside = False
+        return proposal or (self._override_holds() if self.is_done else None)
+
+    def _next_in_order(self) -> Proposal | None:
+        while self._work_left > 0:
             proposal, should_continue = self._admit_preemptor() or self._admit_starving(), True
             if proposal is None:
                 candidate = self._heads.next(self._skipped_shapes)
@@ -172,17 +208,10 @@ class Cycle:
                     proposal, should_continue = self._preempt_for_changed_lanes(), False
                 else:
                     proposal, should_continue = self._schedule(candidate)
-            if proposal is not None:
-                self._work_left -= ADMISSION_UNITS
-                self._has_proposed = True
-                self.needs_rerun = self.needs_rerun or self._has_held_back
-                self._placement_cache.clear()
-                if not proposal.victims:
-                    self._before_admission(proposal)
-                self._ahead.is_insisting = False
+            if proposal is not None or not should_continue:
                 return proposal
-            if not should_continue:
-                return None
+        self.is_done = False
+        return None
 
     def _before_admission(self, proposal: Proposal) -> None:
         """Update the scheduler's bookkeeping for a gang that is about to start.
@@ -213,11 +242,12 @@ class Cycle:
         state = self._state
         while self._preemption_checks and self._search_budget.allow_check():
             candidate = head_of(state, self._preemption_checks.pop())
-            if candidate is None:
+            if candidate is None or candidate.lane.kind.shape.owner is not None:
                 continue
             lane, shape = candidate.lane, candidate.lane.kind.shape
             workflow, name = self._task_of(candidate)
-            block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
+            with quota_set_aside(state, self._ahead.recovery_holds(lane)):
+                block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
             proposal = None
             with self._without_expiring_nodes(candidate):
                 if block is not None or state.capacity.version in (shape.blocked_at, lane.blocked_at):
@@ -282,6 +312,54 @@ class Cycle:
                 return proposal
         return None
 
+    def _recover(self) -> Proposal | None:
+        """Propose starting a gang that has a recovery hold, or preempting for it, ahead of the normal queue order."""
+        state = self._state
+        while self._recovering:
+            key = self._recovering.pop()
+            lanes = (lane for lane in state.workflows[key[0]].lanes if lane.kind.shape.owner == key)
+            candidate = next(filter(None, (head_of(state, lane) for lane in lanes)), None)
+            if candidate is None:
+                continue  # It is still in its backoff.
+            later = active_holds(state)[len(holds_against(state, candidate.lane)) + 1 :]
+            with self._without_expiring_nodes(candidate):
+                with set_aside(state, later):  # Its plan already includes the nodes that it must take from them.
+                    proposal, block, lacks_capacity = self._try_admit(candidate)
+                    if proposal is not None:
+                        proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
+                if proposal is None and later:
+                    proposal, block, lacks_capacity = self._try_admit(candidate)
+                if proposal is None and (block is not None or lacks_capacity):
+                    proposal = self._try_preempt(candidate, *self._task_of(candidate), block)
+            if proposal is not None:
+                return proposal
+        return None
+
+    def _override_holds(self) -> Proposal | None:
+        """Propose giving the resources of recovery holds to a gang that could have preempted their gangs."""
+        state = self._state
+        for candidate, overridden in overriding_gangs(state, self._now_ms):
+            if candidate.lane.kind.shape in self._refused_shapes:
+                continue
+            self._ahead.overridden = overridden
+            with self._without_expiring_nodes(candidate):
+                proposal = self._try_admit(candidate)[0] or self._preempt_beside_holds(candidate)
+            self._ahead.overridden = []
+            if proposal is not None:
+                places = proposal.places if proposal.reservation is None else proposal.reservation.places
+                proposal.changes_holds = True
+                proposal.ended_holds = holds_ended_by(state, candidate, places, overridden)
+                return proposal
+        return None
+
+    def _preempt_beside_holds(self, candidate: Candidate) -> Proposal | None:
+        lane = candidate.lane
+        reservation = victims_beside(self._state, candidate, self._ahead.recovery_holds(lane), self._now_ms)
+        if reservation is None:
+            return None
+        self._enforced[lane.kind.shape] = reservation
+        return Proposal(_next_attempt_id(*self._task_of(candidate), candidate), (), lane, reservation)
+
     def _admit_starving(self) -> Proposal | None:
         """Propose starting a gang that has a hold, ahead of the normal queue order (invariant L8)."""
         state = self._state
@@ -325,6 +403,7 @@ class Cycle:
         All gangs with the same resource request are skipped for the rest of the cycle, so the proposal is not repeated.
         """
         self._skipped_shapes.add(proposal.lane.kind.shape)
+        self._refused_shapes.add(proposal.lane.kind.shape)
 
     def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
         """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue."""
@@ -339,17 +418,23 @@ class Cycle:
     def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
         """Temporarily exclude the nodes that would expire before this gang finishes, and hardware that a retry avoids.
 
+        Also set aside the recovery holds that the gang must respect, unless all of them are set aside already.
+
         While nodes are excluded, a placement result holds only for this gang's duration. Do not cache it for all gangs
         with the same resource request, because a shorter gang could still use the excluded nodes.
         """
         state = self._state
         workflow, name = self._task_of(candidate)
         task = workflow.spec_of(name, candidate.entry[ENTRY_ITEM])
+        has_holds = bool(state.recovering) and not self._are_holds_set_aside
+        hold: RecoveryHold | None = own_hold(state, candidate.lane)
+        avoided = hold.avoided if hold is not None else ()
         with (
             exclude_expiring_nodes(state, workflow, task, self._now_ms) as has_expiring,
             exclude_suspect(state, workflow, task, candidate.entry[ENTRY_ITEM], self._now_ms) as has_suspect,
+            set_aside(state, self._ahead.recovery_holds(candidate.lane), avoided) if has_holds else ANYWHERE,
         ):
-            self._has_excluded_nodes = has_expiring or has_suspect
+            self._has_excluded_nodes = has_expiring or has_suspect or has_holds
             yield
         self._has_excluded_nodes = False
 
@@ -421,7 +506,7 @@ class Cycle:
     ) -> BackfillPlacement | None:
         """Return the gang's placement options, from the cache if possible, or None if the gang does not fit."""
         state, shape = self._state, candidate.lane.kind.shape
-        if shape.blocked_at == state.capacity.version:
+        if shape.blocked_at == state.capacity.version and not self._ahead.overridden:
             return None
         # The result can be cached only if it is the same for every gang of this shape, whatever its project or
         # duration.
@@ -515,7 +600,7 @@ class Cycle:
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         models = allowed_models(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
         reservation = reserve_before_expiry(state, candidate.entry, shape, domains, models, self._now_ms)
-        if reservation is None and models is None and not domains and not self._has_excluded_nodes:
+        if reservation is None and models is None and not (domains or self._has_excluded_nodes or state.recovering):
             state.ready_queue.mark_infeasible(shape, state.capacity.inventory_version)
         return reservation
 
@@ -565,7 +650,8 @@ class Cycle:
             until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
         reservation = None
         if not until_ms:
-            reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
+            with quota_set_aside(state, self._ahead.recovery_holds(lane)):
+                reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
             if yields_to is not None:
                 self._search_budget.record_yield(lane)
             until_ms = next_unprotected_ms(state, self._now_ms) if reservation is None else 0

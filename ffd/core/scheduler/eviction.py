@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -23,7 +23,8 @@ from ffd.core.workflow.live import LiveWorkflow
 class SimulatedEviction:
     """A dry run that tests whether a pending gang would fit after some attempts were evicted.
 
-    On entry, the attempts that are already stopping are treated as ended. All changes are undone on exit.
+    On entry, the attempts that are already stopping are treated as ended, except those in `staying`. All changes are
+    undone on exit.
 
     Attributes:
         domains: The topology domains to which the gang is restricted, or an empty set.
@@ -32,8 +33,15 @@ class SimulatedEviction:
     """
 
     def __init__(
-        self, state: State, shape: Shape, tenant: Tenant, domains: frozenset[str], models: Models = None
+        self,
+        state: State,
+        shape: Shape,
+        tenant: Tenant,
+        domains: frozenset[str],
+        models: Models = None,
+        staying: Container[AttemptId] = (),
     ) -> None:
+        self._staying = staying
         self.state = state
         self.shape = shape
         self.tenant = tenant
@@ -46,7 +54,8 @@ class SimulatedEviction:
         self._capacity_trial.__enter__()
         self._tenancy.__enter__()
         for attempt in self.state.allocations.stopping:
-            self.end(attempt)
+            if attempt not in self._staying:
+                self.end(attempt)
         self._apply_reservations()
         self.entitlement = Entitlement(self.state, self.shape, self.tenant, self.models)
         return self

@@ -13,6 +13,7 @@ from ffd.core.quota.admission import QuotaBlock
 from ffd.core.quota.guarantee import FULL, NONE, claims_of, common_ancestor
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
+from ffd.core.scheduler._recovery_holds import RecoveryHold, holds_against, kept_quota_block
 from ffd.core.scheduler.backfill import Reservation, is_usable_by, reserved_quota_block
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.preemption import choose_victims
@@ -28,10 +29,13 @@ class Obligations:
 
     Attributes:
         is_insisting: Whether the current gang has waited for `patience_ms` within its nominal quota.
+        overridden: The recovery holds that the current gang overrides. Such a gang acts like one that preempts, so it
+            ignores ordinary reservations.
     """
 
     def __init__(self, state: State, enforced: dict[Shape, Reservation], now_ms: int) -> None:
         self.is_insisting = False
+        self.overridden: list[RecoveryHold] = []
         self._state = state
         self._enforced = enforced  # The cycle keeps this up to date.
         self._now_ms = now_ms
@@ -42,7 +46,14 @@ class Obligations:
         if not state.ready_queue.holds:
             return []
         holds = binding_holds(state, lane, live.row.priority)
-        return [hold for hold in holds if not (self.is_insisting and overrides_hold(state, lane, live, hold))]
+        is_entitled = self.is_insisting or bool(self.overridden)
+        return [hold for hold in holds if not (is_entitled and overrides_hold(state, lane, live, hold))]
+
+    def recovery_holds(self, lane: Lane) -> list[RecoveryHold]:
+        """Return the recovery holds that a gang must respect."""
+        if not self._state.recovering:
+            return []
+        return [hold for hold in holds_against(self._state, lane) if hold not in self.overridden]
 
     def reservations(self, candidate: Candidate) -> list[Reservation]:
         """Return the reservations of other gangs that a gang must not delay, including those of the holds."""
@@ -51,21 +62,23 @@ class Obligations:
             reservation
             for shape, reservation in self._enforced.items()
             if (shape is not lane.kind.shape or not is_usable_by(reservation, lane))
+            and (reservation.victims or not self.overridden)
             and not (self.is_insisting and overrides_reservation(self._state, lane, live, reservation))
         ]
         return ahead + [hold.reservation for hold in self.holds(lane, live)]
 
     def quota_block(self, candidate: Candidate, places: tuple[Place, ...]) -> QuotaBlock | None:
-        """Return the quota that would block a placement once the preempting and starving gangs have started."""
+        """Return the quota that would block a placement once the gangs with reserved quota have started."""
         state, kind = self._state, candidate.lane.kind
         live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
         if not live.tenant.has_quota or not (
-            state.ready_queue.holds or any(r.victims for r in self._enforced.values())
+            state.ready_queue.holds or state.recovering or any(r.victims for r in self._enforced.values())
         ):
             return None
         requested = amounts_on(kind.shape.ask, len(places), state.models_of(places, kind.shape.ask))
         ends_at_ms = self._now_ms + kind.duration_ms if kind.duration_ms else FOREVER_MS
         block = reserved_quota_block(state, self.reservations(candidate), live.tenant, requested)
+        block = block or kept_quota_block(state, self.recovery_holds(candidate.lane), live.tenant, requested)
         return block or held_quota_block(state, self.holds(candidate.lane, live), live.tenant, requested, ends_at_ms)
 
 

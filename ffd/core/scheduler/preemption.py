@@ -36,6 +36,8 @@ from ffd.core.quota.admission import QuotaBlock
 from ffd.core.quota.guarantee import FULL, NONE, claims_of
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import MODEL_PREFIX, Amounts, amounts_on
+from ffd.core.scheduler._recovery_holds import stopping_to_recover
+from ffd.core.scheduler._victim_bound import may_free_enough
 from ffd.core.scheduler.backfill import Reservation
 from ffd.core.scheduler.end_times import sorted_end_times
 from ffd.core.scheduler.eviction import SimulatedEviction
@@ -44,7 +46,7 @@ from ffd.core.scheduler.pending_item import label
 from ffd.core.scheduler.placement import model_choices
 from ffd.core.scheduler.queue_order import Candidate
 from ffd.core.scheduler.release_search import ReleaseCandidates, allocation_of
-from ffd.core.scheduler.victim_rules import FAIR_SHARE, LENT, LOWER_PRIORITY, best_claims, quota_models
+from ffd.core.scheduler.victim_rules import FAIR_SHARE, LENT, LOWER_PRIORITY, RECOVERY, best_claims, quota_models
 from ffd.core.scheduler.victim_search import Solution, VictimSearch, cost_of
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
@@ -72,12 +74,14 @@ def choose_victims(
     candidates = _release_candidates(state, shape, live.tenant)
     # Other projects cannot help with the project's own quota, unless the gang can switch to another GPU model.
     is_local = block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
+    staying = stopping_to_recover(state)
     for models in _model_groups(state, shape, live.tenant, domains):
-        with SimulatedEviction(state, shape, live.tenant, domains, models) as simulation:
+        with SimulatedEviction(state, shape, live.tenant, domains, models, staying) as simulation:
             if simulation.fits() is not None:
                 return None  # The attempts that are already stopping will free enough resources.
             victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
-            solution = VictimSearch(simulation, victims).run() if victims else None
+            is_possible = bool(victims) and may_free_enough(simulation, victims)
+            solution = VictimSearch(simulation, victims).run() if is_possible else None
             if solution is not None and _is_acceptable(simulation, solution, runs_count=candidate.entry[ENTRY_ATTEMPT]):
                 solutions.append(solution)
     if not solutions:
@@ -85,7 +89,8 @@ def choose_victims(
     chosen, places = min(solutions, key=cost_of)
     rule_by_victim = {attempt: rule for rule, _, _, _, attempt in chosen}
     victim_ids = tuple(sorted(rule_by_victim))
-    counts_on = (*victim_ids, *_stopping_attempts(state, places, is_quota=block is not None))
+    stopping = _stopping_attempts(state, places, is_quota=block is not None)
+    counts_on = (*victim_ids, *(attempt for attempt in stopping if attempt not in staying))
     start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
     lane, made_at_count = candidate.lane, state.ready_queue.admitted_count
     found = Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, victim_ids, lane)
@@ -106,9 +111,9 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
     """Check that the preemption respects `victims_count` and cannot start a loop (invariant L7).
 
     The gang must be safe from reclaim. In addition, a victim that is left with a stronger guarantee than the gang could
-    reclaim from a third gang, which could preempt this one in turn. Fair share never stops such a victim. Priority does
-    so only if the gang has not run before (`runs_count`). Any remaining loop through fair share ends after
-    `MAX_FAIR_SHARE_RUNS` rounds.
+    reclaim from a third gang, which could preempt this one in turn. Fair share and recovery never stop such a
+    victim. Priority does so only if the gang has not run before (`runs_count`). Any remaining loop through fair share
+    ends after `MAX_FAIR_SHARE_RUNS` rounds.
     """
     state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
     victims, places = solution
@@ -126,7 +131,7 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
         own = claims_of(tenant, usage)
         state.tenancy.charge(tenant, usage)
         for rule, _, _, _, attempt in victims:
-            if rule == FAIR_SHARE or (rule == LOWER_PRIORITY and runs_count):
+            if rule in (FAIR_SHARE, RECOVERY) or (rule == LOWER_PRIORITY and runs_count):
                 workflow, _, _, released = simulation.allocation_of(attempt)
                 claims = claims_of(workflow.tenant, released)
                 if any(strength > own.get(level, NONE) for level, strength in claims.items()):
@@ -166,6 +171,8 @@ def _release_candidates(state: State, shape: Shape, tenant: Tenant) -> ReleaseCa
 def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
     """Check cheaply whether a gang of the workflow `live` may be entitled to preempt, before searching for victims."""
     if may_preempt_other_projects(state, shape, live.tenant):
+        return True
+    if shape.owner is not None and state.policy.recovery_preemption != "off":
         return True
     return state.policy.preempt == "all" and state.allocations.has_lower_priority(live.row.priority, live.tenant.path)
 
@@ -226,8 +233,10 @@ def patience_deadline_ms(state: State, lane: Lane, entry: Entry, now_ms: int) ->
     """Return the time until which a gang prefers waiting to preempting, provided that it should start by then.
 
     The period counts from when the gang was queued or became entitled to preempt, whichever is later. It is not renewed
-    when the expected start slips.
+    when the expected start slips. A recovering gang does not wait, because its other nodes would be idle meanwhile.
     """
+    if lane.kind.shape.owner is not None:
+        return now_ms
     live = state.workflows[entry[ENTRY_WORKFLOW]]
     queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
     entitled_ms = now_ms if lane.entitled_at_ms == NEVER else lane.entitled_at_ms
@@ -284,6 +293,8 @@ def record_preemption(state: State, preemptor: AttemptId, victim: AttemptId, rul
     state.ready_queue.preempted_for[victim.workflow, victim.task, victim.item] = name, live.row.project, rule
     if rule == LENT:
         return Cause("preempted", "stopped to return borrowed resources to a tenant that is within its nominal quota")
+    if rule == RECOVERY:
+        return Cause("preempted", "stopped to replace a failed node of a much larger gang")
     if rule == FAIR_SHARE:
         return Cause("preempted", "stopped to make room for a tenant that has less than its fair share")
     return Cause("preempted", f"stopped to make room for {name}, which has a higher priority ({live.row.priority})")

@@ -151,8 +151,11 @@ class FailedVictimSearches:
         self._preempts_by_priority = state.policy.preempt == "all"
         self._priorities: dict[Tenant, int] = {}  # highest priority among each tenant's failed searches
         self._claims: Claims = {}  # the strongest guarantees among the failed searches
+        self._has_recovering = False  # whether one of the gangs may preempt to replace a failed node
 
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
+        if shape.owner is not None and self._state.policy.recovery_preemption != "off":
+            self._has_recovering = True
         self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
         for level, strength in best_claims(self._state, shape, tenant).items() if tenant.has_quota else ():
             self._claims[level] = max(strength, self._claims.get(level, NONE))
@@ -166,7 +169,7 @@ class FailedVictimSearches:
         priority, state = live.row.priority, self._state
         if self._preempts_by_priority and priority < self._priorities.get(live.tenant, priority):
             return True
-        if state.policy.fair_share_preemption and self._priorities:
+        if self._has_recovering or (state.policy.fair_share_preemption and self._priorities):
             return True
         for model in ask.gpu_types or state.tenancy.models or ("",) if self._claims else ():
             own = claims_of(live.tenant, amounts_on(ask, replicas, (model,)))

@@ -63,7 +63,7 @@ def delays_gang_ahead(state: State, candidate: Candidate, places: tuple[Place, .
 
 def _reservations_ahead(state: State, candidate: Candidate) -> list[Reservation]:
     """List the placements that are reserved, with a start time, for gangs ahead of `candidate` in the queue."""
-    if candidate.lane in state.ready_queue.holds:
+    if candidate.lane in state.ready_queue.holds or candidate.lane.kind.shape.owner is not None:
         return []
     own = _urgency(state, candidate)
     return [

@@ -21,9 +21,11 @@ class Proposal:
         lane: The per-project queue in which the gang waits.
         reservation: For a preemption, the reservation that protects the freed resources.
         victims: The attempts to preempt. Empty for an admission.
+        changes_holds: Whether the gang may use resources of recovery holds, which must then be planned again.
+        ended_holds: The failed attempts whose recovery holds the gang overrides.
     """
 
-    __slots__ = ("attempt", "lane", "places", "reservation", "victims")
+    __slots__ = ("attempt", "changes_holds", "ended_holds", "lane", "places", "reservation", "victims")
 
     def __init__(
         self, attempt: AttemptId, places: tuple[Place, ...], lane: Lane, promise: Reservation | None = None
@@ -32,6 +34,8 @@ class Proposal:
         self.places = places
         self.lane = lane
         self.reservation = promise
+        self.changes_holds = False
+        self.ended_holds: tuple[AttemptId, ...] = ()
         self.victims: tuple[AttemptId, ...] = promise.victims if promise is not None else ()
 
 

@@ -61,9 +61,10 @@ def _has_unreviewed_changes(state: State) -> bool:
 def next_check_ms(state: State) -> int | None:
     """Return the time at which the scheduler must run again even if no input arrives, or None."""
     queue = state.ready_queue
+    times = [queue.recovery_check_ms] if queue.recovery_holds else []
     if not queue.lanes:
-        return None
-    times = list(queue.preemption_deferred.values())
+        return min(times, default=None)
+    times += queue.preemption_deferred.values()
     if queue.preemption_checks:
         times.append(state.now_ms + RETRY_MS)
     if _has_unreviewed_changes(state):

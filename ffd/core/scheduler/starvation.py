@@ -17,6 +17,7 @@ is used, its project waits `starvation_ms` for the next one, so an old backlog c
 
 Two kinds of gangs take precedence over a hold: those that could reclaim from the held gang, and those of its project
 whose priority is more than `aging_points_count` higher. If one of them takes held resources, the wait starts over.
+A gang that is recovering from a failure goes first too, but the hold then stays and is planned again.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from ffd.core.queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, NEVER,
 from ffd.core.quota.admission import QuotaBlock, check_gang, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
+from ffd.core.scheduler._recovery_holds import active_holds, set_aside
 from ffd.core.scheduler.backfill import Reservation, affinity_domains, conflicts, forbids_backfill
 from ffd.core.scheduler.end_times import FOREVER_MS, sorted_end_times
 from ffd.core.scheduler.eviction import SimulatedEviction
@@ -86,7 +88,7 @@ def update_holds(state: State) -> None:
         elif hold is None or _is_outdated(state, hold, block):
             plans_count += 1
             with exclude_expiring_nodes(state, live, task, state.now_ms):
-                hold = _plan(state, candidate, hold, holds_nodes=block is None)
+                hold = _plan_around_recoveries(state, candidate, hold, holds_nodes=block is None)
         if hold is None:
             _restart_wait(state, lane)
         else:
@@ -109,6 +111,8 @@ def _starving(state: State) -> list[Candidate]:
             lane.stalled_at_count = queue.admitted_count
         if lane.stalled_at_ms > cutoff_ms or queue.admitted_count - lane.stalled_at_count < policy.overtakes_count:
             continue
+        if lane.kind.shape.owner is not None:
+            continue  # It has a recovery hold.
         if lane not in queue.holds and queue.rescued_at_ms.get(lane.project, NEVER) > cutoff_ms:
             continue
         candidate = head_of(state, lane)
@@ -172,6 +176,17 @@ def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
     return not any(map(state.is_live, reservation.counts_on))
 
 
+def _plan_around_recoveries(
+    state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool
+) -> Hold | None:
+    """Plan the gang's start without the nodes that recovering gangs keep, or with them if it needs them."""
+    hold = None
+    if state.recovering:
+        with set_aside(state, active_holds(state)):
+            hold = _plan(state, candidate, previous, holds_nodes=holds_nodes)
+    return hold or _plan(state, candidate, previous, holds_nodes=holds_nodes)
+
+
 def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool) -> Hold | None:
     """Plan the gang's earliest start, or return None if it would not fit even after all running attempts had ended."""
     live, task = _task_of(state, candidate)
@@ -205,15 +220,23 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
 def _end_times(state: State) -> dict[AttemptId, int]:
     """Return the expected end of each attempt that is not stopping, earliest first.
 
-    Among attempts without an estimate, the youngest come first. The oldest are the most likely to be services.
+    Among attempts without an estimate, the youngest come first. The oldest are the most likely to be services. A
+    gang that has recovered from a failure is older than its attempt, so it comes last.
     """
     allocations, end_times = state.allocations, dict[AttemptId, int]()
     ends = sorted_end_times(state, state.now_ms, with_gpus=False)
     known = [end for end in ends if end[0] < FOREVER_MS]
-    for at_ms, _, attempt in (*known, *reversed(ends[len(known) :])):
+    unknown = ends[len(known) :][::-1]
+    unknown.sort(key=lambda end: _has_recovered(state, end[2]))
+    for at_ms, _, attempt in (*known, *unknown):
         if attempt in allocations and attempt not in allocations.stopping:
             end_times.setdefault(attempt, at_ms)
     return end_times
+
+
+def _has_recovered(state: State, attempt: AttemptId) -> bool:
+    current = state.current(attempt) if attempt.attempt > 1 else None
+    return current is not None and current[2].recoveries_count > 0
 
 
 def _limiting_tenants(tenant: Tenant) -> list[Tenant]:
@@ -234,7 +257,7 @@ def binding_holds(state: State, lane: Lane, priority: int) -> list[Hold]:
     """Return the holds that a gang in `lane` must respect. A starving gang respects only older holds."""
     binding = []
     for held_lane, hold in state.ready_queue.holds.items():
-        if held_lane is lane:
+        if held_lane is lane or lane.kind.shape.owner is not None:
             break
         if held_lane.project != lane.project or priority <= hold.priority + state.policy.aging_points_count:
             binding.append(hold)
@@ -275,6 +298,11 @@ def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Pla
     queue, ask = state.ready_queue, lane.kind.shape.ask
     _restart_wait(state, lane)
     if not queue.holds:
+        return
+    if lane.kind.shape.owner is not None:
+        for held_lane, hold in queue.holds.items():
+            if conflicts(state, [hold.reservation], places, ask):  # The next review then finds the hold outdated.
+                queue.holds[held_lane] = hold._replace(reservation=hold.reservation._replace(counts_on=()))
         return
     is_rescued = lane in queue.holds
     if is_rescued and not queue.journal.is_open:

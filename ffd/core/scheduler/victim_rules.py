@@ -1,11 +1,13 @@
 """Decide which running gangs a pending gang may preempt, and what preempting each one would cost.
 
-There are three rules. Victims under an earlier rule are preferred.
+There are four rules. Victims under an earlier rule are preferred.
 
     LENT             The victim has a weaker quota guarantee than the pending gang (see `quota.guarantee`).
     LOWER_PRIORITY   The victim has a lower priority in the same project. Needs `preempt = "all"`.
     FAIR_SHARE       The victim has no guarantee, and its tenant keeps at least the share that the pending gang's tenant
                      will have. Needs `fair_share_preemption`.
+    RECOVERY         The pending gang has a recovery hold. The victim has at most a quarter of its GPUs, no stronger
+                     guarantee and, in the same project, no higher priority. Needs `recovery_preemption`.
 
 No rule applies to an attempt that has run for less than `min_runtime_ms`, or to the tasks with `preemptible: false`
 that fit in their project's nominal quota.
@@ -33,7 +35,14 @@ from ffd.core.workflow.live import LiveWorkflow
 LENT: Final = 0
 LOWER_PRIORITY: Final = 1
 FAIR_SHARE: Final = 2
-RULE_NAMES: Final = {LENT: "quota reclaim", LOWER_PRIORITY: "higher priority", FAIR_SHARE: "fair share"}
+RECOVERY: Final = 3
+RULE_NAMES: Final = {
+    LENT: "quota reclaim",
+    LOWER_PRIORITY: "higher priority",
+    FAIR_SHARE: "fair share",
+    RECOVERY: "replacement of a failed node",
+}
+_RECOVERY_SIZE_RATIO: Final = 4
 # (rule, cost, priority, admission sequence, attempt). The smallest tuple is preempted first.
 Victim = tuple[int, int, int, int, AttemptId]
 
@@ -52,15 +61,22 @@ class Entitlement:
         by_model = [claims_of(tenant, amounts_on(shape.ask, shape.sizes()[-1], (model,))) for model in models or ("",)]
         self._claims = {level: min(claims.get(level, NONE) for claims in by_model) for level in by_model[0]}
         self._ancestors: dict[Tenant, Tenant] = {}  # project -> common ancestor with the pending gang's project
+        mode = state.policy.recovery_preemption if shape.owner is not None and "gpus" in shape.asked else "off"
+        self._needs_full_guarantee = mode == "quota"
+        self._may_replace = mode == "all" or (mode == "quota" and FULL in self._claims.values())
 
     def rule_against(self, project: Tenant, usage: Amounts) -> int | None:
-        """Return the rule under which a running gang of another project may be preempted, or None."""
+        """Return the rule under which a running gang of `project` may be preempted, or None. Priority is ignored."""
         ancestor = self._ancestor_of(project)
         guarantee = guarantee_below(ancestor, project, usage)
         if guarantee < self._claims.get(ancestor, NONE):
             return LENT
         if self._state.policy.fair_share_preemption and not guarantee and self._evens_shares(ancestor, project, usage):
             return FAIR_SHARE
+        if self._may_replace and usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]:
+            claim = self._claims.get(ancestor, NONE)
+            if guarantee <= claim and (claim == FULL or ancestor is self._tenant or not self._needs_full_guarantee):
+                return RECOVERY
         return None
 
     def _ancestor_of(self, project: Tenant) -> Tenant:
@@ -94,6 +110,11 @@ class Entitlement:
                 if allocation[2].row.priority + (margin if allocation[1] in rescued else 0) < priority
             ]
             victims += _with_costs(state, lower, now_ms)
+        if self._may_replace:
+            chosen = {victim[4] for victim in victims}  # membership tests only
+            own = candidates.for_tenant(self._tenant.path)
+            peers = [each for each in own if each[2].row.priority <= priority and each[1] not in chosen]
+            victims += _with_costs(state, self._with_rules(self._tenant, peers), now_ms)
         for path in () if is_local else state.allocations.tenants():
             project = state.tenancy.tenant(path)
             if project is not self._tenant and self._may_have_victims(project, candidates):
@@ -103,6 +124,8 @@ class Entitlement:
     def _may_have_victims(self, project: Tenant, candidates: ReleaseCandidates) -> bool:
         """Check cheaply whether it is worth examining the attempts of another project one by one."""
         ancestor = self._ancestor_of(project)
+        if self._may_replace:
+            return True
         if not self._claims.get(ancestor) and not self._state.policy.fair_share_preemption:
             return False
         if not candidates.is_gpu_only or guarantee_below(ancestor, project, {"gpus": 1}) < FULL:
@@ -121,7 +144,7 @@ class Entitlement:
                 if size not in rules:
                     rules[size] = self.rule_against(project, amounts_on(*size))
                 rule = rules[size]
-                if rule is not None:
+                if rule is not None and not (rule == RECOVERY and attempt in self._state.ready_queue.rescued):
                     found.append((rule, allocation))
         return found
 

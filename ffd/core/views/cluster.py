@@ -13,6 +13,7 @@ from functools import partial
 from ffd.core.cluster.capacity import Trial
 from ffd.core.cluster.node_capacity import NodeCapacity, condition_text
 from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text, planned_drain_text, quarantined_gpus_text
+from ffd.core.explain._recovery import node_notes
 from ffd.core.explain.checks import brief_reason
 from ffd.core.explain.shortfall import is_reservation_intact
 from ffd.core.handlers.drain import Victim, victims
@@ -46,7 +47,8 @@ def node_pages(state: State, after: str = "", limit: int = 1000) -> list[NodePag
     """
     order, marks = state.capacity.order, state.health.marks
     first = bisect_right(order, after, key=lambda node_capacity: node_capacity.node.name) if after else 0
-    pages = [_node_page(state, node_capacity) for node_capacity in order[first : first + limit]]
+    notes = node_notes(state)
+    pages = [_node_page(state, node_capacity, notes) for node_capacity in order[first : first + limit]]
     lost = [name for name in marks if name > after and name not in state.capacity.nodes and marks[name].is_closed]
     return sorted((*pages, *(_lost_page(state, name) for name in lost)), key=lambda page: page.name)[:limit]
 
@@ -60,7 +62,7 @@ def node_detail(state: State, name: str) -> NodeDetail:
     if isinstance(selection, Refusal):
         raise selection
     node_capacity = state.capacity.nodes.get(name)
-    page = _node_page(state, node_capacity) if node_capacity is not None else _lost_page(state, name)
+    page = _node_page(state, node_capacity, node_notes(state)) if node_capacity is not None else _lost_page(state, name)
     holds = []
     for attempt, running, live in state.active_attempts():
         places = [place for place in running.places if place.node == name]
@@ -81,9 +83,10 @@ def node_detail(state: State, name: str) -> NodeDetail:
     return NodeDetail(node=page, holds=tuple(sorted(holds, key=lambda hold: hold.since_at_ms)))
 
 
-def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
+def _node_page(state: State, node_capacity: NodeCapacity, notes: Mapping[str, str]) -> NodePage:
     node, others, mark = node_capacity.node, node_capacity.node.others, state.health.mark(node_capacity.node.name)
     used_slots = node.slot_count - node_capacity.slots
+    reasons = _mark_reason(mark), quarantined_gpus_text(mark), condition_text(node), notes.get(node.name)
     return NodePage(
         name=node.name,
         gpu_type=node.gpu_type,
@@ -97,11 +100,7 @@ def _node_page(state: State, node_capacity: NodeCapacity) -> NodePage:
         slot_used_count=used_slots,
         labels=node.labels,
         state=node_state(mark, used_slots > others.slot_count, node),
-        why="; ".join(
-            filter(
-                None, (_mark_reason(mark), quarantined_gpus_text(mark), condition_text(node), planned_drain_text(mark))
-            )
-        ),
+        why="; ".join(filter(None, (*reasons, planned_drain_text(mark)))),
         until_at_ms=mark.until_at_ms,
         gpu_free_millis=tuple(node_capacity.gpu_millis),
         mig=node.mig,

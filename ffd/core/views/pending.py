@@ -137,6 +137,10 @@ def _cause(state: State, live: LiveWorkflow, name: str, item: int, shape: Shape,
         return f"the {quota} is used up", False
     if is_stuck:
         return "can never run on this cluster's nodes", True
+    if shape.owner is not None and results.reason in ("space", "cluster"):
+        return "recovering from a failure, and waiting for a replacement node", False
+    if results.findings.is_behind_recovery and results.reason == "reservation":
+        return "the resources are kept for a recovering gang", False
     if results.reason != "space":
         return CAUSES.get(results.reason, UNCHECKED), False
     if shape.ask.gpu_count and shape.ask.gpu_millis == GPU_MILLIS and shape.asked["gpus"] > free_millis:

@@ -1,0 +1,209 @@
+"""Choose the nodes of each recovery hold (see `_recovery_holds`).
+
+A gang keeps each node of its failed attempt that is still usable. For each missing node, it gets the best replacement
+with the same GPU model and, if the gang requires a topology, in the same domain:
+
+1. A node that has room now.
+2. A surviving node of a recovering gang with lower precedence.
+3. The busy node with the fewest attempts, which then drains. Nodes of multi-node gangs come last, because such gangs
+   tend to run longest. The node stays chosen until the gang has enough nodes, so that its draining is not wasted.
+
+The plan is renewed whenever capacity changes, so the gang gets the first node that becomes free. The plan only keeps
+other gangs away. The gang itself starts wherever the normal placement finds room.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container
+
+from ffd.core.cluster.node_capacity import NodeCapacity
+from ffd.core.model import AttemptId, Item, Recovery
+from ffd.core.queue.groups import QueueKey
+from ffd.core.quota.guarantee import NONE, claims_of
+from ffd.core.quota.tenant_tree import Tenant
+from ffd.core.resources import Amounts, amounts_on
+from ffd.core.scheduler._recovery_holds import AVOIDED_REASON, RecoveryHold, close_nodes, occupy
+from ffd.core.scheduler.fit_index import FitVectors, fit_index_of
+from ffd.core.scheduler.node_expiry import exclude_expiring_nodes
+from ffd.core.scheduler.placement import ANY, COMPACT, find_places, places_on
+from ffd.core.scheduler.retry_placement import exclude_suspect
+from ffd.core.spec import Task
+from ffd.core.state.apply import State
+
+
+class _RecoveringGang:
+    """An item with a recovery hold, and the facts from which its hold is planned."""
+
+    def __init__(self, state: State, key: QueueKey) -> None:
+        self.key = key
+        self.live = live = state.workflows[key[0]]
+        name = live.dag.names[key[1]]
+        self.task: Task = live.spec_of(name, key[2])
+        self.item: Item = live.tasks[name].items[key[2]]
+        assert self.item.recovery is not None
+        self.recovery: Recovery = self.item.recovery
+        self.attempt = AttemptId(key[0], name, key[2], self.item.number)
+        nodes = self.recovery.nodes[: self.task.gang.replicas]  # An item's request can change between attempts.
+        self.counts = Counter(nodes)
+        self.usage: Amounts = amounts_on(self.task.resources, len(nodes), self.recovery.models[: len(nodes)])
+
+
+def plan_holds(state: State) -> None:
+    """Renew all recovery holds. If they change, make the scheduler reconsider every pending gang."""
+    queue, capacity = state.ready_queue, state.capacity
+    gangs = _by_precedence([_RecoveringGang(state, key) for key in state.recovering])
+    survivors = {node for gang in gangs for node in gang.counts}  # membership tests only
+    holds: dict[QueueKey, RecoveryHold] = {}
+    avoided = [_nodes_to_avoid(state, gang) for gang in gangs]
+    with capacity.trial():
+        for gang, nodes in zip(gangs, avoided, strict=True):
+            holds[gang.key] = _plan(state, gang, nodes, survivors)
+            occupy(state, holds[gang.key])
+    if list(holds.items()) != list(queue.recovery_holds.items()):
+        for hold in queue.recovery_holds.values():
+            state.tenancy.touch(hold.live.tenant.path)
+        queue.recovery_holds = holds
+        capacity.version += 1  # For other gangs, giving up held resources is like a release.
+        state.allocations.gpu_version += 1
+        queue.mark_dirty()
+    queue.recovery_planned_at = capacity.version, queue.stamp
+
+
+def _by_precedence(gangs: list[_RecoveringGang]) -> list[_RecoveringGang]:
+    """Sort gangs by quota guarantee, size and age. Each project's positions go to its gangs in order of priority."""
+
+    def order(gang: _RecoveringGang) -> tuple[int, ...]:
+        guarantee = max(claims_of(gang.live.tenant, gang.usage).values(), default=NONE)
+        return -guarantee, -gang.usage.get("gpus", 0), -len(gang.counts), gang.recovery.since_at_ms, *gang.key
+
+    gangs = sorted(gangs, key=order)
+    by_tenant: dict[Tenant, list[_RecoveringGang]] = {}
+    for gang in sorted(gangs, key=lambda gang: -gang.live.row.priority):
+        by_tenant.setdefault(gang.live.tenant, []).append(gang)
+    return [by_tenant[gang.live.tenant].pop(0) for gang in gangs]
+
+
+def _plan(state: State, gang: _RecoveringGang, avoided: tuple[str, ...], survivors: Container[str]) -> RecoveryHold:
+    capacity, task, models = state.capacity, gang.task, gang.recovery.models
+    with (
+        exclude_expiring_nodes(state, gang.live, task, state.now_ms),
+        exclude_suspect(state, gang.live, task, gang.attempt.item, state.now_ms),
+        capacity.trial(),
+    ):
+        close_nodes(state, avoided, AVOIDED_REASON)
+        vectors = fit_index_of(capacity).vectors(task.resources, models if len(models) == 1 else None)
+        kept = {
+            name: count
+            for name, count in gang.counts.items()
+            if name in capacity.nodes and vectors.fit_counts[capacity.nodes[name].index] >= count
+        }
+        missing = sorted((count for name, count in gang.counts.items() if name not in kept), reverse=True)
+        awaited: list[str] = []
+        if missing:
+            candidates = [node for node in _eligible_nodes(state, gang, vectors) if node.node.name not in kept]
+            candidates.sort(key=lambda node: node.node.name in survivors)
+            missing = _take_free_nodes(vectors, candidates, missing, kept)
+            busy = [node for node in candidates if node.node.name not in kept]
+            awaited = _nodes_to_drain(state, gang, vectors, busy, missing)
+        places = places_on(capacity, task.resources, kept)
+    until_at_ms = gang.recovery.since_at_ms + state.policy.recovery_ms
+    return RecoveryHold(
+        gang.key, gang.attempt, gang.live, task, places, tuple(awaited), len(missing), avoided, gang.usage, until_at_ms
+    )
+
+
+def _eligible_nodes(state: State, gang: _RecoveringGang, vectors: FitVectors) -> list[NodeCapacity]:
+    """List the nodes that could replace a missing one. Nodes that a preemption frees for another gang cannot."""
+    capacity, topology = state.capacity, gang.task.gang.topology
+    promised = {
+        place.node
+        for shape, reservation in state.reservations.items()
+        if reservation.victims and shape.owner != gang.key
+        for place in reservation.places
+    }  # membership tests only
+    is_usable = vectors.capacity > 0
+    if gang.task.gang.topology_required and topology not in (ANY, COMPACT):
+        known = next((capacity.nodes[name] for name in gang.counts if name in capacity.nodes), None)
+        if known is None:
+            return []
+        domains = capacity.topology.level(topology).ids
+        is_usable &= domains == domains[known.index]
+    nodes = (node for node, usable in zip(capacity.order, is_usable.tolist(), strict=True) if usable)
+    return [node for node in nodes if not node.is_closed and node.node.name not in promised]
+
+
+def _take_free_nodes(
+    vectors: FitVectors, candidates: list[NodeCapacity], missing: list[int], kept: dict[str, int]
+) -> list[int]:
+    """Add a node with enough room to `kept` for each replica count in `missing`. Return the counts that get none."""
+    fit_counts = vectors.fit_counts.tolist()
+    free, remaining = [node for node in candidates if fit_counts[node.index]], []
+    for count in missing:
+        found = next((node for node in free if fit_counts[node.index] >= count), None)
+        if found is None:
+            remaining.append(count)
+        else:
+            free.remove(found)
+            kept[found.node.name] = count
+    return remaining
+
+
+def _nodes_to_drain(
+    state: State, gang: _RecoveringGang, vectors: FitVectors, candidates: list[NodeCapacity], missing: list[int]
+) -> list[str]:
+    """Choose a busy node for each replica count in `missing`, as far as there are any."""
+    if not missing:
+        return []
+    sizes = vectors.capacity.tolist()
+    usable = {
+        node.node.name: node
+        for node in candidates
+        if sizes[node.index] >= missing[0] and node.slots < node.node.slot_count - node.node.others.slot_count
+    }
+    previous: RecoveryHold | None = state.ready_queue.recovery_holds.get(gang.key)
+    chosen = [name for name in (previous.awaited if previous else ()) if usable.pop(name, None) is not None]
+    if len(chosen) < len(missing) and usable:
+        counts, spans = Counter[str](), Counter[str]()  # by node: its attempts, and the most nodes that one spans
+        for _, attempt, _ in state.active_attempts():
+            if attempt.stop_cause is None and (attempt.places[0].gpus or not gang.task.resources.gpu_count):
+                names = dict.fromkeys(place.node for place in attempt.places)
+                for name in names:
+                    counts[name], spans[name] = counts[name] + 1, max(spans[name], len(names))
+        chosen += sorted(usable, key=lambda name: (name in state.capacity.withheld, spans[name], counts[name]))
+    return chosen[: len(missing)]
+
+
+def _nodes_to_avoid(state: State, gang: _RecoveringGang) -> tuple[str, ...]:
+    """Return the nodes that may be broken, unless the gang cannot run without them.
+
+    A broken node is the first to become free, because everything fails there. An ordinary exit code makes no node
+    suspect, or a crashing program would wait for replacements that it does not need.
+    """
+    cause, since_ms = gang.item.cause, state.now_ms - state.policy.quarantine_window_ms
+    blamed = [cause.node] if cause is not None and cause.node and cause.kind in ("gpu-error", "launch") else []
+    failed = [
+        node
+        for node, failures in (state.failures.nodes.items() if gang.task.resources.has_gpus else ())
+        if any(failure.kind == "gpu-error" and failure.at_ms > since_ms for failure in failures)
+    ]
+    on_probation = [
+        node
+        for node, mark in state.health.marks.items()
+        if node not in gang.counts
+        and (mark.quarantine == "probation" or any(not gpu.until_at_ms for gpu in mark.gpus.values()))
+    ]
+    for nodes in ({*blamed, *failed, *on_probation}, {*blamed, *failed}, {*blamed}):
+        if nodes and _can_run_without(state, gang.task, sorted(nodes)):
+            return tuple(sorted(nodes))
+    return ()
+
+
+def _can_run_without(state: State, task: Task, nodes: list[str]) -> bool:
+    empty = state.capacity.emptied()
+    with empty.trial():
+        for node in (*nodes, *state.capacity.closed):
+            empty.close(node, AVOIDED_REASON)
+        for node, gpus in state.capacity.withheld.items():
+            empty.adjust_gpus(node, gpus, -1)
+        return find_places(empty, task.resources, task.gang, task.gang.min_replicas or task.gang.replicas) is not None

@@ -1,0 +1,601 @@
+"""Test that a failed gang keeps its place on a busy cluster, and only for as long as it should (invariant L9)."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core.commands import Cancel, Cordon, Drain, Resume, SetQuota, SetTenant, Suspend
+from ffd.core.model import AttemptId, Node
+from ffd.core.policy import Policy
+from ffd.core.reports import InventoryReported, ReplicaExited
+from ffd.core.scheduler import victim_search
+from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
+from ffd.core.views.cluster import node_pages, queue_pages
+from ffd.core.views.pending import pending_groups
+from ffd.core.views.why import explain
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+
+SECOND, MINUTE, HOUR, FOREVER = 1_000, 60_000, 3_600_000, 1 << 40
+
+
+class Busy(Cluster):
+    """A cluster of 8-GPU nodes n0, n1, ..., in which each workflow has one task, `t`."""
+
+    def __init__(self, count, rack_size=100, **policy):
+        self.inventory = tuple(Node(f"n{k}", "H100", 8, labels={"rack": f"r{k // rack_size}"}) for k in range(count))
+        self.by_workflow = {}
+        super().__init__(self.inventory, self.behave, policy=Policy(**policy), now_ms=HOUR)
+
+    def behave(self, attempt, rank):
+        return self.by_workflow[attempt.workflow]
+
+    def start(self, size=1, project="others", run_ms=FOREVER, *, gpu_count=8, priority=500, behavior=None, **fields):
+        """Submit a gang, let a second pass, and return its workflow's ID."""
+        workflow = self.state.next_workflow
+        self.by_workflow[workflow] = behavior or Behaviour(run_ms=run_ms)
+        fields = {"gang": Gang(size), "retry": Retry(max_count=100, jitter=0.0), **fields}
+        document = spec(task("t", resources=gpus(gpu_count), **fields), name=f"job{workflow}")
+        self.send(submit(document, project=project, priority=priority))
+        self.run(SECOND)
+        return workflow
+
+    def train(self, size, project="llm", **fields):
+        return self.start(size, project, **{"checkpoint": Checkpoint(), **fields})
+
+    def fill(self, count, run_ms=FOREVER, **fields):
+        return [self.start(run_ms=run_ms, **fields) for _ in range(count)]
+
+    def quota(self, tenant, node_count, borrow_max=None):
+        self.send(SetQuota(tenant=tenant, changes={"gpus": {"nominal": node_count * 8_000, "borrow_max": borrow_max}}))
+
+    def item(self, workflow):
+        return self.state.workflows[workflow].tasks["t"].items[0]
+
+    def nodes_of(self, workflow):
+        attempt = self.item(workflow).live
+        return sorted({place.node for place in attempt.places}) if attempt else []
+
+    def crash(self, workflow, rank=0, kind=""):
+        attempt = AttemptId(workflow, "t", 0, self.item(workflow).number)
+        self._end(attempt, rank, ReplicaExited(attempt, rank, 1, kind=kind))
+
+    def break_node(self, node):
+        self.lose(node)
+        self.run(5 * SECOND)
+
+    def repair(self):
+        self.send(InventoryReported(self.inventory))
+        self.run(SECOND)
+
+    def running(self, workflows):
+        return [each for each in workflows if each in self.state.workflows and self.item(each).state == "running"]
+
+    def preempted(self):
+        return [e.attempt.workflow for e in self.of(ev.AttemptStopping) if e.cause.kind == "preempted"]
+
+    def why(self, workflow, **options):
+        return explain(self.state, workflow, "t", 0, self.now_ms, **options)
+
+
+def waiting_gang(job_ms=FOREVER, **policy):
+    """Build a cluster on which gang 1 has lost n2, keeps n0 and n1, and has jobs pending behind it."""
+    cluster = Busy(5, **policy)
+    cluster.train(3)
+    cluster.fill(2, job_ms)
+    pending = cluster.fill(3)
+    cluster.run(20 * MINUTE)
+    cluster.break_node("n2")
+    return cluster, pending
+
+
+def test_a_gang_restarts_on_its_nodes_after_a_crash():
+    cluster = Busy(3)
+    cluster.fill(1, project="llm")  # The gang's project now has the higher share.
+    gang, pending = cluster.train(2), cluster.fill(2)
+    cluster.crash(gang)
+    cluster.run(2 * SECOND)
+    assert (cluster.nodes_of(gang), cluster.item(gang).number, cluster.running(pending)) == (["n1", "n2"], 2, [])
+
+
+def test_a_gang_gets_the_first_node_that_becomes_free():
+    cluster = Busy(5)
+    gang = cluster.train(3)
+    cluster.start(run_ms=9 * HOUR)
+    cluster.start(run_ms=HOUR)
+    pending = cluster.fill(3, MINUTE, timeouts=Timeouts(run_ms=2 * MINUTE))
+    cluster.break_node("n2")
+    cluster.run(50 * MINUTE)
+    assert not cluster.nodes_of(gang) and all(cluster.item(each).number == 0 for each in pending), "no backfill"
+    cluster.run(11 * MINUTE)
+    assert cluster.nodes_of(gang) == ["n0", "n1", "n4"] and not cluster.preempted()
+
+
+def test_one_node_drains_although_small_jobs_keep_arriving():
+    cluster = Busy(5)
+    gang = cluster.train(2)
+    cluster.train(2, "other-training")  # Its nodes run the fewest attempts, but would never drain.
+    for k in range(40):
+        cluster.start(run_ms=(10 + k % 8) * MINUTE, gpu_count=4)
+    cluster.break_node("n1")
+    cluster.run(12 * MINUTE)
+    assert cluster.nodes_of(gang) == ["n0", "n4"]
+
+
+def test_the_replacement_has_the_same_gpu_model():
+    cluster = Busy(4)
+    cluster.inventory = (*cluster.inventory[:3], replace(cluster.inventory[3], gpu_type="A100"))
+    cluster.repair()
+    gang = cluster.train(2)
+    cluster.fill(2, HOUR)
+    cluster.break_node("n1")
+    assert [hold.awaited for hold in cluster.state.ready_queue.recovery_holds.values()] == [("n2",)]
+    cluster.run(HOUR)
+    assert cluster.nodes_of(gang) == ["n0", "n2"]
+
+
+def test_other_jobs_use_what_the_gang_does_not_need_of_its_nodes():
+    cluster = Busy(2)
+    cluster.train(2, gpu_count=6)
+    cluster.break_node("n1")
+    assert len(cluster.running(cluster.fill(3, gpu_count=1))) == 2
+
+
+def test_a_similar_gang_cannot_use_the_hold():
+    cluster = Busy(2)
+    gang, twin = cluster.train(2, retry=Retry(max_count=1, backoff_ms=MINUTE)), cluster.train(2)
+    cluster.crash(gang)
+    cluster.run(2 * MINUTE)
+    assert cluster.running([gang, twin]) == [gang]
+
+
+# ---------------------------------------------------------------------------------------------------- who gets a hold
+
+
+def test_a_crash_loop_loses_its_nodes_after_three_holds():
+    cluster = Busy(2)
+    cluster.train(2, behavior=Behaviour(run_ms=30 * SECOND, exit_code=1))
+    pending = cluster.fill(2)
+    cluster.run(135 * SECOND)
+    assert len(cluster.of(ev.RecoveryStarted)) == 3 and cluster.running(pending) == pending
+
+
+def test_progress_allows_more_holds():
+    cluster = Busy(2)
+    cluster.train(2, behavior=Behaviour(run_ms=11 * MINUTE, exit_code=1))
+    pending = cluster.fill(2)
+    cluster.run(2 * HOUR)
+    assert len(cluster.of(ev.RecoveryStarted)) == 10 and not cluster.running(pending)
+
+
+CRASH = {"behavior": Behaviour(run_ms=MINUTE, exit_code=1)}
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_held"),
+    [
+        (CRASH, True),
+        ({**CRASH, "checkpoint": None}, True),
+        ({**CRASH, "retry": Retry()}, False),
+        ({**CRASH, "retry": Retry(1, 10 * MINUTE, max_backoff_ms=HOUR, jitter=0.0)}, True),
+        ({**CRASH, "retry": Retry(1, 11 * MINUTE, max_backoff_ms=HOUR, jitter=0.0)}, False),
+        ({"timeouts": Timeouts(run_ms=MINUTE)}, False),
+        ({"timeouts": Timeouts(idle_ms=MINUTE)}, True),
+        ({**CRASH, "gang": Gang(1)}, False),
+        ({**CRASH, "gpu_count": 4}, False),
+        ({**CRASH, "foreach": (1, 2), "max_parallel": 1}, False),
+    ],
+    ids=[
+        "crash", "no checkpoint", "no retry", "backoff", "long backoff", "run timeout", "idle timeout", "one replica",
+        "one node", "max_parallel",
+    ],
+)  # fmt: skip
+def test_which_failures_get_a_hold(fields, is_held):
+    cluster = Busy(2)
+    cluster.train(2, **fields)
+    cluster.run(90 * SECOND)
+    assert cluster.of(ev.AttemptEnded) and bool(cluster.of(ev.RecoveryStarted)) == is_held
+
+
+def test_the_maximum_run_time_and_preemption_give_no_hold():
+    cluster = Busy(2)
+    cluster.send(SetTenant(tenant="llm", max_run_ms=HOUR))
+    gang = cluster.train(2)
+    cluster.run(HOUR + MINUTE)
+    cluster.start(1, "llm", priority=900)
+    assert cluster.item(gang).number == 2 and cluster.preempted() == [gang] and not cluster.of(ev.RecoveryStarted)
+
+
+def test_recovery_ms_of_zero_turns_holds_off():
+    cluster, pending = waiting_gang(recovery_ms=0)
+    assert len(cluster.running(pending)) == 2 and not cluster.of(ev.RecoveryStarted)
+
+
+# ------------------------------------------------------------------------------------------- which nodes are kept
+
+
+def test_a_same_rack_gang_keeps_its_rack_until_the_repair():
+    cluster = Busy(6, rack_size=3)
+    gang = cluster.train(3, gang=Gang(3, topology="same-rack"))
+    cluster.start(run_ms=HOUR)
+    cluster.fill(2)
+    pending = cluster.fill(3)
+    cluster.break_node("n2")
+    cluster.run(2 * HOUR)
+    assert len(cluster.running(pending)) == 1, "a node in another rack is of no use to the gang"
+    assert "too few suitable nodes are in service, so one must be repaired or added" in cluster.why(gang).answer.details
+    cluster.repair()
+    assert cluster.nodes_of(gang) == ["n0", "n1", "n2"]
+
+
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_same_rack_gang_may_start_or_preempt_in_another_rack(is_busy):
+    cluster = Busy(4, rack_size=2)
+    gang = cluster.train(2, gang=Gang(2, topology="same-rack"), priority=900)
+    cluster.fill(2 * is_busy, project="llm")
+    cluster.break_node("n1")
+    assert cluster.nodes_of(gang) == ["n2", "n3"]
+
+
+def test_an_elastic_gang_keeps_its_nodes_during_its_wait_and_then_starts_smaller():
+    cluster = Busy(3)
+    gang, pending = cluster.train(3, gang=Gang(3, min_replicas=2, wait_ms=HOUR)), cluster.fill(2)
+    cluster.break_node("n2")
+    cluster.run(59 * MINUTE)
+    assert not cluster.running([gang, *pending])
+    cluster.run(2 * MINUTE)
+    assert cluster.nodes_of(gang) == ["n0", "n1"]
+
+
+@pytest.mark.parametrize("trouble", ["cordon", "drain", "expiry", "quarantine"])
+def test_an_unusable_survivor_counts_as_missing(trouble):
+    cluster = Busy(4, quarantine_failures_count=1, quarantine_ms=9 * HOUR)
+    gang = cluster.train(3, timeouts=Timeouts(run_ms=100 * HOUR))
+    cluster.start(run_ms=HOUR)
+    cluster.fill(3)
+    if trouble == "drain":
+        cluster.send(Drain(nodes=("n2",)))
+    elif trouble == "quarantine":
+        cluster.crash(gang, 2, "node-lost")
+    else:
+        expiring = (*cluster.inventory[:2], replace(cluster.inventory[2], ends_at_ms=9 * HOUR), cluster.inventory[3])
+        cluster.send(Cordon(nodes=("n2",)) if trouble == "cordon" else InventoryReported(expiring))
+        cluster.crash(gang)
+    cluster.run(HOUR)
+    assert cluster.nodes_of(gang) == ["n0", "n1", "n3"]
+
+
+@pytest.mark.parametrize("kind", ["gpu-error", "launch"])
+def test_a_gang_does_not_restart_on_the_node_that_failed_it(kind):
+    cluster = Busy(3)
+    gang = cluster.train(2)
+    cluster.start(run_ms=3 * HOUR)
+    cluster.crash(gang, 1, kind)
+    cluster.run(2 * HOUR)
+    assert "it avoids n1 after recent hardware failures" in cluster.why(gang).answer.details
+    cluster.run(HOUR)
+    assert (cluster.nodes_of(gang), cluster.item(gang).number) == (["n0", "n2"], 2)
+
+
+def test_a_gang_uses_the_node_that_failed_it_if_there_is_no_other():
+    cluster = Busy(2)
+    gang = cluster.train(2)
+    cluster.crash(gang, 1, "gpu-error")
+    cluster.run(5 * SECOND)
+    assert cluster.nodes_of(gang) == ["n0", "n1"]
+
+
+def test_a_node_with_another_tasks_gpu_error_is_avoided_for_the_quarantine_window():
+    cluster = Busy(4)
+    gang, job = cluster.train(2), cluster.start(retry=Retry(causes=("oom",)))
+    cluster.start()
+    cluster.crash(job, 0, "gpu-error")
+    cluster.break_node("n1")
+    cluster.run(58 * MINUTE)
+    assert not cluster.nodes_of(gang)
+    cluster.run(3 * MINUTE)
+    assert cluster.nodes_of(gang) == ["n0", "n2"]
+
+
+def test_a_node_on_probation_is_no_replacement():
+    cluster = Busy(4, quarantine_failures_count=1)
+    gang, job = cluster.train(2), cluster.start(retry=Retry(causes=("oom",)))
+    cluster.start(run_ms=HOUR)
+    cluster.crash(job, 0, "node-lost")
+    cluster.run(15 * MINUTE)
+    assert cluster.state.health.mark("n2").quarantine == "probation"
+    cluster.break_node("n1")
+    cluster.run(HOUR)
+    assert cluster.nodes_of(gang) == ["n0", "n3"]
+
+
+# ----------------------------------------------------------------------------------------------------- several gangs
+
+
+@pytest.mark.parametrize(("sizes", "winner"), [((2, 3), 2), ((3, 3), 1)])
+def test_the_larger_and_then_the_older_gang_goes_first_and_may_take_the_others_nodes(sizes, winner):
+    cluster = Busy(sum(sizes))
+    gangs = [cluster.train(size, f"team{k}") for k, size in enumerate(sizes)]
+    pending, before = cluster.fill(3), [cluster.nodes_of(gang) for gang in gangs]
+    for nodes in before:
+        cluster.break_node(nodes[0])
+    assert cluster.running([*gangs, *pending]) == [winner]
+    assert set(before[winner - 1][1:]) < set(cluster.nodes_of(winner)), "it keeps its own nodes"
+    cluster.repair()
+    assert cluster.running([*gangs, *pending]) == gangs
+
+
+def test_a_gang_takes_a_spare_node_before_another_gangs():
+    cluster = Busy(6)
+    small = cluster.train(2, "a", retry=Retry(1, MINUTE))
+    large = cluster.train(3, "b")
+    cluster.crash(small)
+    cluster.break_node("n4")
+    assert cluster.nodes_of(large) == ["n2", "n3", "n5"]
+
+
+def test_a_higher_priority_goes_before_a_larger_gang_of_the_same_project():
+    cluster = Busy(5)
+    small, large = cluster.train(2, priority=600), cluster.train(3)
+    cluster.lose("n0")
+    cluster.break_node("n4")
+    assert cluster.running([small, large]) == [small] and not cluster.preempted()
+
+
+def test_a_starving_gang_keeps_its_hold_but_waits_for_the_recovery():
+    cluster = Busy(3, starvation_ms=HOUR, overtakes_count=1)
+    gang = cluster.train(2, run_ms=5 * HOUR)
+    cluster.start(run_ms=MINUTE)
+    starving = cluster.start(3, "big")
+    for _ in range(8):
+        cluster.start(run_ms=MINUTE, timeouts=Timeouts(run_ms=2 * MINUTE), project="llm", gpu_count=0)
+        cluster.run(10 * MINUTE)
+    assert cluster.state.ready_queue.holds
+    cluster.crash(gang)
+    cluster.run(5 * SECOND)
+    queue = cluster.state.ready_queue
+    assert cluster.running([gang, starving]) == [gang] and queue.holds and not queue.rescued
+    cluster.run(5 * HOUR)
+    assert cluster.running([gang, starving]) == [starving]
+
+
+# ------------------------------------------------------------------------------------------------- the end of a hold
+
+
+def test_one_point_of_priority_overrides_the_hold_at_once():
+    cluster, pending = waiting_gang()
+    equal = cluster.start(1, "llm")
+    assert not cluster.running([equal, *pending])
+    urgent = cluster.start(1, "llm", priority=501)
+    assert cluster.running([urgent]) and cluster.item(1).recovery is None
+    assert len(cluster.running([equal, *pending])) == 1
+
+
+@pytest.mark.parametrize("preempt", ["reclaim", "off"])
+def test_priority_does_not_override_a_gang_that_it_could_not_preempt(preempt):
+    cluster, _ = waiting_gang(preempt=preempt)
+    assert not cluster.running([cluster.start(1, "llm", priority=900)])
+
+
+def test_a_higher_priority_prefers_nodes_that_are_not_held():
+    cluster = Busy(3)
+    gang = cluster.train(2, retry=Retry(1, MINUTE))
+    cluster.crash(gang)
+    cluster.run(SECOND)
+    assert cluster.nodes_of(cluster.start(1, "llm", priority=900)) == ["n2"] and cluster.item(gang).recovery
+
+
+def test_a_job_behind_the_hold_still_preempts_in_its_own_project():
+    cluster, _ = waiting_gang()
+    urgent = cluster.start(priority=900)
+    assert cluster.running([urgent]) and len(cluster.preempted()) == 1 and cluster.item(1).recovery
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_reclaim_overrides_the_hold_after_its_patience(size):
+    cluster = Busy(4)
+    cluster.quota("owner", 3)
+    cluster.quota("others", 1 if size == 1 else 0)
+    cluster.train(3)
+    cluster.start()
+    cluster.break_node("n2")
+    owner = cluster.start(size, "owner")
+    cluster.run(9 * MINUTE)
+    assert not cluster.running([owner])
+    assert size > 1 or "may take them after 10m" in cluster.why(owner).checks[-2].detail
+    cluster.run(MINUTE + SECOND)
+    assert cluster.running([owner]) and cluster.item(1).recovery is None
+
+
+def test_reclaim_goes_around_the_hold_of_a_gang_within_its_quota():
+    cluster = Busy(5, rack_size=3)
+    cluster.quota("llm", 3)
+    cluster.quota("owner", 2)
+    cluster.train(3, gang=Gang(3, topology="same-rack"))
+    cluster.fill(2)
+    cluster.break_node("n2")
+    owner = cluster.start(2, "owner")
+    assert cluster.nodes_of(owner) == ["n3", "n4"] and cluster.item(1).recovery
+
+
+@pytest.mark.parametrize("command", [Cancel(workflow=1), Suspend(workflow=1), SetTenant(tenant="llm", enabled=False)])
+def test_the_gangs_behind_start_in_the_step_that_ends_the_hold(command):
+    cluster, pending = waiting_gang()
+    cluster.send(command)
+    assert [cluster.item(each).state for each in pending] == ["launching", "launching", "ready"]
+
+
+def test_a_resumed_gang_is_back_in_the_normal_queue():
+    cluster, _ = waiting_gang()
+    cluster.send(Suspend(workflow=1))
+    cluster.send(Resume(workflow=1), *(Cancel(workflow=each) for each in range(2, 7)))
+    cluster.run(MINUTE)
+    assert cluster.running([1])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_the_hold_lasts_for_recovery_ms_even_across_restarts(restarts):
+    cluster, pending = waiting_gang(recovery_ms=2 * HOUR)
+    for _ in range(7):
+        cluster.run(17 * MINUTE)
+        if restarts:
+            cluster.restart()
+        assert not cluster.running(pending)
+    cluster.run(MINUTE)
+    (started_ms,), (ended_ms,) = (
+        [at_ms for at_ms, event in cluster.event_log if isinstance(event, kind)]
+        for kind in (ev.RecoveryStarted, ev.RecoveryEnded)
+    )
+    assert ended_ms - started_ms == 2 * HOUR and len(cluster.running(pending)) == 2
+    cluster.restart()
+    assert not cluster.state.recovering
+
+
+def test_a_restart_during_the_backoff_keeps_the_hold():
+    cluster = Busy(2)
+    gang, pending = cluster.train(2, retry=Retry(1, MINUTE)), cluster.fill(2)
+    cluster.crash(gang)
+    cluster.run(SECOND)
+    cluster.restart()
+    cluster.run(2 * MINUTE)
+    assert cluster.running([gang, *pending]) == [gang]
+
+
+# ---------------------------------------------------------------------------------------------- quota and preemption
+
+
+def test_the_gang_keeps_its_quota_from_its_own_project():
+    cluster = Busy(5)
+    cluster.quota("llm", 3, borrow_max=0)
+    gang = cluster.train(2, retry=Retry(1, MINUTE))
+    own = cluster.fill(3, project="llm")
+    cluster.crash(gang)
+    cluster.run(30 * SECOND)
+    assert cluster.running(own) == own[:1] and "keeps the gpus quota" in cluster.why(own[1]).checks[-2].detail
+    cluster.run(MINUTE)
+    assert cluster.running([gang, *own]) == [gang, own[0]]
+
+
+def test_survivors_that_use_their_whole_grace_period_are_not_counted_as_free():
+    cluster = Busy(5)
+    gang = cluster.train(3, behavior=Behaviour(run_ms=FOREVER, stop_ms=FOREVER))
+    cluster.fill(2)
+    cluster.crash(gang)
+    urgent = cluster.start(2, priority=900)
+    cluster.run(11 * MINUTE)
+    assert (cluster.nodes_of(gang), cluster.nodes_of(urgent)) == (["n0", "n1", "n2"], ["n3", "n4"])
+
+
+def test_a_recovering_gang_preempts_without_patience():
+    cluster = Busy(3)
+    gang = cluster.train(2, priority=900)
+    job = cluster.start(1, "llm", timeouts=Timeouts(run_ms=5 * MINUTE))
+    cluster.break_node("n1")
+    assert cluster.running([gang]) and cluster.preempted() == [job]
+
+
+@pytest.mark.parametrize(
+    ("policy", "quotas", "job", "preempts"),
+    [
+        ({}, (4, 2), {}, False),
+        ({"recovery_preemption": "quota"}, (4, 2), {}, True),
+        ({"recovery_preemption": "quota"}, (), {}, False),
+        ({"recovery_preemption": "all"}, (), {}, True),
+        ({"recovery_preemption": "all"}, (), {"project": "llm"}, True),
+        ({"recovery_preemption": "all"}, (), {"project": "llm", "priority": 501}, False),
+        ({"recovery_preemption": "all"}, (), {"size": 2}, False),
+        ({"recovery_preemption": "all"}, (3, 2), {}, False),
+        ({"recovery_preemption": "all"}, (4, 2), {"preemptible": False}, False),
+        ({"recovery_preemption": "all", "min_runtime_ms": HOUR}, (), {}, False),
+        ({"recovery_preemption": "all", "preempt": "off"}, (), {}, False),
+    ],
+    ids=[
+        "off", "within quota", "no quota", "all", "own project", "higher priority", "large victim", "firmer victim",
+        "not preemptible", "min_runtime_ms", "no preemption",
+    ],
+)  # fmt: skip
+def test_preemption_for_a_replacement(policy, quotas, job, preempts):
+    cluster = Busy(6, **policy)
+    for tenant, count in zip(("llm", "others"), quotas, strict=False):
+        cluster.quota(tenant, count)
+    gang = cluster.train(4)
+    cluster.fill(2 // job.get("size", 1), **job)
+    cluster.break_node("n0")
+    cluster.run(30 * MINUTE)
+    assert len(cluster.preempted()) == len(cluster.running([gang])) == preempts
+    assert len(cluster.of(ev.RecoveryStarted)) == 1
+
+
+def test_a_hopeless_search_for_victims_does_not_run(monkeypatch):
+    cluster = Busy(6)
+    cluster.quota("llm", 4)
+    cluster.quota("others", 2)
+    cluster.lose("n0")
+    cluster.fill(5)
+    with monkeypatch.context() as patch:
+        patch.setattr(victim_search.VictimSearch, "run", lambda self: pytest.fail("the search ran"))
+        gang = cluster.train(4)
+    cluster.repair()
+    assert cluster.running([gang]) and len(cluster.preempted()) == 3
+
+
+# ------------------------------------------------------------------------------------------------------------ display
+
+
+def test_the_owner_sees_the_hold():
+    cluster, _ = waiting_gang()
+    answer = cluster.why(1).answer
+    assert answer.summary == "job1.1/t is queued: only 2 of its 3 replicas fit now."
+    assert answer.when == "It restarts as soon as it has replaced its missing nodes."
+    assert answer.details[:2] == (
+        "it keeps 2 nodes for up to 5h59m and waits for 1 more",
+        "it gets the next suitable node that becomes free, and no new work starts on n3",
+    )
+
+
+def test_the_owner_sees_the_hold_during_the_backoff():
+    cluster = Busy(2)
+    gang = cluster.train(2, retry=Retry(1, MINUTE))
+    cluster.crash(gang)
+    cluster.run(SECOND)
+    assert "it keeps 2 nodes for up to 5h59m" in cluster.why(gang).answer.details
+
+
+@pytest.mark.parametrize(("projects", "name"), [(None, "job1.1/t of llm"), ({"others"}, "another tenant's gang")])
+def test_those_behind_see_whose_hold_it_is_if_they_may(projects, name):
+    cluster, pending = waiting_gang()
+    page = cluster.why(pending[0], projects=projects and frozenset(projects))
+    assert page.reason == "reservation"
+    assert page.answer.summary == "job4.1/t is queued: what it needs is kept for a recovering gang."
+    assert page.answer.details[0] == f"{name} is recovering from a failure and keeps 3 nodes for up to 5h59m"
+    assert projects is None or "job1" not in repr(page)
+
+
+def test_the_queue_the_nodes_and_the_overview_show_the_hold():
+    cluster, _ = waiting_gang()
+    assert [page.reason for page in queue_pages(cluster.state)] == [
+        "recovering: keeps 2 nodes for up to 5h59m and waits for 1 more",
+        "held back: a gang that is recovering from a failure keeps the resources",
+    ]
+    assert {page.name: page.why for page in node_pages(cluster.state) if page.why} == {
+        "n0": "kept for a gang that is recovering from a failure",
+        "n1": "kept for a gang that is recovering from a failure",
+        "n3": "accepts no new work, to replace a node of a recovering gang",
+    }
+    assert sorted(group.cause for group in pending_groups(cluster.state, lambda project: True)) == [
+        "recovering from a failure, and waiting for a replacement node",
+        "the resources are kept for a recovering gang",
+    ]
+
+
+def test_what_if_sees_the_hold_and_leaves_it_alone():
+    cluster, pending = waiting_gang()
+    cluster.break_node("n1")
+    for count, outcomes in ((1, ["waits", "waits"]), (2, ["starts", "waits"]), (3, ["starts", "starts"])):
+        pages = [cluster.why(each, what_if=(f"nodes=+{count}x8:H100",)) for each in (1, pending[0])]
+        assert [page.what_ifs[0].outcome for page in pages] == outcomes
+    assert cluster.why(cluster.start(1, "llm"), what_if=("priority=501",)).what_ifs[0].outcome == "starts"
+    cluster.repair()
+    assert cluster.running([1, *pending]) == [1]
