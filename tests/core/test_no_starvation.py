@@ -157,3 +157,15 @@ def test_old_backlog_does_not_take_the_share_of_a_newcomer() -> None:
         cluster.submit(12 * HOUR, Job("new", run_ms=RUN + k * 1_000))
     cluster.run(DAY)
     assert sum(bool(job.nodes) for job in cluster.jobs if job.project == "new") == 4
+
+
+def test_a_node_failure_does_not_restart_the_wait() -> None:
+    cluster = SharedCluster(pool(2), {}, has_faults=True)
+    trickle(cluster, small("a", priority=510))
+    gang = cluster.submit(HOUR, Job("a", NODE_GPUS, 2, RUN))
+    for at_ms in range(2 * HOUR, DAY, 5 * HOUR):
+        cluster.run(at_ms - 10 * MINUTE)
+        cluster.inject_fault(Random(0), ("node-lost",))
+        cluster.run(at_ms + HOUR)
+        cluster.repair()
+    assert gang.starts and gang.starts[0] < 12 * HOUR

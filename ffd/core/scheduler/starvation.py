@@ -45,6 +45,7 @@ from ffd.core.workflow.live import LiveWorkflow
 
 MAX_LANES_EXAMINED: Final = 256  # per review, longest wait first
 MAX_PLANS: Final = 4  # new holds per review
+_RETRY_MS: Final = 600_000  # until a starving gang that does not fit the usable nodes is considered again
 
 
 class Hold(NamedTuple):
@@ -83,14 +84,18 @@ def update_holds(state: State) -> None:
             continue
         if hold is None and block is None and _waits_its_turn(state, candidate):
             continue
-        if unschedulable_reason(state, live.tenant, task) or is_outranked(state, lane, live.row.priority):
+        if is_outranked(state, lane, live.row.priority):
+            _restart_wait(state, lane)
+            continue
+        if unschedulable_reason(state, live.tenant, task):
             hold = None
         elif hold is None or _is_outdated(state, hold, block):
             plans_count += 1
             with exclude_expiring_nodes(state, live, task, state.now_ms):
                 hold = _plan_around_recoveries(state, candidate, hold, holds_nodes=block is None)
         if hold is None:
-            _restart_wait(state, lane)
+            # A node may be down. If the wait started over at every failure, a very large gang would never get a hold.
+            lane.stalled_at_ms = state.now_ms - max(0, state.policy.starvation_ms - _RETRY_MS)
         else:
             holds[lane] = hold._replace(tenant=live.tenant, priority=live.row.priority)
     if holds != queue.holds:

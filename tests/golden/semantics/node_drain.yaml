@@ -36,6 +36,7 @@ expected:
       8.000  train[0]#1 rank 0 ended with code 143
       8.000  train[0]#1 rank 1 ended with code 143
       8.000  train[0]#1 ended as failed: preempted: n2 was drained by ann: firmware
+      8.000  train[0]#1 keeps its nodes for the next attempt
       8.000  train[0]#1 ready again
       8.000  train[0]#2 admitted to n1, n4
       8.000  train[0]#2 launching with restored={'step': 100}

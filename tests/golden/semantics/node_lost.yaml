@@ -33,6 +33,7 @@ expected:
       1.200  gang[0]#1 rank 1 ended with code 143
       1.200  gang[0]#1 ended as failed: node-lost: n1 is gone
       1.200  n1 failed: node-lost
+      1.200  gang[0]#1 keeps its nodes for the next attempt
       1.200  gang[0]#1 will be retried
       2.200  gang[0]#1 ready again
       4.000  > nodes 3

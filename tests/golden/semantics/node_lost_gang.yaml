@@ -43,6 +43,7 @@ expected:
       7.000  train[0]#1 rank 1 ended with code 143
       7.000  train[0]#1 rank 2 ended with code 143
       7.000  train[0]#1 ended as failed: node-lost: n1 is gone
+      7.000  train[0]#1 keeps its nodes for the next attempt
       7.000  train[0]#1 will be retried
       9.000  train[0]#1 ready again
       9.000  train[0]#2 admitted to n2, n3
