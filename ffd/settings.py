@@ -84,6 +84,7 @@ class LocalSettings(Group, frozen=True, kw_only=True):
     secrets_dir: str = ""  # directory with a NAME/KEY file per secret; "" = `secrets` in the user's config directory
     envs_bytes: int = 50 << 30  # unused Python environments are deleted above this total size
     secrets: tuple[str, ...] = ("*",)  # secret files that workflows may use, e.g. `{tenant}.*`
+    hide_unrequested_gpus: bool = False  # a task that omits `gpus` sees no GPUs, instead of all of the daemon's
 
 
 class Telemetry(Group, frozen=True, kw_only=True):
