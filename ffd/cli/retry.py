@@ -196,6 +196,8 @@ async def _retry(
             keep_checkpoints, page = True, await preview(keep_checkpoints=True)
         if may_ask and (page.lost or page.lost_checkpoints or (document and page.older_code)):
             yes = click.confirm("continue?", err=True)
+        elif document and page.lost_checkpoints and not (page.lost or page.older_code):
+            yes = True  # A script that changes a failed task expects it to start over. The warning above says so.
     # For a repeated idempotency key, the daemon returns the original response regardless of the workflow's state.
     done = await client.retry(
         target.workflow, key=key, document=document, may_lose=yes, task=target.task, keep_checkpoints=keep_checkpoints

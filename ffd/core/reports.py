@@ -62,6 +62,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
             neither the tail nor invalid outputs of a task that has secrets.
         edited_files: The entries of `cache.files` that differ from the submitted ones, or changed during the attempt.
             The daemon fills in this field.
+        artifact_warnings: Warnings about the task's artifacts and inputs, by their key in `Item.warnings`.
     """
 
     attempt: AttemptId
@@ -79,6 +80,7 @@ class ReplicaExited(Report, frozen=True, gc=False):
     metrics: dict[str, Any] = {}
     masks_secrets: bool = False
     edited_files: tuple[str, ...] = ()
+    artifact_warnings: dict[str, str] = {}
 
 
 class LaunchFailed(Report, frozen=True, gc=False):

@@ -104,11 +104,15 @@ def _upload(
     path: str | os.PathLike[str],
     progress: Callable[[int, int], None] | None,
     checkpoint: CheckpointLink | None,
+    skipped: list[str] | None = None,
 ) -> Stored:
-    """Store a file or directory, in which the link `checkpoint` counts as an ordinary directory."""
+    """Store a file or directory, in which the link `checkpoint` counts as an ordinary directory.
+
+    If `skipped` is a list, the entries that cannot be stored are added to it instead of raising an error.
+    """
     root = checkpoint.resolve(os.fspath(path)) if checkpoint else os.path.realpath(path)
     with file_errors("read", root):
-        entries = _scan(root, checkpoint)
+        entries = _scan(root, checkpoint, skipped)
         total, hasher, is_plain = sum(entry.size for entry in entries), hashlib.sha256(), entries[0].kind == FILE
 
         def contents() -> Iterator[bytes]:
@@ -132,7 +136,7 @@ def _upload(
     return Stored(digest, total, digest if entries[0].kind == DIRECTORY else hasher.hexdigest())
 
 
-def _scan(root: str, checkpoint: CheckpointLink | None = None) -> list[Entry]:
+def _scan(root: str, checkpoint: CheckpointLink | None = None, skipped: list[str] | None = None) -> list[Entry]:
     """List a tree in a fixed order, with each directory before its contents."""
     entries, pending = [], [""]
     while pending:
@@ -146,10 +150,15 @@ def _scan(root: str, checkpoint: CheckpointLink | None = None) -> list[Entry]:
             entries.append(Entry(relative, EXECUTABLE if status.st_mode & stat.S_IXUSR else FILE, status.st_size))
         elif stat.S_ISLNK(status.st_mode):
             target = checkpoint.resolve(path) if checkpoint else os.path.realpath(path)
-            if not relative or os.path.commonpath((root, target)) != root:
+            if relative and os.path.commonpath((root, target)) == root:
+                entries.append(Entry(relative, LINK, 0, os.path.relpath(target, os.path.dirname(path))))
+            elif relative and skipped is not None:
+                skipped.append(relative)
+            else:
                 hint = "replace the link with a copy of its target, or remove it"
                 raise Refusal(f"{path} is a link to {target}, outside the directory", hint=hint)
-            entries.append(Entry(relative, LINK, 0, os.path.relpath(target, os.path.dirname(path))))
+        elif relative and skipped is not None:
+            skipped.append(relative)
         else:
             raise Refusal(f"{path} is not a regular file, a directory or a link")
         if len(entries) > MAX_ENTRIES_COUNT or relative.count("/") >= MAX_DEPTH:

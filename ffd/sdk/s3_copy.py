@@ -9,7 +9,6 @@ the daemon's, is never looked up.
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import sys
@@ -17,6 +16,7 @@ from datetime import timedelta
 from typing import Any
 
 from ffd.errors import Refusal
+from ffd.sdk._s3_checks import TAG, check_access, directory_checksum, download_artifact, file_checksum
 from ffd.sdk.lines import notice
 
 PARALLEL_COUNT = 8  # objects in flight
@@ -90,55 +90,74 @@ def _download_object(store: Any, key: str, path: str) -> bool:
 
 def upload(store: Any, key: str, path: str) -> dict[str, Any]:
     """Copy a file or directory, and return its `key`, `size` and `sha256`, as for an artifact that is not stored."""
-    return _upload(store, key, path, "")
+    copied = _upload(store, key, path, "", "")
+    return {name: copied[name] for name in ("key", "size", "sha256")}
 
 
-def _upload(store: Any, key: str, path: str, checkpoint: str) -> dict[str, Any]:
-    """Upload like `upload`, and follow the link to the directory `checkpoint`."""
+def _upload(store: Any, key: str, path: str, checkpoint: str, origin: str) -> dict[str, Any]:
+    """Upload like `upload`, and follow the link to the directory `checkpoint`.
+
+    `origin` names the workflow and task in the objects' tags. The result of a directory also has the entries that were
+    `skipped`, and the key of an `other` object below the prefix.
+    """
     if os.path.isfile(path):
-        key += os.path.basename(path) if key.endswith("/") else ""
-        return {"key": key, "size": os.path.getsize(path), "sha256": _upload_file(store, key, path)}
-    prefix, names = f"{key.rstrip('/')}/", _files_in(path, checkpoint)
-    sums = _in_parallel(lambda name: _upload_file(store, prefix + name, f"{path}/{name}"), names)
-    listing = sorted(os.fsencode(f"{checksum}  ./{name}\n") for checksum, name in zip(sums, names))
-    _warn_of_other_objects(store, prefix, set(names))
-    size = sum(os.path.getsize(f"{path}/{name}") for name in names)
-    return {"key": prefix, "size": size, "sha256": hashlib.sha256(b"".join(listing)).hexdigest()}
+        key, sha256 = key + (os.path.basename(path) if key.endswith("/") else ""), file_checksum(path)
+        _upload_file(store, key, path, f"{sha256} {origin}")
+        return {"key": key, "size": os.path.getsize(path), "sha256": sha256}
+    prefix, skipped = f"{key.rstrip('/')}/", list[str]()
+    names = _files_in(path, checkpoint, skipped)
+    before = [_stamp(f"{path}/{name}") for name in names]
+    sha256 = directory_checksum(zip(names, _in_parallel(lambda name: file_checksum(f"{path}/{name}"), names)))
+    _in_parallel(lambda name: _upload_file(store, prefix + name, f"{path}/{name}", f"{sha256} {origin}"), names)
+    for name, stamp in zip(names, before):
+        if stamp != _stamp(f"{path}/{name}"):
+            raise Refusal(f"{path}/{name} changed while it was being copied", code="conflict")
+    other = _warn_of_other_objects(store, prefix, set(names))
+    size = sum(size for size, _ in before)
+    return {"key": prefix, "size": size, "sha256": sha256, "skipped": skipped, "other": other}
 
 
-def _files_in(root: str, checkpoint: str = "", relative: str = "") -> list[str]:
-    names = []
-    for name in (os.path.join(relative, entry) for entry in sorted(os.listdir(os.path.join(root, relative)))):
-        path = os.path.join(root, name)
-        if os.path.isfile(path):
-            names.append(name)
-        elif os.path.isdir(path) and (not os.path.islink(path) or os.readlink(path) == checkpoint):
-            names += _files_in(root, checkpoint, name)
-        else:
-            raise Refusal(f"{path} is not a regular file, a directory or a link to a file")
+def _stamp(path: str) -> tuple[int, int]:
+    status = os.stat(path)
+    return status.st_size, status.st_mtime_ns
+
+
+def _files_in(root: str, checkpoint: str, skipped: list[str]) -> list[str]:
+    """List the files of a directory. S3 has no links, so follow those to files and to directories inside the tree."""
+    inside = tuple(f"{os.path.realpath(each)}/" for each in (root, checkpoint) if each)
+    names: list[str] = []
+    pending: list[tuple[str, tuple[str, ...]]] = [("", (os.path.realpath(root),))]
+    while pending:
+        relative, ancestors = pending.pop()
+        for name in (os.path.join(relative, entry) for entry in sorted(os.listdir(os.path.join(root, relative)))):
+            path = os.path.join(root, name)
+            if os.path.isfile(path):
+                names.append(name)
+            elif os.path.isdir(path) and f"{(real := os.path.realpath(path))}/".startswith(inside):
+                pending += [] if real in ancestors else [(name, (*ancestors, real))]
+            else:
+                skipped.append(name)
     return names
 
 
-def _upload_file(store: Any, key: str, path: str) -> str:
-    hasher, part_bytes = hashlib.sha256(), max(PART_BYTES, os.path.getsize(path) // MAX_PARTS_COUNT + 1)
+def _upload_file(store: Any, key: str, path: str, tag: str) -> None:
+    part_bytes = max(PART_BYTES, os.path.getsize(path) // MAX_PARTS_COUNT + 1)
     with open(path, "rb") as file:
-        while chunk := file.read(1 << 20):
-            hasher.update(chunk)
-        file.seek(0)
-        store.put(key, file, chunk_size=part_bytes, max_concurrency=2)
-    return hasher.hexdigest()
+        store.put(key, file, attributes={TAG: tag.strip()}, chunk_size=part_bytes, max_concurrency=2)
 
 
-def _warn_of_other_objects(store: Any, prefix: str, names: set[str]) -> None:
+def _warn_of_other_objects(store: Any, prefix: str, names: set[str]) -> str:
+    """Return the key of an object below the prefix that is not among the names, or ""."""
     from obstore.exceptions import BaseError
 
     try:
         keys = (each["path"] for batch in store.list(prefix) for each in batch if each["size"])
         other = next((key for key in keys if key[len(prefix) :] not in names), None)
     except (BaseError, OSError):
-        return  # The keys may only allow writing.
+        return ""  # The keys may only allow writing.
     if other:
         notice(f"{prefix} also has objects that this task did not write, such as {other}; ffd does not delete them")
+    return other or ""
 
 
 def _in_parallel(work: Any, names: list[str]) -> list[Any]:
@@ -157,7 +176,11 @@ def main() -> None:
         store = open_bucket(bucket, request["config"], request["retry_s"])
         result = {}
         if request["is_upload"]:
-            result = _upload(store, key, request["path"], request.get("checkpoint", ""))
+            result = _upload(store, key, request["path"], request.get("checkpoint", ""), request.get("origin", ""))
+        elif "artifact" in request:
+            download_artifact(download, store, key, request["path"], *request["artifact"])
+        elif "path" not in request:
+            check_access(store, key)
         else:
             download(store, key, request["path"])
     except Refusal as error:

@@ -21,6 +21,7 @@ from itertools import count, takewhile
 from typing import NoReturn
 
 from ffd.errors import FfdError
+from ffd.sdk._leftovers import Leftovers
 from ffd.sdk._progress_watch import ProgressWatch
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_daemon import DaemonLink
@@ -77,6 +78,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
             env["FFD_OUTPUT"] = setup.temporary_path("output")
         env.pop("FFD_OUTPUT_BYTES", None)
     program = _find_program(command[0], env)
+    leftovers = {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
     progress = ProgressWatch(setup)
     setup.daemon.wait_for_gang("ready")
     with progress.watching():
@@ -94,6 +96,8 @@ def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
         if was_stopped:
             return -signal.SIGTERM  # The artifacts may be incomplete.
         lines = store_artifacts(setup, artifacts)
+        for name, path, _, _ in artifacts:
+            lines += [f"{ARTIFACT}{name}=+left {owner} {path}"] if (owner := leftovers[name].finish()) else []
         with failing_as("cannot write $FFD_OUTPUT"):
             _append(output, lines)
     return code

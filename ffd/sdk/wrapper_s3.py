@@ -39,7 +39,7 @@ def copy(python: str, env: dict[str, str], uri: str, path: str, *, is_upload: bo
 
 def _copy(python: str, env: dict[str, str], request: dict[str, Any], *, is_upload: bool) -> dict[str, Any]:
     config = s3_config(env, is_upload)
-    request = {**request, "is_upload": is_upload, "config": config, "retry_s": read_env(env).deadline_s}
+    request = {"is_upload": is_upload, "config": config, "retry_s": read_env(env).deadline_s, **request}
     other_variables = {name: value for name, value in env.items() if not name.upper().startswith("AWS_")}
     command = (python, "-I", "-m", "ffd.sdk.s3_copy")
     done = subprocess.run(

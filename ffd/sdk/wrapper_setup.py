@@ -24,6 +24,8 @@ from ffd.sdk.wrapper_daemon import DaemonLink
 if TYPE_CHECKING:
     from ffd.sdk.python_setup import PythonHost
 
+_ACCESS_CHECK_S = 2  # how long the check of the S3 keys waits for a server that does not answer
+
 
 class Plan(TypedDict, total=False):
     """The wrapper's instructions, from `ffd.plugins.runtime.staging`."""
@@ -33,6 +35,8 @@ class Plan(TypedDict, total=False):
     python_host: PythonHost  # where environments are kept, and how uv is run
     sdk: str  # the directory or archive that contains the standalone SDK
     inputs: dict[str, str | list[str]]  # relative path -> URI or URIs
+    checksums: dict[str, str]  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
+    records: str  # the directory of the records about artifact paths, unless each of `shared` has its own
     stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
     workdir: str  # the task's `workdir`
     ranks: int  # the number of replicas that must finish before rank 0 stores the artifacts
@@ -48,7 +52,7 @@ class Plan(TypedDict, total=False):
 
 
 class StagingError(Exception):
-    """A failure of the wrapper. `cause` is "input" if an input is missing or damaged, and "error" otherwise."""
+    """A failure of the wrapper. `cause` is "input" for a bad input, "output" for a failed copy, or else "error"."""
 
     def __init__(self, message: str, cause: str = "error") -> None:
         super().__init__(message)
@@ -183,6 +187,10 @@ def prepare_s3(setup: Setup) -> None:
         with failing_as("cannot use S3"):
             wrapper_s3.s3_config(setup.env, needs_keys=has_destinations)
         setup.s3_python = tool_python(setup, wrapper_s3.REQUIREMENTS, wrapper_s3.PYTHON_VERSIONS)
+    buckets = {uri.split("/")[2]: (name, uri) for name, (_, uri) in setup.plan["stored"].items() if uri}
+    for name, uri in buckets.values() if setup.env["FFD_RANK"] == "0" else ():
+        with failing_as(f"artifact {name} could not be copied to {uri}"):
+            wrapper_s3._copy(setup.s3_python, setup.env, {"uri": uri, "retry_s": _ACCESS_CHECK_S}, is_upload=False)
 
 
 def fetch_inputs(setup: Setup) -> None:
@@ -202,10 +210,22 @@ def fetch_inputs(setup: Setup) -> None:
         with failing_as(f"cannot fetch the input {path} from {uri}", missing_cause="input"):
             _clear(setup, path)
             if uri.startswith(wrapper_s3.S3):
-                wrapper_s3.copy(setup.s3_python, setup.env, uri, os.path.abspath(path), is_upload=False)
+                _fetch_from_s3(setup, uri, os.path.abspath(path))
             else:
                 download(setup.daemon.blobs, parse_uri(uri)[1], path)
             setup.copies.update(signatures(os.path.abspath(path)))
+
+
+def _fetch_from_s3(setup: Setup, uri: str, path: str) -> None:
+    """Download an input, and verify it if it is an upstream task's artifact or a part of one."""
+    checksums = setup.plan.get("checksums", {})
+    prefixes = [uri[: index + 1] for index, character in enumerate(uri) if character == "/"]
+    artifact = next((each for each in (uri, f"{uri}/", *reversed(prefixes)) if each in checksums), "")
+    if artifact:
+        request = {"uri": uri, "path": path, "artifact": [artifact, checksums[artifact]]}
+        wrapper_s3._copy(setup.s3_python, setup.env, request, is_upload=False)
+    else:
+        wrapper_s3.copy(setup.s3_python, setup.env, uri, path, is_upload=False)
 
 
 def _place_of(path: str) -> str:

@@ -6,26 +6,30 @@ their copies to rank 0 through the blob store, and rank 0 adds the files that it
     rank 0 wrote    ckpt/shard-0  ckpt/config
     rank 1 wrote    ckpt/shard-1  ckpt/config
     stored          ckpt/shard-0  ckpt/shard-1  ckpt/config (rank 0's; the log says so if the two differ)
+
+A copy that fails does not repeat the program. The attempt fails with the cause `output` once the other artifacts have
+been copied, and its message says where the files of each artifact are.
 """
 
 from __future__ import annotations
 
 import filecmp
 import os
+import shutil
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
-from functools import partial
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from ffd._checkpoint_dir import is_inside as is_inside
 from ffd.sdk import wrapper_s3
-from ffd.sdk._returned_files import collect_returned, send_returned
-from ffd.sdk.blobs import _upload, download, upload, uri_of
+from ffd.sdk.blobs import _upload, download, uri_of
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_setup import Setup, StagingError, failing_as, merge, signatures
 
 ARTIFACT = "FFD_ARTIFACT_"
+_PAUSES_S = (1, 2, 4)  # before copying again a file that a leftover process, such as a tracker, is still writing
 
 
 class Artifact(NamedTuple):
@@ -69,52 +73,118 @@ def _has_checkpoint(setup: Setup, path: str) -> bool:
 def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
     """Store the artifacts, and return the lines that register them (see `ffd.plugins.runtime.artifacts`)."""
     rank, is_gang = int(setup.env["FFD_RANK"]), setup.plan["ranks"] > 1
+    lines: list[str] = []
     if rank:
         if is_gang:
-            setup.daemon.wait_for_gang("finished", _upload_parts(setup, artifacts))
-        return []
+            setup.daemon.wait_for_gang("finished", _upload_parts(setup, artifacts, lines))
+        return lines
     parts = setup.daemon.wait_for_gang("finished") if is_gang else []
-    lines = []
+    places, errors = [], []
     for artifact in artifacts:
-        name, path = artifact.name, artifact.path
-        with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
-            collect_returned(setup, name, path, parts)
-            _add_parts(setup, artifact, [each.get(name, "") for each in parts])
-            if not os.path.exists(path):
-                raise StagingError(
-                    f"artifact {name}: no regular file or directory exists at {path}; "
-                    f"make the task write to ${ARTIFACT}{name}, or correct the artifact's `path`"
-                )
-            if artifact.before and artifact.before == signatures(path):
-                lines.append(f"{ARTIFACT}{name}=+old - -")
-            lines.append(f"{ARTIFACT}{name}={_copy(setup, artifact)}")
+        name, path, digests = artifact.name, artifact.path, [each.get(artifact.name, "") for each in parts]
+        if not os.path.exists(path) and not any(digests):
+            raise StagingError(
+                f"artifact {name}: no regular file or directory exists at {path}; "
+                f"make the task write to ${ARTIFACT}{name}, or correct the artifact's `path`"
+            )
+        with _staying_active(setup, f"storing artifact {name}"):
+            try:
+                with failing_as(f"cannot store artifact {name}"):
+                    _add_parts(setup, artifact, digests)
+                    if artifact.before and artifact.before == signatures(path):
+                        lines.append(f"{ARTIFACT}{name}=+old - -")
+                lines += _copy_when_stable(setup, artifact)
+                places.append(f"{name} is at {lines[-1].split(' ', 2)[2]}")
+            except StagingError as error:
+                errors.append(error)
+                places.insert(0, _rescue(setup, artifact))
+    if errors:
+        raise _copy_error(errors[0], places)
     return lines
 
 
-def _copy(setup: Setup, artifact: Artifact) -> str:
-    """Copy an artifact to its destination, and return its size, checksum and URI."""
+def _copy_error(error: StagingError, places: list[str]) -> StagingError:
+    """Build the error for a failed copy. A stored URI in its message keeps that blob for as long as the workflow."""
+    return StagingError(f"{str(error)[:450]}; the program had finished, and {', '.join(places)}", "output")
+
+
+def _copy_when_stable(setup: Setup, artifact: Artifact) -> list[str]:
+    pauses_s = iter(_PAUSES_S)
+    while True:
+        try:
+            with failing_as(f"cannot store artifact {artifact.name}", missing_cause="output"):
+                return _copy(setup, artifact)
+        except StagingError as error:  # The cause is "output" only if a file has changed or vanished.
+            if error.cause != "output" or not (pause_s := next(pauses_s, 0)):
+                raise
+            time.sleep(pause_s)
+
+
+def _copy(setup: Setup, artifact: Artifact) -> list[str]:
+    """Copy an artifact to its destination. Return the lines of its warnings, and last the one that registers it."""
     link = setup.checkpoint if setup.checkpoint and setup.checkpoint.is_intact() else None
+    start, skipped = f"{ARTIFACT}{artifact.name}=", list[str]()
     if not artifact.destination:
-        stored = _upload(setup.daemon.blobs, artifact.path, None, link)
-        return f"{stored.size} {stored.sha256} {uri_of(setup.daemon.blobs.project, stored.digest)}"
+        stored = _upload(setup.daemon.blobs, artifact.path, None, link, skipped)
+        uri = uri_of(setup.daemon.blobs.project, stored.digest)
+        return [*_skipped_lines(artifact.name, skipped), f"{start}{stored.size} {stored.sha256} {uri}"]
     request = {"uri": artifact.destination, "path": artifact.path, "checkpoint": link.directory if link else ""}
+    request["origin"] = f"{setup.env['FFD_WORKFLOW']} {setup.env['FFD_TASK']}"
     copied = wrapper_s3._copy(setup.s3_python, setup.env, request, is_upload=True)
     bucket = artifact.destination.removeprefix(wrapper_s3.S3).partition("/")[0]
-    return f"{copied['size']} {copied['sha256']} {wrapper_s3.S3}{bucket}/{copied['key']}"
+    return [
+        *_skipped_lines(artifact.name, copied.get("skipped", [])),
+        *([f"{start}+others - {_shortened(copied['other'])}"] if copied.get("other") else []),
+        f"{start}{copied['size']} {copied['sha256']} {wrapper_s3.S3}{bucket}/{copied['key']}",
+    ]
 
 
-def _upload_parts(setup: Setup, artifacts: list[Artifact]) -> dict[str, str]:
+def _skipped_lines(name: str, skipped: list[str]) -> list[str]:
+    for path in skipped[:20]:
+        notice(f"artifact {name}: left out {path}, a special file or a link that is broken or leaves the directory")
+    return [f"{ARTIFACT}{name}=+skipped {len(skipped)} {_shortened(skipped[0])}"] if skipped else []
+
+
+def _shortened(name: str) -> str:
+    """Fit a file's name into one short line, because a pod's outputs are limited."""
+    return repr(name)[1:-1][:60]
+
+
+def _rescue(setup: Setup, artifact: Artifact) -> str:
+    """Keep the files of an artifact that could not be copied, and return a phrase that says where they are."""
+    name, path, env = artifact.name, artifact.path, setup.env
+    if setup.plan["shared"] is None or _is_shared(setup, os.path.realpath(path)):
+        setup.copies.clear()
+        return f"{name} remains at {path}"
+    if artifact.destination and env["FFD_RANK"] == "0":
+        with suppress(StagingError):
+            return f"{name} is at {_copy_when_stable(setup, artifact._replace(destination=''))[-1].split(' ', 2)[2]}"
+    replica = ".".join(env[f"FFD_{each}"] for each in ("WORKFLOW", "TASK", "ITEM", "ATTEMPT", "RANK"))
+    for volume in setup.plan["shared"]:
+        with suppress(OSError):
+            os.makedirs(directory := f"{volume}/.ffd/rescued/{replica}", exist_ok=True)
+            if os.path.isdir(path):
+                shutil.copytree(path, f"{directory}/{name}", symlinks=True)
+            else:
+                shutil.copy2(path, f"{directory}/{name}")
+            return f"{name} is at {directory}/{name}"
+    return f"{name} is lost, because the pod has no volume to keep it on"
+
+
+def _upload_parts(setup: Setup, artifacts: list[Artifact], warning_lines: list[str]) -> dict[str, str]:
     parts = {}
-    for name, path, *_ in artifacts:
-        with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
-            parts.update(send_returned(setup, name, path, partial(_is_shared, setup)))
     artifacts = [artifact for artifact in artifacts if not _is_shared(setup, os.path.realpath(artifact.path))]
     if artifacts and setup.checkpoint and setup.checkpoint.is_intact():
         os.unlink(setup.checkpoint.path)  # Rank 0 stores the checkpoint directory, which all replicas share.
-    for name, path, _, _ in artifacts:
-        if os.path.exists(path):
-            with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
-                parts[name] = upload(setup.daemon.blobs, path).digest
+    artifacts = [artifact._replace(destination="") for artifact in artifacts if os.path.exists(artifact.path)]
+    for artifact in artifacts:
+        with _staying_active(setup, f"storing artifact {artifact.name}"):
+            try:
+                *warnings, line = _copy_when_stable(setup, artifact)
+            except StagingError as error:
+                raise _copy_error(error, [_rescue(setup, each) for each in artifacts]) from None
+        warning_lines += warnings
+        parts[artifact.name] = line.rpartition("/")[2]
     return parts
 
 

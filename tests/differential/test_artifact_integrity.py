@@ -157,9 +157,12 @@ def test_relative_checkpoint_path_survives_a_retry_without_a_submit_directory(he
     assert here.run(is_remote=True, train=task).state == "succeeded"
 
 
-@pytest.mark.parametrize(("action", "state"), [("rm", "succeeded"), ("echo junk >", "failed")])
-def test_cleanup_runs_if_the_artifact_is_gone_but_not_if_it_changed(here: Directory, action: str, state: str) -> None:
-    tasks = {"train": TRAIN, "publish": {"run": f'{action} "{MODEL}"'}}
+@pytest.mark.parametrize(
+    ("action", "state"),
+    [(f'rm "{MODEL}"', "succeeded"), (f'echo new > "{MODEL}"', "succeeded"), ("echo junk > m*.bin", "failed")],
+)
+def test_cleanup_runs_unless_an_unknown_writer_changed_the_artifact(here: Directory, action: str, state: str) -> None:
+    tasks = {"train": TRAIN, "publish": {"run": action, "needs": ["train"]}}
     cleanup = {"clean": {"run": f'rm -f "{MODEL}"'}}
     document = json.dumps({"name": "w", "params": {"data": "good"}, "tasks": tasks, "finally": cleanup})
     submission = Submission(source=document.encode(), base_dir=str(here.path))

@@ -15,6 +15,7 @@ from ffd.core import events as ev
 from ffd.core.cache.cache_key import render_task
 from ffd.core.cluster.node_health import longest_ms, quarantine_timer
 from ffd.core.expr import ExprError
+from ffd.core.handlers._path_waits import claim_paths, launch_waiting
 from ffd.core.handlers.quarantine import set_node_timer
 from ffd.core.handlers.queue_timeouts import check_workflow_feasibility, queue_until_ms, recheck_feasibility, watch_all
 from ffd.core.handlers.step_context import StepContext
@@ -22,15 +23,18 @@ from ffd.core.model import IDLE_TIMEOUT, Attempt, AttemptId, Cause, Item, Timer
 from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
+from ffd.core.workflow._artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
+from ffd.core.workflow._run_dir_exchange import run_dir_exchange
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.expr_context import ExprContext
 from ffd.core.workflow.input_artifacts import input_artifacts, upstream_artifact_names
 from ffd.core.workflow.literal_inputs import literal_inputs
-from ffd.core.workflow.live import LiveWorkflow
+from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.path_claims import claims_of, secret_path_error
 from ffd.core.workflow.staging import needs_staging, stage
 from ffd.core.workflow.subworkflows import run_subdir
 
+MAX_REWRITTEN_COUNT = 100  # they are passed in one environment variable, whose size is limited
 SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
 SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
 
@@ -47,19 +51,19 @@ def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
         cause = Cause("input", str(error))
         work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
-    if request.env or request.files or request.inputs:
-        claims = claims_of(request)
-        if message := secret_path_error(request) or work.state.path_claims.conflict(claims):
-            work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
-            return
-        work.state.path_claims.hold(event.attempt, claims)
+    has_paths = bool(request.env or request.files or request.inputs)
+    if has_paths and (message := secret_path_error(request) or claim_paths(work, request)):
+        work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
+        return
     work.orders[event.attempt] = request
     work.emit(ev.AttemptLaunching(event.attempt))
 
 
 def start(work: StepContext, event: ev.AttemptLaunching) -> None:
     """Send the attempt's launch request, cancel the timers that limited its wait, and set its start timeout."""
-    work.effect(work.orders.pop(event.attempt))
+    request = work.orders.pop(event.attempt)
+    if event.attempt not in work.state.path_claims.waiting:
+        work.effect(request)
     task = _timed_task(work, event.attempt)
     if task is None:
         return
@@ -106,6 +110,10 @@ def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
         work.effect(effects.ClearTimers(event.attempt))
     work.state.path_claims.release(event.attempt)
     work.effect(effects.Settled(event.attempt))
+    if work.state.path_claims.waiting:
+        launch_waiting(work)
+    if event.warnings:
+        note_changes(work.state.workflows[event.attempt.workflow], event.attempt, event.warnings)
 
 
 def wait_backoff(work: StepContext, event: ev.ItemBackedOff) -> None:
@@ -175,12 +183,25 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
         queue_until_ms=queue_until_ms(task, running),
+        sharing_group=sharing_group(live, live_task) if task.outputs and env else "",
+        run_dir_exchanges=run_dir_exchange(live, attempt.task),
     )
     if needs_staging(live, live_task):
         request = stage(live, live_task, request)
     if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):
-        return replace(request, inputs=(*request.inputs, *literal))
-    return request
+        request = replace(request, inputs=(*request.inputs, *literal))
+    return _with_changed_inputs(live, live_task, request) if request.inputs or request.upstream_artifacts else request
+
+
+def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.Launch) -> effects.Launch:
+    """Make a request expect the changes that upstream tasks made to its inputs, and report its own."""
+    changes = upstream_changes(live, task)
+    return replace(
+        request,
+        inputs=tuple([with_changes(live, artifact, changes) for artifact in request.inputs]),
+        rewritten_artifacts=tuple(changes.values())[:MAX_REWRITTEN_COUNT] if request.upstream_artifacts else (),
+        watches_inputs=bool(task.vertex.children or (live.dag.finally_names and not task.vertex.is_final)),
+    )
 
 
 def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
@@ -220,12 +241,16 @@ def recovered(work: StepContext, report: Recovered) -> None:
     """
     if not work.state.has_node_rows:
         work.emit(ev.NodesChanged(work.state.nodes))
-    for attempt, running, live in work.state.active_attempts():
+    # The attempts that may be waiting for a path come last, so that they find the claims of the others.
+    active = list(work.state.active_attempts())
+    for attempt, running, live in sorted(active, key=lambda each: _may_be_waiting(each[2], each[0])):
         item = live.tasks[attempt.task].items[attempt.item]
         vertex = live.tasks[attempt.task].vertex
         if vertex.has_expressions or vertex.spec.env or vertex.spec.files or vertex.spec.needs:
             with contextlib.suppress(ExprError):
-                work.state.path_claims.hold(attempt, claims_of(build_launch_request(work, attempt)))
+                request = build_launch_request(work, attempt)
+                if not _may_be_waiting(live, attempt) or claim_paths(work, request):
+                    work.state.path_claims.hold(attempt, claims_of(request))
         _resend_effects(work, attempt, item, running, live)
     recheck_feasibility(work, report)
     for live in work.state.workflows.values():
@@ -251,6 +276,10 @@ def recovered(work: StepContext, report: Recovered) -> None:
             (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1 if highest else 0
         )  # etl.7 -> etl.1001
         work.emit(ev.NumbersSkipped(next_workflow, first_number))
+
+
+def _may_be_waiting(live: LiveWorkflow, attempt: AttemptId) -> bool:
+    return live.tasks[attempt.task].items[attempt.item].state == "launching" and not live.is_aborted(attempt.task)
 
 
 def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
@@ -282,7 +311,8 @@ def _launch_again(work: StepContext, attempt: AttemptId, item: Item, task: Task)
     One invalid task must not prevent the daemon from starting.
     """
     try:
-        work.effect(build_launch_request(work, attempt))
+        if attempt not in work.state.path_claims.waiting:
+            work.effect(build_launch_request(work, attempt))
     except ExprError as error:
         work.emit(ev.AttemptStopping(attempt, Cause("input", str(error)), work.stop_grace_ms(task)))
         return

@@ -146,6 +146,8 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         warnings = _warnings(errors)
         if may_leak:
             warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
+    if cause is None:
+        warnings.update(report.artifact_warnings)
     if report.output_fault:
         warnings[""] = report.output_fault[:WARNING_CHARS]
     if report.edited_files:
@@ -286,7 +288,7 @@ def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) 
 
 
 def _kind(kind: str) -> CauseKind:
-    return cast(CauseKind, kind) if kind in RUNTIME_CAUSES else "error"
+    return cast(CauseKind, kind) if kind in RUNTIME_CAUSES or kind == "output" else "error"
 
 
 def _truncate_tail(tail: str, limit_bytes: int) -> str:

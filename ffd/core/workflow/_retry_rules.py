@@ -22,7 +22,8 @@ PROGRESS_MS: Final = 600_000
 # that declares a checkpoint but never writes one could otherwise be retried forever.
 LIFETIME_FACTOR: Final = 100
 # Retrying cannot help after these causes. For example, the same expression would fail again on the same values.
-FINAL_CAUSES: Final = frozenset({"item-cancelled", "queue-timeout", "input", "expression"})
+# After "output", the program has already succeeded.
+FINAL_CAUSES: Final = frozenset({"item-cancelled", "queue-timeout", "input", "output", "expression"})
 
 
 def has_made_progress(item: Item, attempt: Attempt, now_ms: int) -> bool:

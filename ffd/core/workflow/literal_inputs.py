@@ -26,7 +26,7 @@ _WORD: Final = re.compile(r"[\w./+@%$-]+")
 def literal_inputs(live: LiveWorkflow, task: LiveTask, launch: Launch) -> tuple[Artifact, ...]:
     """Return the artifacts of direct dependencies that the script, arguments or environment of `launch` name.
 
-    A directory is also named by a path inside it.
+    A path inside a directory counts too if the task has dependents, which must learn of its changes there.
     """
     spec = task.vertex.spec
     is_first = launch.attempt.attempt == task.row.attempts_before + 1
@@ -43,7 +43,8 @@ def literal_inputs(live: LiveWorkflow, task: LiveTask, launch: Launch) -> tuple[
         return ()
     words = _WORD.findall("\n".join((launch.script, *launch.argv, *launch.env.values())))
     paths = {posixpath.normpath(posixpath.join(launch.base_dir, launch.workdir, word)) for word in words}
-    paths |= {path[:index] for path in paths for index, character in enumerate(path) if character == "/"}
+    if task.vertex.children:
+        paths |= {path[:index] for path in paths for index, character in enumerate(path) if character == "/"}
     paths -= {artifact.path for artifact in launch.inputs}
     return tuple(
         replace(artifact, is_literal=True)

@@ -33,7 +33,8 @@ report_changes() (
 #
 # The record is removed after a success, unless a leftover is still untouched and could become a result again. Files in
 # the checkpoint directory are left behind on purpose. A gang's record lists no files, because other ranks may already
-# be writing. Items that may share the path also keep a record each, so that they do not suspect each other.
+# be writing, and they create it with `join_in` in case rank 0 never starts. Items that may share the path also keep a
+# record each, so that they do not suspect each other.
 LEFTOVERS = r"""
 files_of() {
   [ ! -e "$1" ] || (export TZ=UTC0; each "$1" stat -L -c '%i %w %n|%s %z' || each "$1" ls -iL) | LC_ALL=C sort
@@ -52,14 +53,19 @@ find_group() {
   [ -z "$2" ] || [ -z "$record" ] || group=${ffd_items:-$records/items/$FFD_WORKFLOW}/$2.${record##*/}
   me=$group/${FFD_TASK-}.${FFD_ITEM-}
 }
+label() { echo "${FFD_RUN-}/${FFD_TASK-}[${FFD_ITEM-}]#${FFD_ATTEMPT-}"; }
+join_in() (
+  find_record "$1"; list=
+  [ -z "$record" ] || [ -e "$record.open" ] || save "$record.open" "$(label)" "$1"
+)
 begin() {
   find_group "$1" "$2"; [ -n "$record" ] || return 0
-  list=$(files_of "$1"); left=; opened=$record.open; label="${FFD_RUN-}/${FFD_TASK-}[${FFD_ITEM-}]#${FFD_ATTEMPT-}"
+  list=$(files_of "$1"); left=; opened=$record.open; label=$(label)
   [ -z "$group" ] || [ ! -r "$me.open" ] || opened=$me.open
   if [ -r "$opened" ] && { read -r owner; read -r rest; old=$(cat); } <"$opened"; then
     case ${group:+$opened.$owner} in "$record.open.${FFD_RUN-}/"*) ;; *) left=$(without "$list" "$old") ;; esac
   fi
-  [ -z "$3" ] || list=
+  [ -z "$3" ] || { list=; [ "${owner-}" != "$label" ] || left=; }
   if [ -n "$left" ]; then printf '%s\n' "$owner" "$left"; else save "$record.open" "$label" "$1"; fi
   [ -z "$group" ] || [ -r "$me.open" ] || { mkdir -p "$group"; save "$me.open" "$label" "$1"; }
 } 2>/dev/null

@@ -243,6 +243,9 @@ def _records_command(records: str, volumes: Sequence[str]) -> str:
 
 def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOptions) -> list[str]:
     lines = [line for name, value in places.items() for line in _export_lines(name, value)]
+    files = [name for name, place in places.items() if not (isinstance(place, str) and SCHEME.match(place))]
+    lines += [LEFTOVERS.strip()] if files else []
+    lines += [f'[ "$FFD_RANK" = 0 ] || join_in "${ARTIFACT}{name}"' for name in files if options.ranks > 1]
     waits, gang_dir = options.ranks > 1 and options.gang_dir, shlex.quote(options.gang_dir)
     if waits:
         lines += [
@@ -252,10 +255,8 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     lines.append('[ "$FFD_RANK" = 0 ] || exec "$@"')
     # Another rank may write the artifact before rank 0 starts, so only a single replica can tell that it is old.
     lines += [f'ffd_old_{name}=$(prepare "${ARTIFACT}{name}"{" >/dev/null" if waits else ""})' for name in places]
-    files = [name for name, place in places.items() if not (isinstance(place, str) and SCHEME.match(place))]
     shared = [name for name in files if options.sharing_group and may_be_directory("".join(places[name]))]
     group, is_gang = shlex.quote(options.sharing_group), "1" if options.ranks > 1 else "''"
-    lines += [LEFTOVERS.strip()] if files else []
     lines += [SHARING.strip(), f"ffd_items={shlex.quote(options.items_dir)}"] if shared else []
     for name in files:
         lines.append(f"""ffd_left_{name}=$(begin "${ARTIFACT}{name}" {group if name in shared else "''"} {is_gang})""")

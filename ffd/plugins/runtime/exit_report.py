@@ -41,6 +41,7 @@ class Outputs(msgspec.Struct, frozen=True):
         are_json: Whether the values were parsed from JSON. Otherwise they are raw strings.
         lacks: The reason why an artifact could not be verified or registered. This error fails the task.
         kind: The failure category that the task wrapper gave for `lacks`, if it did.
+        warnings: See `ReplicaExited.artifact_warnings`.
     """
 
     pairs: tuple[tuple[str, Any], ...] = ()
@@ -48,6 +49,7 @@ class Outputs(msgspec.Struct, frozen=True):
     are_json: bool = False
     lacks: str = ""
     kind: str = ""
+    warnings: dict[str, str] = {}
 
     @property
     def failure_kind(self) -> str:
@@ -108,6 +110,7 @@ def exit_report(
         "" if found.code == 0 else read_tail(log_path, tail_bytes),
         at_ms,
         outputs.are_json,
+        artifact_warnings=outputs.warnings,
     )
 
 
@@ -161,7 +164,8 @@ def parse_outputs(data: bytes, fault: str = "") -> Outputs:
         return outputs
     others = [pair for pair in outputs.pairs if pair[0] not in artifacts.values]
     message = "; ".join(filter(None, (outputs.fault, artifacts.warning)))
-    return Outputs((*artifacts.values.items(), *others), message, outputs.are_json, artifacts.fault, artifacts.kind)
+    pairs = (*artifacts.values.items(), *others)
+    return Outputs(pairs, message, outputs.are_json, artifacts.fault, artifacts.kind, artifacts.warnings)
 
 
 def _parse(data: bytes) -> Outputs:

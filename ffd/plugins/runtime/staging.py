@@ -41,6 +41,7 @@ def wrap(
         "python": staging.python,
         "sdk": sdk,
         "inputs": staging.inputs,
+        "checksums": staging.checksums,
         "stored": stored,
         "workdir": launch.workdir,
         "ranks": writing_ranks(launch),

@@ -91,4 +91,5 @@ class Replica:
             tail,
             at_ms,
             outputs.are_json,
+            artifact_warnings=outputs.warnings,
         )

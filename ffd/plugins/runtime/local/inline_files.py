@@ -10,6 +10,7 @@ attempt's file depends on what is at its path:
     a different file that a running attempt was given   wait until that attempt has exited
     a different file that ffd wrote                     replace it
     ffd's file, changed while its workflow was running  back it up and replace it
+    a file that version 0.1.0 may have written          back it up and replace it
     any other file                                      fail the attempt, and leave the file alone
 
 A private directory of symlinks would let such items run in parallel, but it is not equivalent to the real directory.
@@ -35,6 +36,7 @@ from ffd._atomic_file import replace_file
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.plugins.runtime.launch import Unstartable
+from ffd.plugins.runtime.local._unrecorded_files import predates_records
 
 WRITTEN_DIR = "written"
 REPLACED_DIR = "replaced"  # The backups of changed files. Retention does not delete them.
@@ -189,7 +191,9 @@ class SharedFiles:
                 return origin
             last_exit_ns = os.stat(self._last_exit_path(workflow)).st_mtime_ns
             return CHANGED if os.lstat(path).st_ctime_ns <= last_exit_ns and os.path.isfile(path) else ""
-        except (FileNotFoundError, NotADirectoryError, ValueError):
+        except FileNotFoundError:
+            return CHANGED if predates_records(self._root, path) else ""
+        except (NotADirectoryError, ValueError):
             return ""
 
     def _record(self, path: str, origin: str, workflow: int) -> None:
@@ -217,7 +221,11 @@ def _back_up(path: str, backup: str, prefix: str) -> None:
     os.makedirs(os.path.dirname(backup), mode=0o700, exist_ok=True)
     shutil.move(path, backup)
     with open(os.open(f"{prefix}.log", os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as log:
-        log.write(os.fsencode(f"ffd: {path} was changed during an earlier attempt; moved it to {backup}\n"))
+        log.write(
+            os.fsencode(
+                f"ffd: {path} was changed during an earlier attempt, or predates an upgrade; moved it to {backup}\n"
+            )
+        )
 
 
 def resolve_paths(files: dict[str, str], cwd: str) -> dict[str, bytes]:

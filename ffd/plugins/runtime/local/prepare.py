@@ -44,6 +44,7 @@ from ffd.plugins.runtime.artifacts import (
 )
 from ffd.plugins.runtime.launch import SHELL_WAITS, Unstartable, grace_env
 from ffd.plugins.runtime.local import gang_env, mask_secrets
+from ffd.plugins.runtime.local._unrecorded_files import note_unrecorded_period
 from ffd.plugins.runtime.local.directory_pool import DirectoryPool
 from ffd.plugins.runtime.local.inline_files import SharedFiles, resolve_paths, write_atomically, write_file
 from ffd.plugins.runtime.local.machine import Devices
@@ -350,6 +351,7 @@ def link_sdk(root: str) -> None:
     New tasks use `SdkCopy` instead. A working link is left unchanged, because it may point to the Python environment
     that those older tasks started with.
     """
+    note_unrecorded_period(root)
     link = f"{root}/{SDK_FOLDER}/ffd"
     os.makedirs(os.path.dirname(link), mode=0o700, exist_ok=True)
     if not os.path.exists(f"{link}/__init__.py"):

@@ -1,0 +1,214 @@
+"""Test on a real daemon what happens when the producer is not the only one to write to an artifact's path.
+
+A reader gets what a successful attempt, an upstream task or the items together left there. Otherwise it fails, or the
+result has a warning and is not cached.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from pathlib import Path
+from typing import Any
+
+import pytest
+from test_artifact_integrity import Directory
+from workflow_runner import Results, Runner
+
+RETRY = {"max": 1, "backoff": "1ms"}
+DIR = "${{ tasks.make.artifacts.out.uri }}"
+MAKE = {"run": "mkdir -p ck; echo w > ck/model; echo o > ck/optimizer", "artifacts": {"out": {"path": "ck"}}}
+
+
+def printing(command: str, **fields: Any) -> dict[str, Any]:
+    return {"run": f'v=$({command}); echo v=$v >> "$FFD_OUTPUT"', "outputs": {"v": "string"}, **fields}
+
+
+def warnings_of(here: Directory, workflow: str, task: str) -> str:
+    pages = here.runner.portal.call(here.runner.client.tasks, workflow)
+    return next(page.warning for page in pages if page.name == task)
+
+
+def run(here: Directory, task: str, **tasks: dict[str, Any]) -> tuple[Results, str]:
+    workflow = here.submit(**tasks)
+    return here.runner.results(workflow), warnings_of(here, workflow, task)
+
+
+@pytest.fixture
+def here(runner: Runner, tmp_path: Path) -> Directory:
+    return Directory(runner, tmp_path)
+
+
+# --------------------------------------------------------------------------------------------- unsuccessful attempts
+
+LEAVING_FILES = {
+    "appends": 'for i in 1 2 3; do echo $i >> out; [ "$FFD_ATTEMPT$i" != 12 ]; done',
+    "skips": "[ -e out ] || { echo half > out; exit 1; }",
+    "adds": 'mkdir -p out; echo x > "out/$FFD_RUN.$FFD_ATTEMPT.$FFD_RANK"; [ $FFD_ATTEMPT != 1 ]',
+}
+
+
+@pytest.mark.parametrize("store", [False, True])
+@pytest.mark.parametrize(("kind", "replicas"), [("appends", 1), ("skips", 1), ("adds", 1), ("adds", 2)])
+def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str, replicas: int, store: bool) -> None:
+    artifacts = {"out": {"path": "out", "store": store}}
+    make = {"run": LEAVING_FILES[kind], "retry": RETRY, "cache": True, "gang": replicas, "artifacts": artifacts}
+    for _ in range(2):
+        results, warning = run(here, "make", make=make)
+        assert (results.state, results.reused_count) == ("succeeded", 0)
+        assert "artifact out may contain data from w." in warning and "/make[0]#1, which did not succeed" in warning
+
+
+@pytest.mark.parametrize("store", [False, True])
+@pytest.mark.parametrize("remedy", ["deletes", "checkpoint", "writes nothing"])
+def test_retry_without_doubtful_leftovers_is_cached(here: Directory, remedy: str, store: bool) -> None:
+    (here.path / "out").mkdir()
+    (here.path / "out/mine").write_text("there before")
+    script = {
+        "deletes": "rm -f out/rows; echo 1 >> out/rows; sleep 0.02; [ $FFD_ATTEMPT != 1 ]",
+        "checkpoint": "echo 1 >> out/rows; [ $FFD_ATTEMPT != 1 ]",
+        "writes nothing": "[ $FFD_ATTEMPT != 1 ]; echo 1 >> out/rows",
+    }[remedy]
+    make = {"run": script, "retry": RETRY, "cache": True, "artifacts": {"out": {"path": "out", "store": store}}}
+    make |= {"checkpoint": {"path": "out"}} if remedy == "checkpoint" else {}
+    assert run(here, "make", make=make)[1] == ""
+    assert (here.run(make=make).reused_count, (here.path / "out/mine").exists()) == (1, True)
+
+
+def test_leftovers_of_an_earlier_workflow_are_noticed(here: Directory) -> None:
+    make = {"run": LEAVING_FILES["skips"], "artifacts": {"out": {"path": "out"}}}
+    assert here.run(make=make).state == "failed"
+    assert "may contain data from w.1/make[0]#1" in run(here, "make", make=make)[1]
+
+
+# ---------------------------------------------------------------------------------------- changes by an upstream task
+
+
+@pytest.mark.parametrize("reader", ["expression", "sdk"])
+@pytest.mark.parametrize("slim", [f'rm "{DIR}/optimizer"', "rm ck/optimizer"])
+def test_reader_gets_the_change_of_an_upstream_task_in_every_run(here: Directory, slim: str, reader: str) -> None:
+    program = "import ffd, os; print(*os.listdir(ffd.get_input('make.out')['uri']))"
+    command = f'ls "{DIR}"' if reader == "expression" else f'python3 -c "{program}"'
+    tasks = {
+        "make": MAKE | {"cache": True},
+        "slim": {"needs": ["make"], "run": slim, "cache": True},
+        "publish": printing(command, needs=["make", "slim"]),
+    }
+    for _ in range(2):
+        assert here.run(**tasks).tasks["publish"] == ("succeeded", {"v": "model"})
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_reader_gets_exactly_what_its_last_upstream_task_left(here: Directory, seed: int) -> None:
+    """Build a chain of readers, some of which edit the artifact. An outsider may edit or restore it before the last."""
+    choice = random.Random(seed).choice
+    tasks, previous, expected = {"make": MAKE}, "make", "w"
+    for number in range(3):
+        edits = number == seed % 3 or choice([False, True])
+        script = f'echo {number} >> "{DIR}/model"' if edits else f'cat "{DIR}/model"'
+        tasks[f"t{number}"], previous = {"needs": [previous], "run": script}, f"t{number}"
+        expected += f" {number}" * edits
+    workflow = here.pause_at("read", **tasks, read=printing(f'cat "{DIR}/model"', needs=[previous]))
+    outsider = [None, "w\n", "junk\n"][seed // 2]
+    if outsider:
+        (here.path / "ck/model").write_text(outsider)
+    results = here.resume(workflow, "read")
+    if outsider:
+        assert results.causes["read"].startswith(f"input artifact out: {here.path}/ck has changed")
+    else:
+        assert results.tasks["read"] == ("succeeded", {"v": expected})
+
+
+def test_change_by_a_task_that_is_not_upstream_fails_the_reader(here: Directory, runner: Runner) -> None:
+    tasks = {"slim": {"run": f'rm "{DIR}/optimizer"'}, "after": {"needs": ["slim"], "run": "true"}}
+    workflow = here.pause_at("read", make=MAKE, **tasks, read=printing(f'ls "{DIR}"'))
+    assert runner.wait_for_task(workflow, "slim", "succeeded")
+    assert "has changed" in here.resume(workflow, "read").causes["read"]
+
+
+# ----------------------------------------------------------------------------------------- items share one directory
+
+SHARD = {"foreach": ["a", "b", "c"], "artifacts": {"out": {"path": "out"}}}
+FIRST = "${{ tasks.make.artifacts.out.uri[0] }}"
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_items_fill_one_directory_in_any_order(here: Directory, seed: int) -> None:
+    pauses = random.Random(seed).sample(["0", "0.05", "0.2"], 3)
+    script = (
+        'f="out/${{ item.name }}"; mkdir -p out; : > $f.tmp; sleep ${{ item.pause }}; echo $f > $f.tmp; mv $f.tmp $f'
+    )
+    items = [{"name": name, "pause": pause} for name, pause in zip("abc", pauses, strict=True)]
+    make = SHARD | {"foreach": items, "run": script, "max_parallel": min(seed + 1, 3), "cache": True}
+    for _ in range(2):
+        results, warning = run(here, "make", make=make, read=printing(f'cat "{FIRST}"/*'))
+        assert (results.tasks["read"], warning) == (("succeeded", {"v": "out/a out/b out/c"}), ""), results.causes
+
+
+def test_shared_directory_is_verified_as_the_last_item_left_it(here: Directory) -> None:
+    make = SHARD | {"run": "mkdir -p out; echo x > out/${{ item }}", "max_parallel": 1}
+    workflow = here.pause_at("read", make=make, read=printing(f'ls "{FIRST}"'))
+    (here.path / "out/c").unlink()
+    assert "has changed" in here.resume(workflow, "read").causes["read"]
+
+
+@pytest.mark.parametrize(
+    ("script", "max_parallel"),
+    [
+        ("echo ${{ item }} > out/model", 1),
+        ("echo ${{ item }} > out/model; echo > out/${{ item }}.log", 1),
+        ("echo ${{ item }} > out/model; touch ${{ item }}; until [ -e a -a -e b -a -e c ]; do sleep 0.02; done", 3),
+    ],
+)
+def test_items_that_overwrite_each_other_fail(here: Directory, script: str, max_parallel: int) -> None:
+    make = SHARD | {"run": f"mkdir -p out; sleep 0.02; {script}", "max_parallel": max_parallel, "retry": RETRY}
+    assert "overwrite each other's files, such as " in here.run(make=make).causes["make"]
+
+
+# ------------------------------------------------------------------------------------------------------ sub-workflows
+
+
+def sweep(script: str, **fields: Any) -> dict[str, Any]:
+    inner = {"params": {"seed": 0}, "tasks": {"fit": {"run": script}}}
+    return {"use": inner, "foreach": [1, 2], "with": {"seed": "${{ item }}"}, **fields}
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        """find "$FFD_RUN_DIR" -maxdepth 1 -type f -name 'score-*' -exec cat {} +""",
+        """find "$FFD_RUN_DIR" -name 'score-*' -exec cat {} +""",
+        'cat "$FFD_RUN_DIR"/score-*',
+        'cat "$FFD_RUN_DIR"/*/score-*',
+        'cat "$FFD_RUN_DIR"/trial_0/model "$FFD_RUN_DIR"/trial_1/model',
+        'cat "$FFD_RUN_DIR"/scores/*; [ ! -e "$FFD_RUN_DIR/model" ]',
+    ],
+)
+def test_parent_finds_each_file_of_its_sub_workflows_once(here: Directory, command: str) -> None:
+    script = 'n=${{ params.seed }}; cd "$FFD_RUN_DIR"; mkdir -p scores; echo $n | tee score-$n scores/$n > model'
+    results = here.run(trial=sweep(script), report=printing(f"({command}) | sort", needs=["trial"]))
+    assert results.tasks["report"] == ("succeeded", {"v": "1 2"}), results.causes
+
+
+def test_copies_read_the_parents_files_and_cannot_change_them(here: Directory) -> None:
+    prepare = {"run": 'echo d > "$FFD_RUN_DIR/data.csv"; echo p > "$FFD_RUN_DIR/log"; mkdir "$FFD_RUN_DIR/out"'}
+    script = """n=${{ params.seed }}; echo $n >> "$FFD_RUN_DIR/log"; f="$FFD_RUN_DIR/data.csv"; echo $n >> $f
+        cat "$FFD_RUN_DIR/data.csv" "$FFD_RUN_DIR/log" > "$FFD_RUN_DIR/out/$n" """
+    report = printing('cd "$FFD_RUN_DIR"; cat data.csv log out/*', needs=["trial"])
+    results = here.run(prepare=prepare, trial=sweep(script, needs=["prepare"]), report=report)
+    assert results.tasks["report"] == ("succeeded", {"v": "d p d 1 1 d 2 2"}), results.causes
+
+
+# ------------------------------------------------------------------------------------------------------------- others
+
+
+def test_task_waits_for_a_path_whose_writer_is_being_cancelled(here: Directory, runner: Runner) -> None:
+    for name in ("started", "go"):
+        os.mkfifo(here.path / name)
+    script = "trap 'cat go; echo old > m; exit 1' TERM; : > started; sleep 1000 & wait"
+    old = here.submit(make={"run": script, "artifacts": {"out": {"path": "m"}}})
+    (here.path / "started").read_text()
+    runner.portal.call(runner.client.cancel, old)
+    new = here.submit(make={"run": "echo new > m", "artifacts": {"out": {"path": "m"}}}, read=printing(f'cat "{DIR}"'))
+    (here.path / "go").write_text("")
+    assert runner.results(new).tasks["read"] == ("succeeded", {"v": "new"})

@@ -1,0 +1,173 @@
+"""An error in copying an artifact neither loses the result nor repeats the program, and S3 readers get the artifact."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import anyio
+import obstore
+import pytest
+from harness import RealDaemon
+from servers.s3 import BUCKET, KEY, REGION, SECRET, s3_server
+from test_staging import causes, stored, submit, succeed
+from test_staging_s3 import package_index
+
+import ffd
+from ffd.sdk import wrapper_store
+from ffd.sdk.wrapper_setup import Setup
+
+RETRY = {"max": 2, "backoff": "1ms"}
+ROOT = f"s3://{BUCKET}"
+URI = "${{ tasks.make.artifacts.out.uri }}"
+ODD_ENTRIES = """mkdir -p out/step-1; echo w > out/step-1/model; ln -s step-1 out/latest; ln -s . out/loop
+    ln -s /nowhere/tracker.log out/debug.log; ln -s /usr out/system; mkfifo out/pipe"""
+
+
+@pytest.fixture(scope="module")
+def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
+    state = tmp_path_factory.mktemp("s")
+    (state / "secrets/s3").mkdir(parents=True, mode=0o700)
+    for name, value in {"bucket": "lab-models", "key": "hunter-22"}.items():
+        (state / "secrets/s3" / name).write_text(value)
+        (state / "secrets/s3" / name).chmod(0o600)
+    (state / "ffd.toml").write_text(
+        f'[local]\nsecrets_dir = "{state}/secrets"\n[blobs]\nproject_bytes = "2MiB"\n'
+        f'[python]\nindex_url = "{package_index(state / "i")}"\nenv = {{UV_PYTHON_DOWNLOADS = "never"}}\n'
+    )
+    started = RealDaemon(state, "--pretend", "2x2:H100", "--config", str(state / "ffd.toml"))
+    anyio.run(started.start)
+    yield started
+    started.stop()
+
+
+@pytest.fixture(autouse=True)
+def submit_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def reading(command: str, uri: str = URI, **fields: Any) -> dict[str, Any]:
+    script = f'v=$({command}); echo v=$v >> "$FFD_OUTPUT"'
+    return {"run": script, "inputs": {"in": uri}, "outputs": {"v": "string"}, **fields}
+
+
+def warning_of(daemon: RealDaemon, run: ffd.Run, task: str) -> str:
+    async def read() -> str:
+        async with daemon.client() as client:
+            return next(page.warning for page in await client.tasks(run.handle) if page.name == task)
+
+    return anyio.run(read)
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_entries_that_cannot_be_stored_are_left_out_with_a_warning(daemon: RealDaemon, replicas: int) -> None:
+    make = {"run": ODD_ENTRIES, "gang": replicas, "artifacts": stored("out")}
+    run = succeed(daemon, {"make": make, "read": reading("ls in; cat in/latest/model")}, code=".")
+    assert run["read"].outputs == {"v": "latest loop step-1 w"}
+    assert "artifact out was copied without 3 of its entries, such as debug.log" in warning_of(daemon, run, "make")
+
+
+def test_failed_copy_keeps_every_artifact_and_does_not_repeat_the_program(daemon: RealDaemon, tmp_path: Path) -> None:
+    script = f"echo >> {tmp_path}/runs; head -c 3000000 /dev/urandom > big; echo s > small"
+    artifacts = {name: {"path": name, "store": True} for name in ("big", "small")}
+    run = submit(daemon, {"make": {"run": script, "retry": RETRY, "artifacts": artifacts}}, code=".").wait(120)
+    kind, message = causes(daemon, run)["make"]
+    big, small = re.search(r"big remains at (\S+), small is at (ffd://\S+)", message).groups()
+    assert (kind, Path("runs").read_text(), os.path.getsize(big)) == ("output", "\n", 3_000_000)
+    assert succeed(daemon, {"read": reading("cat in", small)})["read"].outputs == {"v": "s"}
+
+
+def test_a_pod_moves_an_artifact_that_it_cannot_copy_to_a_volume(tmp_path: Path) -> None:
+    (tmp_path / "pod/out").mkdir(parents=True)
+    (tmp_path / "pod/out/model").write_text("w")
+    env = {f"FFD_{name}": "0" for name in ("WORKFLOW", "TASK", "ITEM", "ATTEMPT", "RANK")}
+    setup = Setup({"directory": "", "shared": ["/proc/no-volume", f"{tmp_path}/volume"]}, env, None)
+    place = wrapper_store._rescue(setup, wrapper_store.Artifact("out", f"{tmp_path}/pod/out", "", {}))
+    assert Path(place.removeprefix("out is at "), "model").read_text() == "w" and f"{tmp_path}/volume/" in place
+
+
+@pytest.mark.parametrize("form", ["run", "call"])
+def test_only_a_secret_that_is_not_confidential_may_be_in_an_output(daemon: RealDaemon, form: str) -> None:
+    program = "import os\ndef f(): return {'url': 's3://' + os.environ['BUCKET'], 'key': os.environ['KEY']}"
+    actions = {
+        "run": {"run": 'printf "url=s3://$BUCKET\\nkey=$KEY\\n" | tee "$FFD_OUTPUT"'},
+        "call": {"call": "m:f", "files": {"m.py": program}},
+    }
+    secrets = {"BUCKET": {"name": "s3/bucket", "confidential": False}, "KEY": {"name": "s3/key"}}
+    run = succeed(daemon, {"t": actions[form] | {"secrets": secrets, "outputs": {"url": "string", "key": "string"}}})
+    assert run["t"].outputs == {"url": "s3://lab-models"} and "hunter" not in run["t"].logs()
+    assert "confidential: false" in warning_of(daemon, run, "t")
+
+
+# ----------------------------------------------------------------------------------------------------------------- S3
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
+    with s3_server(tmp_path_factory.mktemp("s3")) as server:
+        env = {"AWS_ENDPOINT_URL": server.endpoint, "AWS_REGION": REGION, "AWS_ACCESS_KEY_ID": KEY}
+        yield SimpleNamespace(client=server.client(), defaults={"env": env | {"AWS_SECRET_ACCESS_KEY": SECRET}})
+
+
+def copying(script: str, to: str, **fields: Any) -> dict[str, Any]:
+    return {"run": script, "artifacts": {"out": {"path": "out", "to": f"{ROOT}/{to}"}}, **fields}
+
+
+@pytest.mark.server
+def test_reader_gets_only_the_objects_of_its_own_workflow(daemon: RealDaemon, s3: SimpleNamespace) -> None:
+    obstore.put(s3.client, "shards/README", b"older")
+    for count in (4, 2, 0):
+        script = f"mkdir -p out/d; for i in $(seq {count}); do echo {count} > out/d/part-$i; done"
+        tasks = {"make": copying(script, "shards/"), "read": reading("find in -type f -exec cat {} +")}
+        if count == 2:
+            tasks["add"] = copying("echo added > out", "shards/d/z", needs=["make"])
+            tasks["read"] = reading("cat in/d/*; ls in", needs=["add"])
+            tasks["part"] = reading("cat in", f"{URI}d/part-2")
+            tasks["parts"] = reading("cat in/part*", f"{URI}d")
+        run = succeed(daemon, tasks, code=".", defaults=s3.defaults)
+        assert run["read"].outputs["v"] == {4: "4 4 4 4", 2: "2 2 added d", 0: ""}[count]
+        assert count != 2 or [run[name].outputs["v"] for name in ("part", "parts")] == ["2", "2 2"]
+        assert "also has objects that this task did not write" in warning_of(daemon, run, "make")
+
+
+@pytest.mark.server
+@pytest.mark.parametrize("change", ["file", "overwritten", "part", "deleted", "added"])
+def test_reader_of_a_changed_artifact_fails(daemon: RealDaemon, s3: SimpleNamespace, change: str) -> None:
+    for name in ("made", "go"):
+        os.mkfifo(name)
+    script = "echo a > out" if change == "file" else "mkdir -p out; echo a > out/a; echo b > out/b"
+    tasks = {
+        "make": copying(script, change),
+        "gate": {"needs": ["make"], "run": "[ -e passed ] || { : > made; cat go; touch passed; }"},
+        "read": reading("cat in/a 2>/dev/null || cat in", URI + "a" * (change == "part"), needs=["gate"]),
+    }
+    run = submit(daemon, tasks, defaults=s3.defaults)
+    Path("made").read_text()
+    if change == "deleted":
+        obstore.delete(s3.client, "deleted/b")
+    else:
+        anyio.run(anyio.sleep, 1.1 * (change == "added"))  # S3's timestamps have whole seconds.
+        obstore.put(s3.client, {"file": "file", "added": "added/c"}.get(change, f"{change}/a"), b"x\n")
+    Path("go").write_text("")
+    kind, message = causes(daemon, run.wait(120))["read"]
+    assert kind == "input" and f"cannot fetch the input in from {ROOT}/{change}" in message
+    run.retry()
+    assert run.wait(120, check=True)["read"].outputs == {"v": "a"}
+
+
+@pytest.mark.server
+def test_links_are_followed_and_wrong_keys_fail_before_the_program(daemon: RealDaemon, s3: SimpleNamespace) -> None:
+    tasks = {
+        "make": copying(ODD_ENTRIES, "odd"),
+        "read": reading("ls in; cat in/latest/model"),
+        "wrong": copying(f"touch {Path.cwd()}/ran out", "wrong", env={"AWS_SECRET_ACCESS_KEY": "wrong-key"}),
+    }
+    run = submit(daemon, tasks, code=".", defaults=s3.defaults, fail_fast=False).wait(120)
+    assert run["read"].outputs == {"v": "latest step-1 w"}, json.dumps(causes(daemon, run))
+    assert "without 3 of its entries" in warning_of(daemon, run, "make")
+    assert "SignatureDoesNotMatch" in causes(daemon, run)["wrong"][1] and not Path("ran").exists()
