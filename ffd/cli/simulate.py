@@ -25,6 +25,7 @@ from ffd.view import terminal
 
 if TYPE_CHECKING:
     from ffd.core.commands import Submit
+    from ffd.simulate._node_failures import NodeFailures
     from ffd.simulate.heap import Heap
     from ffd.simulate.live import Snapshot
     from ffd.simulate.result import Result
@@ -66,6 +67,10 @@ class SimulateOptions(NamedTuple):
     pairs: tuple[str, ...]  # --set
     baseline: tuple[str, ...]
     check_every: int
+    node_mtbf_ms: int | None = None
+    repair_ms: int | None = None
+    checkpoint_every_ms: int | None = None
+    failure_seed: int | None = None
 
 
 def _options(*options: Any) -> Callable[[C], C]:
@@ -102,6 +107,16 @@ CHANGES = _options(
     click.option("-p", "--param", "params", metavar="NAME=VALUE", multiple=True,
                  help="Set a parameter for the --submit workflows. Can be repeated."),
 )  # fmt: skip
+_FAILURES = _options(
+    click.option("--node-mtbf", "node_mtbf_ms", type=DurationType(), default=None,
+                 help="Make nodes fail at random, each after this mean time between failures. Requires --for."),
+    click.option("--repair-time", "repair_ms", type=DurationType(), default=None,
+                 help="How long a failed node is absent.  [default: 4h]"),
+    click.option("--checkpoint-every", "checkpoint_every_ms", type=DurationType(), default=None,
+                 help="How often tasks with `checkpoint` save one while nodes can fail.  [default: 30m]"),
+    click.option("--failure-seed", type=click.IntRange(0), default=None, metavar="N",
+                 help="Seed for the node failures.  [default: 1]"),
+)  # fmt: skip
 POLICIES = _options(
     click.option("--config", metavar="FILE", default=None, help="Read scheduling settings and limits from FILE."),
     click.option("--policy", metavar="POLICY", type=click.Choice(list(PRESETS)), default="default", show_default=True,
@@ -118,6 +133,7 @@ POLICIES = _options(
 @click.command(cls=ClientCommand)
 @SOURCES
 @CHANGES
+@_FAILURES
 @POLICIES
 @click.option("--html", metavar="FILE", default=None, help="Also write an HTML report with plots to this file.")
 @click.option(
@@ -140,6 +156,8 @@ def simulate(session: Session, /, html: str | None, form: str, **options: Any) -
 
     With --live, the simulation starts from a snapshot of the daemon's state and does not affect the daemon. If you also
     specify changes, such as --add-nodes, it compares the results with and without them.
+
+    With --node-mtbf, nodes fail at random, and the results include each project's goodput.
 
     Press ctrl+c to stop early and show the partial results.
     """
@@ -172,6 +190,7 @@ def _scenarios(session: Session, args: SimulateOptions) -> Labelled:
     from ffd.simulate.live import Change, nodes_of
     from ffd.simulate.workload import Workload
 
+    node_failures = _node_failures(args)
     snapshot = _snapshot(session) if args.live else None
     settings = read_settings(args.config)
     follows_daemon = snapshot is not None and args.config is None
@@ -200,12 +219,36 @@ def _scenarios(session: Session, args: SimulateOptions) -> Labelled:
             for_ms=args.for_ms,
             assumed_ms=ASSUMED_MS if args.assumed_ms is None else args.assumed_ms,
             check_every_count=args.check_every,
+            node_failures=node_failures,
         )
 
     scenarios = [(policy, build_scenario(policy, change)) for policy in dict.fromkeys((args.policy, *args.baseline))]
     if args.live and not change.is_empty and not args.baseline:
         return [("as it is", build_scenario(args.policy, Change())), ("changed", scenarios[0][1])]
     return scenarios
+
+
+def _node_failures(args: SimulateOptions) -> NodeFailures | None:
+    from ffd.simulate._node_failures import NodeFailures
+
+    durations = {
+        "--node-mtbf": args.node_mtbf_ms,
+        "--repair-time": args.repair_ms,
+        "--checkpoint-every": args.checkpoint_every_ms,
+    }
+    for option, value in {**durations, "--failure-seed": args.failure_seed}.items():
+        if value is not None and args.node_mtbf_ms is None:
+            raise click.UsageError(f"{option} applies only to node failures; add --node-mtbf")
+        if value is not None and option in durations and value < 1_000:
+            raise click.UsageError(f"{option} must be at least 1s")
+    if args.node_mtbf_ms is None:
+        return None
+    return NodeFailures(
+        mtbf_ms=args.node_mtbf_ms,
+        repair_ms=args.repair_ms or 4 * 3_600_000,
+        checkpoint_every_ms=args.checkpoint_every_ms or 30 * 60_000,
+        seed=1 if args.failure_seed is None else args.failure_seed,
+    )
 
 
 def _snapshot(session: Session) -> Snapshot:

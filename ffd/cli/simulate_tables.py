@@ -40,6 +40,8 @@ def show(results: list[Result], form: str, *, with_starts: bool) -> None:
     names = [*sorted({share.tenant for result in results for share in result.tenants}), ALL]
     shares = [_Row(result.label, share) for name in names for result in results for share in _shares(result, name)]
     output.write(output.table(shares, _columns(first.unit, is_comparison)))
+    if first.has_node_failures:
+        output.write("\n" + output.table(shares, _goodput_columns(is_comparison)))
     min_sizes = sorted({size.least for result in results for size in result.sizes})
     sizes = [
         _Row(result.label, size) for min_size in min_sizes for result in results for size in _sizes(result, min_size)
@@ -97,6 +99,19 @@ def _columns(unit: str, is_comparison: bool) -> list[Column]:
         Column("USED", lambda row: f"{100 * row.stats.utilisation:.1f}%", right=True),
         Column("PREEMPTED", lambda row: str(row.stats.preemptions), right=True),
         Column("LOST HOURS", lambda row: f"{row.stats.lost_hours:,.1f}", right=True),
+    ]
+
+
+def _goodput_columns(is_comparison: bool) -> list[Column]:
+    policy = [Column("POLICY", lambda row: row.policy)] if is_comparison else []
+    return [
+        Column("PROJECT", lambda row: row.stats.tenant or "(all)"),
+        *policy,
+        Column("NODE FAILURES", lambda row: str(row.stats.node_failures), right=True),
+        Column("RUNNING HOURS", lambda row: f"{max(0, row.stats.used_hours - row.stats.lost_hours):,.1f}", right=True),
+        Column("WAITING HOURS", lambda row: f"{row.stats.waiting_hours:,.1f}", right=True),
+        Column("LOST HOURS", lambda row: f"{row.stats.lost_hours:,.1f}", right=True),
+        Column("GOODPUT", lambda row: f"{100 * row.stats.goodput:.1f}%", right=True),
     ]
 
 

@@ -16,6 +16,7 @@ from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.cli.times import TimeType, local_time
 from ffd.view import terminal
+from ffd.view._time_split import failures_text
 
 if TYPE_CHECKING:
     from ffd.core.pages import UsagePage
@@ -24,6 +25,10 @@ MEASURES = {
     "gpu_hours": "GPU-HOURS",
     "preempted_gpu_hours": "LOST TO PREEMPTION",
     "failed_gpu_hours": "LOST TO FAILURE",
+    "running_gpu_hours": "RUNNING",
+    "starting_gpu_hours": "STARTING",
+    "waiting_gpu_hours": "WAITING",
+    "unconfirmed_gpu_hours": "UNCONFIRMED",
 }
 
 
@@ -54,11 +59,11 @@ MEASURES = {
 )
 @pass_session
 def usage(session: Session, since_at_ms: int, by: str, form: str) -> None:
-    """Report the GPU-hours that were used, and lost to preemption and failure.
+    """Report the GPU-hours that were used, lost and waited for, and the failures by cause.
 
-    The report covers your projects, or only the one given with --project, and includes running tasks. Lost hours are
-    part of the used hours. The start of the period is rounded down to a whole hour, or to a block of 30 days for old
-    data.
+    The report covers your projects, or only the one given with --project, and includes running tasks. The lost, running
+    and starting hours add up to the used hours. The start of the period is rounded down to a whole hour, or to a block
+    of 30 days for old data.
     """
     dimensions = list(dict.fromkeys(name.strip() for name in by.split(",")))
     project = session.flags.get("project", "")  # a default project from the configuration does not narrow the report
@@ -70,7 +75,10 @@ def usage(session: Session, since_at_ms: int, by: str, form: str) -> None:
         output.write(to_csv(report.rows, dimensions))
     elif report.rows:
         columns = [Column(name.upper(), partial(_name, name)) for name in dimensions]
-        columns += [Column(title, partial(_hours, name), right=True) for name, title in MEASURES.items()]
+        has_unconfirmed = any(row.unconfirmed_gpu_hours for row in report.rows)
+        shown = [name for name in MEASURES if has_unconfirmed or name != "unconfirmed_gpu_hours"]
+        columns += [Column(MEASURES[name], partial(_hours, name), right=True) for name in shown]
+        columns.append(Column("FAILURES", lambda row: failures_text(row.failures)))
         output.write(output.table(report.rows, columns))
     terminal.say(f"{'' if report.rows else 'no '}GPU usage since {local_time(report.since_at_ms)}")
 
@@ -87,9 +95,8 @@ def to_csv(rows: Sequence[UsagePage], dimensions: Sequence[str]) -> str:
     """Format rows as CSV with a header. Names are quoted, for spreadsheets that split at other characters too."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
-    writer.writerow([*dimensions, *MEASURES])
+    writer.writerow([*dimensions, *MEASURES, "failures"])
     for row in rows:
-        writer.writerow(
-            [*(spreadsheet_text(_name(name, row)) for name in dimensions), *(getattr(row, n) for n in MEASURES)]
-        )
+        names = [spreadsheet_text(_name(name, row)) for name in dimensions]
+        writer.writerow([*names, *(getattr(row, name) for name in MEASURES), failures_text(row.failures)])
     return text.getvalue()

@@ -305,6 +305,19 @@ class Recovery(msgspec.Struct, frozen=True, array_like=True, gc=False):
     since_at_ms: int
 
 
+class _TimeTotals(msgspec.Struct, array_like=True, gc=False):
+    """How an item has spent its time, without its current state or active attempt (see `quota._goodput`)."""
+
+    running_ms: int = 0
+    starting_ms: int = 0
+    waiting_ms: int = 0
+    lost_ms: int = 0
+    unconfirmed_ms: int = 0  # the part of `running_ms` in failed attempts that reported no checkpoint
+    last_wait_ms: int = 0  # the part of `waiting_ms` since the last attempt ended
+    failures: dict[str, int] | None = None  # the number of failed attempts by cause
+    is_partial: bool = False  # the item began under a version of ffd that kept no totals
+
+
 class Item(msgspec.Struct, omit_defaults=True, gc=False):
     """The stored state of an item, which is one instance of a task and the unit of work that ffd schedules.
 
@@ -334,6 +347,7 @@ class Item(msgspec.Struct, omit_defaults=True, gc=False):
     infra_failures_at_progress: int = 0  # `infra_failures` at that time
     recoveries_count: int = 0  # recovery holds since that time
     recovery: Recovery | None = None  # set while the item has a recovery hold
+    times: _TimeTotals | None = None  # None until the item first changes state
 
 
 class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):

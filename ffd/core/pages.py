@@ -67,6 +67,28 @@ class ApprovalPage(Page, frozen=True, kw_only=True):
     reason: str = ""
 
 
+class TimePage(Page, frozen=True, kw_only=True):
+    """How a task or item has spent its time. The first four fields add up to the time for which it was unfinished.
+
+    Attributes:
+        running_ms: Time in which all replicas were running, except for `lost_ms`.
+        starting_ms: Time from the allocation of resources until all replicas were running.
+        waiting_ms: Time without resources, in the queue or before a retry.
+        lost_ms: Time that failed or preempted attempts ran after their last checkpoint.
+        unconfirmed_ms: The part of `running_ms` that may be lost, because the failed attempts reported no checkpoint.
+        failures: The number of failed or preempted attempts by cause.
+        is_partial: Whether time under an earlier version of ffd is missing.
+    """
+
+    running_ms: int = 0
+    starting_ms: int = 0
+    waiting_ms: int = 0
+    lost_ms: int = 0
+    unconfirmed_ms: int = 0
+    failures: dict[str, int] = {}
+    is_partial: bool = False
+
+
 class TaskPage(Page, frozen=True, kw_only=True):
     """The status of a task.
 
@@ -78,6 +100,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
         warning: Problems with the outputs of a successful task.
         reused_from: The source of the task's cached result. For a fan-out, this describes the first cache hit.
         reused_count: The number of items that used a cached result.
+        time: The sum of the items' times. None if there are no items, or if they ended before ffd recorded this.
     """
 
     workflow: str  # handle
@@ -101,6 +124,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
     reused_from: str = ""
     reused_count: int = 0
     approval: ApprovalPage | None = None
+    time: TimePage | None = None
 
 
 class AttemptPage(Page, frozen=True, kw_only=True):
@@ -152,6 +176,7 @@ class ItemPage(Page, frozen=True, kw_only=True):
         warning: Problems with the outputs of a successful item.
         reused_from: The source of the item's cached result.
         activity: The latest activity of a running item. Set only if the history was requested.
+        time: How the item has spent its time. None if it ended before ffd recorded this.
     """
 
     workflow: str
@@ -173,6 +198,7 @@ class ItemPage(Page, frozen=True, kw_only=True):
     warning: str = ""
     reused_from: str = ""
     activity: ActivityPage | None = None
+    time: TimePage | None = None
 
 
 class NodePage(Page, frozen=True, kw_only=True):
@@ -538,6 +564,11 @@ class UsagePage(Page, frozen=True, kw_only=True):
     gpu_hours: float = 0.0  # includes the lost hours
     preempted_gpu_hours: float = 0.0  # work that was lost to preemption or a drain
     failed_gpu_hours: float = 0.0  # work that was lost to a failure
+    running_gpu_hours: float = 0.0  # `gpu_hours` without the lost and the starting hours
+    starting_gpu_hours: float = 0.0  # from the allocation until all replicas were running
+    waiting_gpu_hours: float = 0.0  # what attempts waited for before their allocation; not part of `gpu_hours`
+    unconfirmed_gpu_hours: float = 0.0  # running hours that may be lost, because no checkpoint was reported
+    failures: dict[str, int] = {}  # the number of failed or preempted attempts by cause
 
 
 class UsageReport(Page, frozen=True, kw_only=True):

@@ -245,7 +245,7 @@ class LeaderTerm:
         self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
         self.blob_collector = BlobCollector(parts, state, self.commits, self.records, self.blobs)
         series_count = parts.settings.telemetry.task_series_count
-        self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count)
+        self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count, self.started_at_ms)
         self.trends = Trends(state, self.ready_count, parts.clock, parts.past_trends)
         self.publisher = Publisher(
             self.history, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics

@@ -56,6 +56,7 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     pages.WorkflowPage: pages_pb2.WorkflowPage,
     pages.TaskPage: pages_pb2.TaskPage,
     pages.ApprovalPage: pages_pb2.ApprovalPage,
+    pages.TimePage: pages_pb2.TimePage,
     pages.ItemPage: pages_pb2.ItemPage,
     pages.AttemptPage: pages_pb2.AttemptPage,
     pages.NodePage: pages_pb2.NodePage,

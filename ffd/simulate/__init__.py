@@ -5,6 +5,7 @@ The simulator runs the real core on a virtual clock. It starts no tasks and stor
 * `scenario` assembles one simulation.
 * `inventory` and `live` provide the cluster, from a description or from a daemon's snapshot.
 * `trace`, `jsonl` and `synthetic` build a `workload`, which is a timed list of submissions.
+* `_node_failures` makes nodes fail and return at random.
 * `engine` advances the clock and calls `core.step`.
 * `record` and `measure` collect statistics, and `result` summarizes them.
 * `html_report` and `charts` render the result.

@@ -34,6 +34,7 @@ from ffd.core.model import AttemptId, Place, Timer
 from ffd.core.reports import (
     AnyReport,
     ArtifactsChecked,
+    CheckpointReported,
     LaunchFailed,
     Poke,
     ReplicaExited,
@@ -68,7 +69,7 @@ class _RunningAttempt(msgspec.Struct, gc=False):
     """A running attempt with all of its replicas.
 
     Stopping an attempt can reschedule its exit, which leaves an outdated entry in the exit queue. `token` identifies
-    the current entry, so that outdated entries can be ignored.
+    the current entry, so that outdated entries can be ignored. An entry before `ends_at_ms` is a periodic checkpoint.
     """
 
     token: int
@@ -77,6 +78,8 @@ class _RunningAttempt(msgspec.Struct, gc=False):
     behaviour: Behaviour
     keeps_checkpoint: bool
     signal: int = 0  # the signal that will end the attempt, or 0 if no stop was requested
+    ends_at_ms: int = 0  # when the attempt will exit unless it is stopped
+    saved_ms: int = 0  # how much of its run time the attempt has saved in checkpoints
 
 
 class World:
@@ -92,6 +95,8 @@ class World:
             `InvariantViolation`.
         keep: A callback for storing each step's result. It receives the timestamp and the step's decision,
             which includes the changed database rows.
+        checkpoint_every_ms: How often a task with `checkpoint` saves and reports one. With 0, it reports none, and
+            saves one only when it is stopped.
     """
 
     def __init__(
@@ -102,6 +107,7 @@ class World:
         now_ms: int = 0,
         check_every_count: int = 0,
         keep: Callable[[int, Decision], None] | None = None,
+        checkpoint_every_ms: int = 0,
     ) -> None:
         self.state = state
         self.behave = behave
@@ -112,6 +118,7 @@ class World:
         self.tags: dict[int, Any] = {}  # keyed by the ID of an active workflow
         self._check_every_count = check_every_count
         self._keep = keep
+        self._checkpoint_every_ms = checkpoint_every_ms
         self._hooks: dict[type, tuple[Hook, ...]] = dict.fromkeys(
             (NodesChanged, NodesUpdated), (self._end_lost_attempts,)
         )
@@ -208,8 +215,13 @@ class World:
         while exits and exits[0] <= now_ms:
             for token, attempt in self._exits.pop(heappop(exits)):
                 running = self._running.get(attempt)
-                if running is not None and running.token == token:
+                if running is None or running.token != token:
+                    continue
+                if running.signal or running.ends_at_ms <= now_ms:
                     self._exit(attempt, running, inputs)
+                else:
+                    self._save_checkpoint(attempt, running, inputs)
+                    self._schedule_next(attempt, running)
         if self._timers and self._timers[0][0] <= now_ms:
             self._fire_timers(inputs)
         tags = self._take_fed_inputs(inputs) if self._feeds and self._feeds[0][0] <= now_ms else None
@@ -288,8 +300,27 @@ class World:
         if self._checkpointed_ms:
             duration_ms -= self._checkpointed_ms.get((attempt.workflow, attempt.task, attempt.item), 0)
         self._sequence = token = self._sequence + 1
-        self._running[attempt] = _RunningAttempt(token, request.places, began_at_ms, behavior, request.keeps_checkpoint)
-        self._schedule_exit(max(now_ms, began_at_ms + duration_ms), token, attempt)
+        started = _RunningAttempt(token, request.places, began_at_ms, behavior, request.keeps_checkpoint)
+        started.ends_at_ms = max(now_ms, began_at_ms + duration_ms)
+        self._running[attempt] = started
+        if began_at_ms < now_ms and self._checkpoint_every_ms and request.keeps_checkpoint:
+            self._save_checkpoint(attempt, started, self._next_inputs)  # the work from before the snapshot
+        self._schedule_next(attempt, started)
+
+    def _schedule_next(self, attempt: AttemptId, running: _RunningAttempt) -> None:
+        """Schedule an attempt's next periodic checkpoint or its exit, whichever comes first."""
+        at_ms = running.ends_at_ms
+        if self._checkpoint_every_ms and running.keeps_checkpoint:
+            at_ms = min(at_ms, self.now_ms + self._checkpoint_every_ms)
+        self._schedule_exit(at_ms, running.token, attempt)
+
+    def _save_checkpoint(self, attempt: AttemptId, running: _RunningAttempt, inputs: list[AnyInput]) -> None:
+        """Record an attempt's progress, which the item's next attempt does not repeat."""
+        key, ran_ms = (attempt.workflow, attempt.task, attempt.item), self.now_ms - running.began_at_ms
+        self._checkpointed_ms[key] = self._checkpointed_ms.get(key, 0) + ran_ms - running.saved_ms
+        running.saved_ms = ran_ms
+        if self._checkpoint_every_ms:
+            inputs.append(CheckpointReported(attempt, {"ran_ms": self._checkpointed_ms[key]}))
 
     def _schedule_exit(self, at_ms: int, token: int, attempt: AttemptId) -> None:
         due = self._exits.get(at_ms)
@@ -310,7 +341,7 @@ class World:
         """Append an exit report for each replica of an attempt that has finished or was stopped."""
         del self._running[attempt]
         now_ms, behavior, signal = self.now_ms, running.behaviour, running.signal
-        if self._checkpointed_ms and not signal:
+        if self._checkpointed_ms and not signal and not (behavior.exit_code and self._checkpoint_every_ms):
             self._checkpointed_ms.pop((attempt.workflow, attempt.task, attempt.item), None)
         for rank in range(len(running.places)):
             if signal or (rank and behavior.exit_code):
@@ -340,9 +371,8 @@ class World:
         running = self._running.get(effect.attempt)
         if running is None or running.signal:
             return  # the attempt has already exited or is already stopping
-        if running.keeps_checkpoint:
-            key = (effect.attempt.workflow, effect.attempt.task, effect.attempt.item)
-            self._checkpointed_ms[key] = self._checkpointed_ms.get(key, 0) + self.now_ms - running.began_at_ms
+        if running.keeps_checkpoint and all(place.node in self.state.capacity.nodes for place in running.places):
+            self._save_checkpoint(effect.attempt, running, self._next_inputs)
         waits = (running.behaviour.ignores_term or running.keeps_checkpoint) and effect.grace_ms > 0
         running.signal = KILL if running.behaviour.ignores_term or effect.grace_ms <= 0 else TERM
         self._sequence = running.token = self._sequence + 1

@@ -57,6 +57,7 @@ class Gang(msgspec.Struct, gc=False):
     ended_at_ms: int = 0
     outcome: Outcome | None = None
     state: str = "ready"  # ready, running, or over (the latest attempt has ended)
+    saved_at_ms: int = 0  # when it last reported a checkpoint
 
 
 class Bar(msgspec.Struct, frozen=True, gc=False):
@@ -95,12 +96,14 @@ class Tenant:
         "gang_count",
         "lost",
         "name",
+        "node_failure_count",
         "preemption_count",
         "started_count",
         "succeeded_count",
         "turnaround",
         "used",
         "wait",
+        "waited",
         "waiting",
         "workflow_count",
     )
@@ -110,6 +113,8 @@ class Tenant:
         self.gang_count = self.started_count = 0
         self.succeeded_count = self.failed_count = self.cancelled_count = 0
         self.preemption_count = 0
+        self.node_failure_count = 0  # attempts that lost a node
+        self.waited = 0  # what attempts waited for (amount x ms), including the backoff before a retry
         self.lost = 0  # work lost by failed attempts (amount x ms), excluding checkpointed work
         self.wait = Distribution()
         self.turnaround = Distribution()  # time from a workflow's submission to its end
@@ -126,10 +131,10 @@ class Recorder:
     """A collector of statistics for one simulation. Create it before the simulation runs.
 
     The optional callback `on_gang(gang, outcome, ended_at_ms)` runs when a gang finishes. It is not called for gangs
-    that were never allocated resources.
+    that were never allocated resources. The nodes in `all_nodes` count as capacity even while they are down.
     """
 
-    def __init__(self, world: World, on_gang: OnGang | None = None) -> None:
+    def __init__(self, world: World, on_gang: OnGang | None = None, all_nodes: tuple[Node, ...] = ()) -> None:
         self.world = world
         self.begin_ms = world.now_ms
         self.end_ms = world.now_ms  # the last time that an attempt or item ended
@@ -144,7 +149,8 @@ class Recorder:
         self._on_gang = on_gang
         self._workflows: dict[int, TrackedWorkflow] = {}
         self._bar_count = 0
-        self._set_capacity(self.begin_ms, world.state.nodes)
+        self.all_nodes = all_nodes
+        self._set_capacity(self.begin_ms, all_nodes or world.state.nodes)
         self._adopt()
         for kind, hook in (
             (ev.NodesChanged, self._nodes_changed),
@@ -154,6 +160,7 @@ class Recorder:
             (ev.WorkflowForgotten, self._forgotten),
             (ev.TaskOpened, self._opened),
             (ev.ItemAdmitted, self._admitted),
+            (ev.CheckpointSaved, self._saved),
             (ev.AttemptStopping, self._stopping),
             (ev.AttemptEnded, self._attempt_ended),
             (ev.ItemReady, self._ready),
@@ -193,7 +200,8 @@ class Recorder:
     # ------------------------------------------------------------------------------------------------- inventory
 
     def _nodes_changed(self, at_ms: int, event: ev.NodesChanged | ev.NodesUpdated) -> None:
-        self._set_capacity(at_ms, event.nodes if isinstance(event, ev.NodesChanged) else self.world.state.nodes)
+        if not self.all_nodes:
+            self._set_capacity(at_ms, event.nodes if isinstance(event, ev.NodesChanged) else self.world.state.nodes)
 
     def _set_capacity(self, at_ms: int, nodes: tuple[Node, ...]) -> None:
         if not nodes:
@@ -268,6 +276,9 @@ class Recorder:
         tenant.waiting.add(at_ms, -1)
         self.total.waiting.add(at_ms, -1)
         self._record_start(gang, gang.flow.live.spec_of(attempt.task, attempt.item), event.places, at_ms)
+        waited = gang.amount * (at_ms - max(gang.ended_at_ms or gang.ready_at_ms, self.begin_ms))
+        tenant.waited += waited
+        self.total.waited += waited
 
     def _record_start(self, gang: Gang, task: Task, places: tuple[Place, ...], at_ms: int) -> None:
         tenant, amount = gang.flow.tenant, self._amount(task, len(places))
@@ -275,6 +286,11 @@ class Recorder:
         gang.state = "running"
         tenant.used.add(at_ms, amount)
         self.total.used.add(at_ms, amount)
+
+    def _saved(self, at_ms: int, event: ev.CheckpointSaved) -> None:
+        gang = self.running.get((event.attempt.workflow, event.attempt.task, event.attempt.item))
+        if gang is not None:
+            gang.saved_at_ms = at_ms
 
     def _stopping(self, at_ms: int, event: ev.AttemptStopping) -> None:
         attempt = event.attempt
@@ -296,17 +312,20 @@ class Recorder:
         if event.outcome == "failed":
             kind = "preempted" if cause is not None and cause.kind == "preempted" else "failed"
             self._record_lost_work(gang, at_ms, kind)
+            if cause is not None and cause.kind == "node-lost":
+                tenant.node_failure_count += 1
+                self.total.node_failure_count += 1
         self._record_bar(gang, at_ms, kind)
 
     def _record_lost_work(self, gang: Gang, at_ms: int, kind: str) -> None:
         """Add the GPU time that a failed or preempted attempt wasted to the statistics.
 
-        Normally the attempt's whole run time is wasted. If it saved a checkpoint when it was asked to stop, only the
-        time since the stop request is wasted.
+        That is the time since the attempt's start or last checkpoint. A task with `checkpoint` also saves one when it
+        is asked to stop.
         """
         task = gang.flow.live.spec_of(gang.attempt.task, gang.attempt.item)
         is_saved = task.checkpoint is not None and gang.stopping_at_ms >= 0
-        lost = gang.amount * (at_ms - (gang.stopping_at_ms if is_saved else gang.admitted_at_ms))
+        lost = gang.amount * (at_ms - max(gang.stopping_at_ms if is_saved else gang.admitted_at_ms, gang.saved_at_ms))
         gang.preemption_count += kind == "preempted"
         for tenant in (gang.flow.tenant, self.total):
             tenant.lost += lost

@@ -43,6 +43,9 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
         running: The number of gangs that are still running.
         utilisation: The fraction of the cluster's capacity that the project used.
         lost_hours: The usage of failed and preempted attempts, excluding checkpointed work.
+        node_failures: The number of attempts that ended because a node failed.
+        waiting_hours: The usage that gangs waited for. Gangs that never started are not included.
+        goodput: The usage that was not lost, as a fraction of `used_hours` plus `waiting_hours`.
     """
 
     tenant: str
@@ -60,6 +63,9 @@ class Share(msgspec.Struct, frozen=True, kw_only=True):
     lost_hours: float
     workflows: int
     turnaround_mean_s: float
+    node_failures: int = 0
+    waiting_hours: float = 0.0
+    goodput: float = 0.0
 
 
 class SizeWaits(msgspec.Struct, frozen=True):
@@ -96,6 +102,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
         makespan_s: The time from the start of the simulation until the last gang ended.
         refused: The number of submissions and other commands that were rejected.
         notes: Assumptions and caveats to show to the user.
+        has_node_failures: Whether the simulation made nodes fail.
     """
 
     label: str
@@ -113,6 +120,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     gantt: list[Bar]
     starts: list[Start]
     notes: list[str] = []
+    has_node_failures: bool = False
 
 
 def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = None) -> Result:
@@ -124,9 +132,13 @@ def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = Non
     for series in (recorder.capacity, *(s for t in (recorder.total, *tenants) for s in (t.used, t.waiting))):
         series.advance(end_ms)
     running: dict[str, int] = {}
+    restarting: dict[str, int] = {}  # what the gangs that are between two attempts have waited for so far
     for gang in recorder.running.values():
+        name = gang.flow.tenant.name
         if gang.state == "running":
-            running[gang.flow.tenant.name] = running.get(gang.flow.tenant.name, 0) + 1
+            running[name] = running.get(name, 0) + 1
+        else:
+            restarting[name] = restarting.get(name, 0) + gang.amount * (end_ms - gang.ended_at_ms)
     capacity_integral = recorder.capacity.integral
     return Result(
         label=label,
@@ -135,8 +147,11 @@ def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = Non
         makespan_s=(recorder.end_ms - begin_ms) / 1_000,
         unit=recorder.unit or "slot",
         capacity=recorder.capacity.peak / 1_000,
-        total=_share(recorder.total, sum(running.values()), capacity_integral),
-        tenants=[_share(tenant, running.get(tenant.name, 0), capacity_integral) for tenant in tenants],
+        total=_share(recorder.total, sum(running.values()), sum(restarting.values()), capacity_integral),
+        tenants=[
+            _share(tenant, running.get(tenant.name, 0), restarting.get(tenant.name, 0), capacity_integral)
+            for tenant in tenants
+        ],
         sizes=[_size(most, recorder.sizes[most]) for most in sorted(recorder.sizes)],
         steps=recorder.world.step_count,
         refused=recorder.world.refused_count,
@@ -144,6 +159,7 @@ def result_of(recorder: Recorder, label: str = "", notes: list[str] | None = Non
         gantt=_bars(recorder, end_ms),
         starts=_starts(recorder, end_ms),
         notes=notes or [],
+        has_node_failures=bool(recorder.all_nodes),
     )
 
 
@@ -180,7 +196,8 @@ def _waits(distribution: Distribution) -> Waits:
     return Waits(distribution.count, distribution.mean / 1_000, p50, p90, p99, distribution.max / 1_000)
 
 
-def _share(tenant: Tenant, running: int, capacity_integral: int) -> Share:
+def _share(tenant: Tenant, running: int, restarting: int, capacity_integral: int) -> Share:
+    used, waited = tenant.used.integral, tenant.waited + restarting
     return Share(
         tenant=tenant.name,
         gangs=tenant.gang_count,
@@ -197,6 +214,9 @@ def _share(tenant: Tenant, running: int, capacity_integral: int) -> Share:
         lost_hours=tenant.lost / _HOUR,
         workflows=tenant.workflow_count,
         turnaround_mean_s=tenant.turnaround.mean / 1_000,
+        node_failures=tenant.node_failure_count,
+        waiting_hours=waited / _HOUR,
+        goodput=max(0, used - tenant.lost) / (used + waited) if used else 0.0,
     )
 
 

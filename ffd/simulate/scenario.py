@@ -29,6 +29,7 @@ from ffd.core.state.apply import State
 from ffd.errors import Refusal
 from ffd.plugins.simulated_task import Behaviour
 from ffd.settings import Scheduling, build
+from ffd.simulate._node_failures import NodeFailures, inventory_reports
 from ffd.simulate.engine import UNBOUNDED, World
 from ffd.simulate.estimate import ASSUMED_MS, Estimates
 from ffd.simulate.files import peek_lines, text_lines
@@ -61,6 +62,7 @@ class Scenario(msgspec.Struct, kw_only=True):
         change: What-if changes to apply at the start.
         for_ms: How much time to simulate, or None to run until the last gang ends.
         assumed_ms: The duration of tasks that have no estimate.
+        node_failures: How nodes fail, or None if they never do. Requires `for_ms`.
     """
 
     policy: Policy = Policy()
@@ -72,6 +74,7 @@ class Scenario(msgspec.Struct, kw_only=True):
     for_ms: int | None = None
     assumed_ms: int = ASSUMED_MS
     check_every_count: int = 0
+    node_failures: NodeFailures | None = None
 
     @property
     def begin_ms(self) -> int:
@@ -127,9 +130,20 @@ def start(scenario: Scenario) -> Run:
     def behave(request: Launch, tag: Any) -> Behaviour:
         return estimates.behave(request, world.now_ms) if tag is None else workload.behave(request, tag)
 
-    world = World(state, behave, now_ms=begin_ms, check_every_count=scenario.check_every_count)
-    recorder = Recorder(world)
+    failures = scenario.node_failures
+    world = World(
+        state,
+        behave,
+        now_ms=begin_ms,
+        check_every_count=scenario.check_every_count,
+        checkpoint_every_ms=failures.checkpoint_every_ms if failures else 0,
+    )
     nodes, changes = changes_of(state, nodes, scenario.change)
+    recorder = Recorder(world, all_nodes=nodes if failures else ())
+    if failures is not None:
+        if scenario.for_ms is None:
+            raise Refusal("--node-mtbf needs a period in which nodes fail", field="--for", hint="add e.g. --for 30d")
+        world.feed(inventory_reports(failures, nodes, begin_ms, scenario.for_ms))
     if nodes != state.nodes:
         initial_inputs.append(InventoryReported(nodes))
     world.send(*initial_inputs, *workload.setup, *changes)

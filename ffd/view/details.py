@@ -14,6 +14,7 @@ import msgspec
 from ffd.core.explain.activity import last_log_text, last_progress_text, silence_text, stack_action
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 from ffd.view import formatting, terminal
+from ffd.view._time_split import time_facts
 
 Facts = list[tuple[str, str]]
 
@@ -53,6 +54,7 @@ def describe_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
             ("Attempt", str(page.attempt) if page.attempt else ""),
             ("Nodes", ", ".join(page.nodes)),
             ("Took", formatting.took(page.started_at_ms, page.ended_at_ms, now_ms)),
+            *time_facts(page.time, is_sum=page.item_count > 1),
             ("Progress", "" if page.fanout or not items else formatting.progress(items[0].progress)),
             *([] if page.fanout or not items else _activity(items[0], f"{page.workflow}/{page.name}", now_ms)),
             ("Items", formatting.counts(page.counts) if page.fanout else ""),
@@ -74,6 +76,7 @@ def describe_item(page: ItemPage, now_ms: int) -> Facts:
             ("Next retry", terminal.timestamp(page.retry_at_ms) if page.state == "backoff" else ""),
             ("Nodes", ", ".join(page.nodes)),
             ("Took", formatting.ran(page, now_ms)),
+            *time_facts(page.time),
             ("Progress", formatting.progress(page.progress)),
             *_activity(page, f"{page.workflow}/{page.task}[{page.item}]", now_ms),
             ("Outputs", pairs(formatting.outputs(page))),

@@ -30,7 +30,7 @@ async def test_usage_covers_only_the_callers_projects(tmp_path: Path) -> None:
         daemon.client() as client,
     ):
         daemon.engine.usage = usage
-        total = UsagePage(user="ann", gpu_hours=3.5, failed_gpu_hours=1.0)
+        total = UsagePage(user="ann", gpu_hours=3.5, failed_gpu_hours=1.0, running_gpu_hours=2.5)
         assert await client.usage(7, by=["user"]) == UsageReport(since_at_ms=7, until_at_ms=99, rows=(total,))
         assert [row.project for row in (await client.usage(by=[])).rows] == ["team/a", "team/b"]
         assert [row.project for row in (await client.usage(project="team/a")).rows] == ["team/a"]

@@ -90,7 +90,11 @@ def test_totals_agree_with_the_simulator(tmp_path: Path) -> None:
     assert len(rows) == 2
     for row in rows:
         lost = row.preempted_gpu_hours + row.failed_gpu_hours
-        assert (row.gpu_hours, lost) == pytest.approx(simulated[row.project], abs=1e-5)
+        used_hours, lost_hours = simulated[row.project]
+        assert row.gpu_hours == pytest.approx(used_hours, abs=1e-5)
+        assert lost - 1e-5 <= lost_hours <= lost + row.unconfirmed_gpu_hours + 1e-5, (
+            "the simulator knows what was saved"
+        )
 
 
 def charge_randomly(seed: int, days: int) -> tuple[UsageLedger, dict[str, bytes], int]:

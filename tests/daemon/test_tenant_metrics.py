@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from world import World, ended, failing, lasting, run, submit
 
 from ffd.core.model import AttemptId
-from ffd.core.spec import Resources, Retry
+from ffd.core.spec import Resources, Retry, Timeouts
 from ffd.settings import Settings, Telemetry
 
 
@@ -38,6 +38,23 @@ async def test_waits_gpus_and_failures_are_counted_by_tenant():
         buckets = [values["ffd_tenant_queue_wait_seconds_bucket", bound, "y"] for bound in ("1.0", "300.0", "900.0")]
         assert buckets == [1, 1, 2]  # the retry's backoff is not a wait in the queue
         assert round(values["ffd_tenant_queue_wait_seconds_sum", "y"]) == 600
+
+
+@run
+async def test_gpu_time_is_counted_while_an_attempt_runs_and_agrees_with_the_task_page():
+    async with World(gpu_count=8).daemon() as daemon:
+        await submit(daemon, lasting("a", "10m", resources=Resources(gpu_count=8)), project="x")
+        slow = lasting("b", "10m", resources=Resources(gpu_count=2), timeouts=Timeouts(run_ms=300_000))
+        second = await submit(daemon, slow, project="y")
+        await anyio.sleep(60)
+        assert round((await daemon.engine.tasks(second.workflow))[0].time.waiting_ms / 1000) == 60
+        assert round((await scrape(daemon))["ffd_tenant_gpu_seconds_total", "x"] / 8) == 60
+        await ended(daemon, second.workflow)
+        values, time = await scrape(daemon), (await daemon.engine.tasks(second.workflow))[0].time
+        assert (round(time.waiting_ms / 1000), round(time.lost_ms / 1000), time.failures) == (600, 300, {"timeout": 1})
+        parts = {"waiting": time.waiting_ms, "starting": time.starting_ms, "failed": time.lost_ms, "preempted": 0}
+        for part, part_ms in parts.items():
+            assert values[f"ffd_tenant_{part}_gpu_seconds_total", "y"] == 2 * part_ms / 1000
 
 
 @run

@@ -1,4 +1,4 @@
-"""Usage accounting: the GPU time that each project, user and GPU model has used and lost.
+"""Usage accounting: the GPU time that each project, user and GPU model has used, lost and waited for.
 
 An attempt is charged when it ends, for the time from its admission to its end. The time is split between the hours in
 which it was used. For example, an attempt holds 8 GPUs from 09:30 until it is preempted at 11:00:
@@ -14,10 +14,11 @@ bound their size, old days are merged into periods of 30 days, and the oldest pe
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import zip_longest
 
 import msgspec
 
-from ffd.core.model import REMOVED, Attempt, Cause
+from ffd.core.model import IDLE_TIMEOUT, REMOVED, Attempt, Cause
 from ffd.core.resources import MODEL_PREFIX, amounts_on
 from ffd.core.spec import Task
 
@@ -30,8 +31,15 @@ MAX_ACCOUNTS = 5_000  # per period; further accounts are combined in `OVERFLOW`
 
 Account = tuple[str, str, str]  # (project, user, GPU model)
 Period = tuple[int, int]  # (start time, length), where the length is a day or a month
-Totals = list[int]  # [used, lost to preemption, lost to failure], in thousandths of a GPU times milliseconds
-USED, PREEMPTED, FAILED = range(3)
+# Six amounts in thousandths of a GPU times milliseconds, and then the number of failed attempts for each of `_CAUSES`.
+# Trailing zeros may be missing. The positions are stored, so add new ones only at the end.
+Totals = list[int]
+USED, PREEMPTED, FAILED, _STARTING, _WAITING, _UNCONFIRMED, _FIRST_CAUSE = range(7)
+_CAUSES = (
+    "error", "preempted", "node-lost", "oom", "timeout", "gpu-error", "evicted", "launch", "image-pull", "input",
+    "output", "item-cancelled", "queue-timeout", "other",
+)  # fmt: skip
+_MIN_UNCONFIRMED_MS = 600_000  # a shorter attempt is assumed to have saved nothing, unless it reported a checkpoint
 OVERFLOW: Account = ("(other)", "", "")
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -52,14 +60,44 @@ def gpu_millis_by_model(task: Task, attempt: Attempt) -> dict[str, int]:
     return {**named, "": unnamed} if unnamed else named
 
 
-def lost_since_ms(task: Task, attempt: Attempt, stopped_at_ms: int) -> int:
-    """Return the time from which the work of a failed attempt is lost.
+def lost_since_ms(task: Task, attempt: Attempt, stopped_at_ms: int, ended_at_ms: int = 0) -> int:
+    """Return the time from which the work of a failed attempt is lost. The first matching row applies.
 
-    A task with `checkpoint` saves its work when ffd asks it to stop, unless the reason is that a replica has failed.
+    the item has ever reported a checkpoint     the attempt's last report, or else its start
+    the task has no `checkpoint`                the attempt's start
+    ffd asked a working attempt to stop         that request, because the program had time to save
+    the attempt ran for under 10 minutes        the attempt's start
+    otherwise                                   the attempt's end; see `_is_unconfirmed`
     """
-    if task.checkpoint is not None and attempt.stop_cause is not None and attempt.stop_cause.rank < 0:
-        return stopped_at_ms
-    return max(attempt.admitted_at_ms, attempt.saved_at_ms)
+    ended_at_ms = ended_at_ms or max(stopped_at_ms, attempt.saved_at_ms)
+    started_at_ms, stop = _started_at_ms(attempt, ended_at_ms), attempt.stop_cause
+    if not _is_unconfirmed(task, attempt):
+        since_ms = attempt.saved_at_ms
+    elif stop is not None and stop.rank < 0 and not stop.message.startswith(IDLE_TIMEOUT):
+        since_ms = stopped_at_ms
+    else:
+        since_ms = ended_at_ms if ended_at_ms - started_at_ms >= _MIN_UNCONFIRMED_MS else started_at_ms
+    return min(ended_at_ms, max(started_at_ms, since_ms))
+
+
+def _is_unconfirmed(task: Task, attempt: Attempt) -> bool:
+    """Return whether the program may save checkpoints without reporting them, so that its losses are unknown."""
+    return task.checkpoint is not None and attempt.restored is None and not attempt.saved_at_ms
+
+
+def _started_at_ms(attempt: Attempt, until_ms: int) -> int:
+    """Return when all replicas were running, or `until_ms` if that had not happened by then."""
+    return min(attempt.running_at_ms or until_ms, until_ms)
+
+
+def _sum_of(*parts: Totals) -> Totals:
+    return list(map(sum, zip_longest(*parts, fillvalue=0)))
+
+
+def _add(totals: Totals, column: int, amount: int) -> None:
+    if column >= len(totals):
+        totals += [0] * (column + 1 - len(totals))
+    totals[column] += amount
 
 
 class UsageLedger:
@@ -67,13 +105,15 @@ class UsageLedger:
 
     Attributes:
         periods: For each period and account, the totals by hour of the day. A month has a single entry, 0.
+        _since_load: For each project, the GPU time that was charged since the ledger was loaded. It is not stored.
     """
 
-    __slots__ = ("_changed", "periods")
+    __slots__ = ("_changed", "_since_load", "periods")
 
     def __init__(self) -> None:
         self.periods: dict[Period, dict[Account, dict[int, Totals]]] = {}
         self._changed: dict[tuple[Period, Account], None] = {}
+        self._since_load: dict[str, Totals] = {}
 
     def load(self, key: str, row: bytes) -> None:
         if row:
@@ -101,27 +141,40 @@ class UsageLedger:
         failure: Cause | None,
         stopped_at_ms: int,
         at_ms: int,
+        waited_ms: int = 0,
     ) -> None:
-        """Record an attempt that ended at `at_ms`. `failure` is None if it succeeded or was cancelled."""
+        """Record an attempt that ended at `at_ms`, and the wait before it. `failure` is None unless it failed."""
         today = (at_ms - at_ms % DAY_MS, DAY_MS)
         is_new_day = today not in self.periods
-        for model, millis in gpu_millis_by_model(task, attempt).items():
-            self._add_span((project, user, model), USED, millis, attempt.admitted_at_ms, at_ms)
-            if failure is not None:
-                column = PREEMPTED if failure.kind == "preempted" else FAILED
-                self._add_span(
-                    (project, user, model), column, millis, lost_since_ms(task, attempt, stopped_at_ms), at_ms
-                )
+        admitted_at_ms, started_at_ms = attempt.admitted_at_ms, _started_at_ms(attempt, at_ms)
+        spans = [
+            (USED, admitted_at_ms, at_ms),
+            (_STARTING, admitted_at_ms, started_at_ms),
+            (_WAITING, admitted_at_ms - waited_ms, admitted_at_ms),
+        ]
+        by_model = gpu_millis_by_model(task, attempt)
+        if failure is not None and by_model:
+            lost_at_ms = lost_since_ms(task, attempt, stopped_at_ms, at_ms)
+            spans.append((PREEMPTED if failure.kind == "preempted" else FAILED, lost_at_ms, at_ms))
+            if _is_unconfirmed(task, attempt):
+                spans.append((_UNCONFIRMED, started_at_ms, lost_at_ms))
+            column = _FIRST_CAUSE + _CAUSES.index(failure.kind if failure.kind in _CAUSES else "other")
+            _add(self._totals(today, (project, user, min(by_model)), at_ms % DAY_MS // HOUR_MS), column, 1)
+        for model, millis in by_model.items():
+            for column, from_ms, until_ms in spans:
+                self._add_span((project, user, model), column, millis, from_ms, until_ms)
         if is_new_day and today in self.periods:
             self._compact(today[0])
 
     def _add_span(self, account: Account, column: int, millis: int, from_ms: int, until_ms: int) -> None:
+        if from_ms < until_ms and (account[0] in self._since_load or len(self._since_load) < MAX_ROWS):
+            _add(self._since_load.setdefault(account[0], []), column, millis * (until_ms - from_ms))
         while from_ms < until_ms:
             is_old = from_ms - from_ms % MONTH_MS + MONTH_MS < until_ms - HOURLY_FOR_MS
             length_ms, step_ms = (MONTH_MS, MONTH_MS) if is_old else (DAY_MS, HOUR_MS)
             end_ms = min(until_ms, from_ms - from_ms % step_ms + step_ms)
             period = (from_ms - from_ms % length_ms, length_ms)
-            self._totals(period, account, from_ms % length_ms // step_ms)[column] += millis * (end_ms - from_ms)
+            _add(self._totals(period, account, from_ms % length_ms // step_ms), column, millis * (end_ms - from_ms))
             from_ms = end_ms
 
     def _totals(self, period: Period, account: Account, hour: int) -> Totals:
@@ -140,7 +193,7 @@ class UsageLedger:
             month = (day[0] - day[0] % MONTH_MS, MONTH_MS)
             for account, hours in sorted(self._remove(day).items()):
                 merged = self._totals(month, account, 0)
-                merged[:] = map(sum, zip(merged, *hours.values(), strict=True))
+                merged[:] = _sum_of(merged, *hours.values())
         while self.row_count > MAX_ROWS:
             self._remove(min(self.periods))
 
@@ -164,4 +217,4 @@ class UsageLedger:
             for account, hours in accounts.items() if start_ms + length_ms > since_at_ms else ():
                 parts = [totals for hour, totals in hours.items() if start_ms + hour * HOUR_MS >= since_at_ms]
                 if parts:
-                    yield account, list(map(sum, zip(*parts, strict=True)))
+                    yield account, _sum_of(*parts)

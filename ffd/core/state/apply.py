@@ -27,6 +27,7 @@ from ffd.core.model import (
     Task,
     Workflow,
 )
+from ffd.core.quota._goodput import PENDING_STATES, add_attempt, add_wait
 from ffd.core.quota.tenant_rules import max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW
 from ffd.core.resources import amounts_on
@@ -345,7 +346,9 @@ class State(TenantState):
     def _transition_item(self, attempt: AttemptId, trigger: str, at_ms: TimestampMs) -> ItemLookup:
         found = self.find(attempt)
         assert found is not None, attempt.label()
-        _, _, item = found
+        _, task, item = found
+        if item.state in PENDING_STATES:
+            add_wait(item, task.row.opened_at_ms, at_ms)
         item.state = ITEM.get((item.state, trigger)) or advance(ITEM, item.state, trigger, attempt.label())
         item.since_at_ms = at_ms
         if self.keeps_rows:
@@ -452,9 +455,11 @@ class State(TenantState):
         if e.outputs:
             attempt.outputs = {**attempt.outputs, **e.outputs}
         places = attempt.places
+        failure = e.cause if e.outcome == "failed" else None
+        waited_ms = add_attempt(item, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
         if attempt_id in self.allocations.with_gpus:
-            failure = e.cause if e.outcome == "failed" else None
-            self.usage.charge(live.row.project, live.row.by, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
+            row = live.row
+            self.usage.charge(row.project, row.by, vertex.spec, attempt, failure, stopped_at_ms, at_ms, waited_ms)
         self.allocations.remove(attempt_id)
         self.capacity.release(places, vertex.spec.resources)
         self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))

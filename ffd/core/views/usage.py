@@ -2,16 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
 from math import fsum
 
 from ffd.core.pages import UsagePage, UsageReport
-from ffd.core.quota.accounting import HOUR_MS, USED, Account, Totals, gpu_millis_by_model
+from ffd.core.quota.accounting import (
+    _CAUSES,
+    _FIRST_CAUSE,
+    HOUR_MS,
+    Account,
+    Totals,
+    _started_at_ms,
+    _sum_of,
+    gpu_millis_by_model,
+)
 from ffd.core.resources import GPU_MILLIS
 from ffd.core.state.apply import State
 
 DIMENSIONS = ("project", "user", "model")
-MEASURES = ("gpu_hours", "preempted_gpu_hours", "failed_gpu_hours")  # in the order of `accounting.Totals`
+MEASURES = (  # in the order of `accounting.Totals`
+    "gpu_hours",
+    "preempted_gpu_hours",
+    "failed_gpu_hours",
+    "starting_gpu_hours",
+    "waiting_gpu_hours",
+    "unconfirmed_gpu_hours",
+)
 DECIMALS = 6
 
 
@@ -19,18 +36,31 @@ def usage_report(state: State, since_at_ms: int, now_ms: int) -> UsageReport:
     """Report the usage of every combination of project, user and GPU model, from `since_at_ms` until now."""
     since_at_ms = state.usage.round_down(since_at_ms)
     accounts: dict[Account, Totals] = {}
-    for account, part in state.usage.since(since_at_ms):
-        accounts[account] = [a + b for a, b in zip(accounts.get(account, (0, 0, 0)), part, strict=True)]
-    for attempt, running, live in state.active_attempts():
-        held_ms = now_ms - max(running.admitted_at_ms, since_at_ms)
-        for model, millis in (
-            gpu_millis_by_model(live.spec_of(attempt.task, attempt.item), running).items() if held_ms > 0 else ()
-        ):
-            accounts.setdefault((live.row.project, live.row.by, model), [0, 0, 0])[USED] += millis * held_ms
+    for account, part in (*state.usage.since(since_at_ms), *_active_usage(state, since_at_ms, now_ms)):
+        accounts[account] = _sum_of(accounts.get(account, [0] * _FIRST_CAUSE), part)
     rows = [
-        _page(account, [amount / (GPU_MILLIS * HOUR_MS) for amount in totals]) for account, totals in accounts.items()
+        _page(
+            account,
+            [amount / (GPU_MILLIS * HOUR_MS) for amount in totals[:_FIRST_CAUSE]],
+            dict(zip(_CAUSES, totals[_FIRST_CAUSE:], strict=False)),
+        )
+        for account, totals in accounts.items()
     ]
     return UsageReport(since_at_ms=since_at_ms, until_at_ms=now_ms, rows=tuple(rows))
+
+
+def _active_usage(state: State, since_at_ms: int, now_ms: int) -> Iterator[tuple[Account, Totals]]:
+    """Yield what the active attempts have used and waited for since `since_at_ms`. They have lost nothing yet."""
+    for attempt, running, live in state.active_attempts():
+        held_from_ms = max(running.admitted_at_ms, since_at_ms)
+        times = live.tasks[attempt.task].items[attempt.item].times
+        held_ms = max(0, now_ms - held_from_ms)
+        starting_ms = max(0, _started_at_ms(running, now_ms) - held_from_ms)
+        waiting_ms = min(times.last_wait_ms if times else 0, held_from_ms - since_at_ms)
+        if held_ms or waiting_ms:
+            for model, millis in gpu_millis_by_model(live.spec_of(attempt.task, attempt.item), running).items():
+                spans_ms = (held_ms, 0, 0, starting_ms, waiting_ms)
+                yield (live.row.project, live.row.by, model), [millis * span_ms for span_ms in spans_ms]
 
 
 def grouped(rows: Iterable[UsagePage], by: Collection[str]) -> tuple[UsagePage, ...]:
@@ -39,13 +69,27 @@ def grouped(rows: Iterable[UsagePage], by: Collection[str]) -> tuple[UsagePage, 
     for row in rows:
         groups.setdefault(tuple(getattr(row, name) if name in by else "" for name in DIMENSIONS), []).append(row)
     return tuple(
-        _page(key, [round(fsum(getattr(row, name) for row in groups[key]), DECIMALS) for name in MEASURES])
+        _page(
+            key,
+            [round(fsum(getattr(row, name) for row in groups[key]), DECIMALS) for name in MEASURES],
+            sum((Counter(row.failures) for row in groups[key]), Counter[str]()),
+        )
         for key in sorted(groups)
     )
 
 
-def _page(key: tuple[str, ...], hours: list[float]) -> UsagePage:
-    (project, user, model), (used, preempted, failed) = key, hours
+def _page(key: tuple[str, ...], hours: list[float], failures: dict[str, int]) -> UsagePage:
+    (project, user, model), (used, preempted, failed, starting, waiting, unconfirmed) = key, hours
     return UsagePage(
-        project=project, user=user, model=model, gpu_hours=used, preempted_gpu_hours=preempted, failed_gpu_hours=failed
+        project=project,
+        user=user,
+        model=model,
+        gpu_hours=used,
+        preempted_gpu_hours=preempted,
+        failed_gpu_hours=failed,
+        running_gpu_hours=max(0.0, round(used - preempted - failed - starting, DECIMALS)),
+        starting_gpu_hours=starting,
+        waiting_gpu_hours=waiting,
+        unconfirmed_gpu_hours=unconfirmed,
+        failures={cause: count for cause, count in sorted(failures.items()) if count},
     )

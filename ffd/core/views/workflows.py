@@ -27,6 +27,7 @@ from ffd.core.pages import (
     TaskPage,
     WorkflowPage,
 )
+from ffd.core.quota._goodput import time_page
 from ffd.core.scheduler.pending_item import gang_text
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 from ffd.core.state.apply import State
@@ -103,14 +104,14 @@ def task_display_state(task: LiveTask, counts: dict[str, int]) -> str:
     return task.row.state if task.row.state != "open" else next(state for state in STATE_PRECEDENCE if state in counts)
 
 
-def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
+def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000, now_ms: int = 0) -> list[TaskPage]:
     """List a workflow's tasks in definition order, with `finally` tasks last, starting after the task `after`."""
     live = state.workflows[workflow]
     start = live.dag.vertices[after].order + 1 if after in live.dag.vertices else 0
-    return [_task_page(state, live, name) for name in live.dag.names[start : start + limit]]
+    return [_task_page(state, live, name, now_ms or state.now_ms) for name in live.dag.names[start : start + limit]]
 
 
-def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
+def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> TaskPage:
     task, spec = live.tasks[name], live.dag.tasks[name]
     counts = task.counts()
     task_state = task_display_state(task, counts)
@@ -141,6 +142,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str) -> TaskPage:
         reused_from=origins[0].ref if origins else "",
         reused_count=len(origins),
         approval=_approval_page(task) if task.row.asked_at_ms >= 0 else None,
+        time=time_page(task.items, task.row.opened_at_ms, now_ms),
     )
 
 
@@ -226,6 +228,7 @@ def item_pages(
     after: int = -1,
     limit: int = 1000,
     progress: dict[AttemptId, dict[str, Any]] | None = None,
+    now_ms: int = 0,
 ) -> list[ItemPage]:
     """List the items of a task in order, starting after the index `after`.
 
@@ -253,6 +256,7 @@ def item_pages(
             values=binding(spec, foreach, number),
             warning=warning_text(item.warnings) or _lost_progress(item),
             reused_from=item.origin.ref if item.origin else "",
+            time=time_page((item,), live.tasks[task].row.opened_at_ms, now_ms or state.now_ms),
         )
         for number, item in enumerate(items[after + 1 : after + 1 + limit], start=after + 1)
     ]

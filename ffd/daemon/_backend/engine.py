@@ -320,8 +320,12 @@ class DaemonEngine(TaskCalls):
         )
 
     async def tasks(self, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
+        now_ms = self._deps.clock.wall_ms
         pages = await self._read_task(
-            workflow, after, lambda state: workflows.task_pages(state, workflow, after, limit), may_be_none=True
+            workflow,
+            after,
+            lambda state: workflows.task_pages(state, workflow, after, limit, now_ms()),
+            may_be_none=True,
         )
         if not any(page.state == "launching" for page in pages):
             return pages
@@ -336,9 +340,9 @@ class DaemonEngine(TaskCalls):
     async def items(
         self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False
     ) -> list[ItemPage]:
-        progress = self.require_leader().ephemeral.progress(workflow)
+        progress, now_ms = self.require_leader().ephemeral.progress(workflow), self._deps.clock.wall_ms
         pages = await self._read_task(
-            workflow, task, lambda state: workflows.item_pages(state, workflow, task, after, limit, progress=progress)
+            workflow, task, lambda state: workflows.item_pages(state, workflow, task, after, limit, progress, now_ms())
         )
         if not history or not pages:
             return pages
@@ -589,7 +593,7 @@ class DaemonEngine(TaskCalls):
         if (term := self.term) is None:
             return ""
         await term.commits.wait_readable()
-        return await anyio.to_thread.run_sync(term.tenant_metrics.snapshot(is_visible).text)
+        return await anyio.to_thread.run_sync(term.tenant_metrics.snapshot(is_visible, self._deps.clock.wall_ms()).text)
 
 
 def _row_of(workflow: int, rows: Rows | State) -> Workflow | None:

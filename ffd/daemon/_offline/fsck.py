@@ -133,9 +133,9 @@ class Replay:
 def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
     """Adjust records rebuilt from the event log (`rows`) to what an older ffd stored, to avoid false mismatches.
 
-    Upgrades do not migrate the records of finished work. Older versions did not store `Workflow.summary` or
-    `Item.ran_ms`, and they did not update `Task.opened_at_ms` when a task was retried. A field is adjusted only if its
-    counterpart in `stored` shows one of these differences.
+    Upgrades do not migrate the records of finished work. Older versions did not store `Workflow.summary`,
+    `Item.ran_ms` or `Item.times`, and they did not update `Task.opened_at_ms` when a task was retried. A field is
+    adjusted only if its counterpart in `stored` shows one of these differences.
     """
     workflows, tasks, items = dict(rows.workflows), dict(rows.tasks), dict(rows.items)
     for number in rows.workflows.keys() & stored.workflows.keys():
@@ -147,9 +147,12 @@ def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
         if 0 < old.opened_at_ms < task.opened_at_ms:
             tasks[name] = msgspec.msgpack.encode(msgspec.structs.replace(task, opened_at_ms=old.opened_at_ms))
     for key in rows.items.keys() & stored.items.keys():
-        item = msgspec.msgpack.decode(rows.items[key], type=Item)
-        if item.ran_ms and not msgspec.msgpack.decode(stored.items[key], type=Item).ran_ms:
-            items[key] = msgspec.msgpack.encode(msgspec.structs.replace(item, ran_ms=0))
+        item, old_item = (msgspec.msgpack.decode(blob, type=Item) for blob in (rows.items[key], stored.items[key]))
+        if not old_item.ran_ms:
+            item.ran_ms = 0
+        if old_item.times is None or old_item.times.is_partial:
+            item.times = old_item.times
+        items[key] = msgspec.msgpack.encode(item)
     return msgspec.structs.replace(rows, workflows=workflows, tasks=tasks, items=items)
 
 

@@ -18,11 +18,12 @@ from prometheus_client.registry import Collector
 
 from ffd.core import events as ev
 from ffd.core.model import RUNTIME_CAUSES
-from ffd.core.quota.accounting import gpu_millis_by_model
+from ffd.core.quota.accounting import Totals, _sum_of, gpu_millis_by_model
 from ffd.core.quota.tenant_rules import project_of
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import GPU_MILLIS
 from ffd.core.state.apply import State
+from ffd.core.views.usage import _active_usage
 from ffd.daemon._execution.ephemeral import Ephemeral
 from ffd.daemon._queries.ref_resolver import RefResolver
 from ffd.plugins.ports import Batch
@@ -31,6 +32,14 @@ WAIT_BUCKETS_S = (1, 10, 60, 300, 900, 3_600, 4 * 3_600, 12 * 3_600, 48 * 3_600)
 # These series start at 0, because `increase()` does not see a series that first appears at 1.
 FAILURE_CAUSES = tuple(sorted({*RUNTIME_CAUSES, "output"}))
 END_STATES = ("succeeded", "failed", "cancelled")
+_GPU_TIME_COUNTERS = (  # in the order of `accounting.Totals`
+    ("ffd_tenant_gpu_seconds", "GPU time from allocation to release"),
+    ("ffd_tenant_preempted_gpu_seconds", "GPU time lost to preemption"),
+    ("ffd_tenant_failed_gpu_seconds", "GPU time lost to failures"),
+    ("ffd_tenant_starting_gpu_seconds", "GPU time before all replicas were running"),
+    ("ffd_tenant_waiting_gpu_seconds", "GPU time that attempts waited for"),
+    ("ffd_tenant_unconfirmed_gpu_seconds", "GPU time of failed attempts that may have saved a checkpoint"),
+)
 
 Visible = Callable[[str], bool]  # whether the caller may read a project
 
@@ -48,8 +57,12 @@ class ProjectCounters:
 class TenantMetrics:
     """The metrics by tenant of one leader term. `series_count` limits each tenant's series of task metrics."""
 
-    def __init__(self, state: State, names: RefResolver, ephemeral: Ephemeral, series_count: int) -> None:
+    def __init__(
+        self, state: State, names: RefResolver, ephemeral: Ephemeral, series_count: int, now_ms: int = 0
+    ) -> None:
         self._state = state
+        self._now_ms = now_ms  # never decreases, so that the counters do not either
+        self._gpu_time_at_start = self._gpu_time()
         self._names = names
         self._ephemeral = ephemeral
         self._series_count = series_count
@@ -119,9 +132,29 @@ class TenantMetrics:
 
     # ----------------------------------------------------------------------------------------------------- scraping
 
-    def snapshot(self, is_visible: Visible) -> Snapshot:
+    def snapshot(self, is_visible: Visible, now_ms: int = 0) -> Snapshot:
         """Collect the current values. The result no longer refers to the state, so a thread can format it."""
-        return Snapshot([*self._counter_families(is_visible), *self._gpus(is_visible), *self._reported(is_visible)])
+        self._now_ms = max(self._now_ms, now_ms, self._state.now_ms)
+        sources = (self._counter_families, self._gpu_time_families, self._gpus, self._reported)
+        return Snapshot([family for source in sources for family in source(is_visible)])
+
+    def _gpu_time(self) -> dict[str, Totals]:
+        """Return each project's GPU time in the attempts that are active or have ended since the state was loaded."""
+        totals = {project: list(charged) for project, charged in self._state.usage._since_load.items()}
+        for (project, _, _), part in _active_usage(self._state, 0, self._now_ms):
+            totals[project] = _sum_of(totals.get(project, []), part)
+        return totals
+
+    def _gpu_time_families(self, is_visible: Visible) -> list[CounterMetricFamily]:
+        families = [CounterMetricFamily(name, text, labels=["tenant"]) for name, text in _GPU_TIME_COUNTERS]
+        totals = self._gpu_time()
+        for project in sorted(self._projects):
+            if project and is_visible(project):
+                at_start = [-amount for amount in self._gpu_time_at_start.get(project, ())]
+                amounts = _sum_of([0] * len(families), totals.get(project, []), at_start)
+                for family, amount in zip(families, amounts, strict=True):
+                    family.add_metric([project], max(0, amount) / (GPU_MILLIS * 1_000))
+        return families
 
     def _counter_families(self, is_visible: Visible) -> Iterator[Metric]:
         waits = HistogramMetricFamily(

@@ -110,7 +110,7 @@ class WorkflowPage(_message.Message):
     def __init__(self, id: _Optional[int] = ..., handle: _Optional[str] = ..., name: _Optional[str] = ..., project: _Optional[str] = ..., state: _Optional[str] = ..., verdict: _Optional[str] = ..., priority: _Optional[int] = ..., by: _Optional[str] = ..., round: _Optional[int] = ..., description: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., params_json: _Optional[bytes] = ..., task_count: _Optional[int] = ..., counts: _Optional[_Mapping[str, int]] = ..., accepted_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., number: _Optional[int] = ..., ref: _Optional[str] = ..., code: _Optional[str] = ..., code_commit: _Optional[str] = ..., archived: bool = ..., outputs_json: _Optional[bytes] = ..., omitted_outputs_count: _Optional[int] = ...) -> None: ...
 
 class TaskPage(_message.Message):
-    __slots__ = ("workflow", "name", "state", "finally_", "item_count", "fanout", "counts", "needs", "replicas", "attempt", "nodes", "reason", "outputs_json", "opened_at_ms", "started_at_ms", "ended_at_ms", "cause", "warning", "reused_from", "reused_count", "approval")
+    __slots__ = ("workflow", "name", "state", "finally_", "item_count", "fanout", "counts", "needs", "replicas", "attempt", "nodes", "reason", "outputs_json", "opened_at_ms", "started_at_ms", "ended_at_ms", "cause", "warning", "reused_from", "reused_count", "approval", "time")
     class CountsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -139,6 +139,7 @@ class TaskPage(_message.Message):
     REUSED_FROM_FIELD_NUMBER: _ClassVar[int]
     REUSED_COUNT_FIELD_NUMBER: _ClassVar[int]
     APPROVAL_FIELD_NUMBER: _ClassVar[int]
+    TIME_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     name: str
     state: str
@@ -160,7 +161,8 @@ class TaskPage(_message.Message):
     reused_from: str
     reused_count: int
     approval: ApprovalPage
-    def __init__(self, workflow: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[str] = ..., finally_: bool = ..., item_count: _Optional[int] = ..., fanout: bool = ..., counts: _Optional[_Mapping[str, int]] = ..., needs: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., attempt: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., outputs_json: _Optional[bytes] = ..., opened_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., reused_count: _Optional[int] = ..., approval: _Optional[_Union[ApprovalPage, _Mapping]] = ...) -> None: ...
+    time: TimePage
+    def __init__(self, workflow: _Optional[str] = ..., name: _Optional[str] = ..., state: _Optional[str] = ..., finally_: bool = ..., item_count: _Optional[int] = ..., fanout: bool = ..., counts: _Optional[_Mapping[str, int]] = ..., needs: _Optional[_Iterable[str]] = ..., replicas: _Optional[int] = ..., attempt: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., reason: _Optional[str] = ..., outputs_json: _Optional[bytes] = ..., opened_at_ms: _Optional[int] = ..., started_at_ms: _Optional[int] = ..., ended_at_ms: _Optional[int] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., reused_count: _Optional[int] = ..., approval: _Optional[_Union[ApprovalPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ...) -> None: ...
 
 class ApprovalPage(_message.Message):
     __slots__ = ("approvers", "asked_at_ms", "by", "at_ms", "reason")
@@ -176,8 +178,33 @@ class ApprovalPage(_message.Message):
     reason: str
     def __init__(self, approvers: _Optional[_Iterable[str]] = ..., asked_at_ms: _Optional[int] = ..., by: _Optional[str] = ..., at_ms: _Optional[int] = ..., reason: _Optional[str] = ...) -> None: ...
 
+class TimePage(_message.Message):
+    __slots__ = ("running_ms", "starting_ms", "waiting_ms", "lost_ms", "unconfirmed_ms", "failures", "is_partial")
+    class FailuresEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    RUNNING_MS_FIELD_NUMBER: _ClassVar[int]
+    STARTING_MS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_MS_FIELD_NUMBER: _ClassVar[int]
+    LOST_MS_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_MS_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
+    IS_PARTIAL_FIELD_NUMBER: _ClassVar[int]
+    running_ms: int
+    starting_ms: int
+    waiting_ms: int
+    lost_ms: int
+    unconfirmed_ms: int
+    failures: _containers.ScalarMap[str, int]
+    is_partial: bool
+    def __init__(self, running_ms: _Optional[int] = ..., starting_ms: _Optional[int] = ..., waiting_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., unconfirmed_ms: _Optional[int] = ..., failures: _Optional[_Mapping[str, int]] = ..., is_partial: bool = ...) -> None: ...
+
 class ItemPage(_message.Message):
-    __slots__ = ("workflow", "task", "item", "state", "attempt", "user_failures", "infra_failures", "nodes", "since_at_ms", "retry_at_ms", "outputs_json", "progress_json", "cause", "ran_ms", "values_json", "attempts", "warning", "reused_from", "activity")
+    __slots__ = ("workflow", "task", "item", "state", "attempt", "user_failures", "infra_failures", "nodes", "since_at_ms", "retry_at_ms", "outputs_json", "progress_json", "cause", "ran_ms", "values_json", "attempts", "warning", "reused_from", "activity", "time")
     WORKFLOW_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     ITEM_FIELD_NUMBER: _ClassVar[int]
@@ -197,6 +224,7 @@ class ItemPage(_message.Message):
     WARNING_FIELD_NUMBER: _ClassVar[int]
     REUSED_FROM_FIELD_NUMBER: _ClassVar[int]
     ACTIVITY_FIELD_NUMBER: _ClassVar[int]
+    TIME_FIELD_NUMBER: _ClassVar[int]
     workflow: str
     task: str
     item: int
@@ -216,7 +244,8 @@ class ItemPage(_message.Message):
     warning: str
     reused_from: str
     activity: ActivityPage
-    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., activity: _Optional[_Union[ActivityPage, _Mapping]] = ...) -> None: ...
+    time: TimePage
+    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., item: _Optional[int] = ..., state: _Optional[str] = ..., attempt: _Optional[int] = ..., user_failures: _Optional[int] = ..., infra_failures: _Optional[int] = ..., nodes: _Optional[_Iterable[str]] = ..., since_at_ms: _Optional[int] = ..., retry_at_ms: _Optional[int] = ..., outputs_json: _Optional[bytes] = ..., progress_json: _Optional[bytes] = ..., cause: _Optional[_Union[Cause, _Mapping]] = ..., ran_ms: _Optional[int] = ..., values_json: _Optional[bytes] = ..., attempts: _Optional[_Iterable[_Union[AttemptPage, _Mapping]]] = ..., warning: _Optional[str] = ..., reused_from: _Optional[str] = ..., activity: _Optional[_Union[ActivityPage, _Mapping]] = ..., time: _Optional[_Union[TimePage, _Mapping]] = ...) -> None: ...
 
 class ActivityPage(_message.Message):
     __slots__ = ("logged_at_ms", "progress_at_ms", "observed_since_at_ms", "is_partial")
@@ -640,20 +669,37 @@ class QuotaPage(_message.Message):
     def __init__(self, tenant: _Optional[str] = ..., resource: _Optional[str] = ..., used: _Optional[float] = ..., borrowed: _Optional[float] = ..., nominal: _Optional[float] = ..., borrow_max: _Optional[float] = ..., lend_max: _Optional[float] = ..., capacity: _Optional[float] = ...) -> None: ...
 
 class UsagePage(_message.Message):
-    __slots__ = ("project", "user", "model", "gpu_hours", "preempted_gpu_hours", "failed_gpu_hours")
+    __slots__ = ("project", "user", "model", "gpu_hours", "preempted_gpu_hours", "failed_gpu_hours", "running_gpu_hours", "starting_gpu_hours", "waiting_gpu_hours", "unconfirmed_gpu_hours", "failures")
+    class FailuresEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     PROJECT_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     MODEL_FIELD_NUMBER: _ClassVar[int]
     GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
     PREEMPTED_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
     FAILED_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    STARTING_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    UNCONFIRMED_GPU_HOURS_FIELD_NUMBER: _ClassVar[int]
+    FAILURES_FIELD_NUMBER: _ClassVar[int]
     project: str
     user: str
     model: str
     gpu_hours: float
     preempted_gpu_hours: float
     failed_gpu_hours: float
-    def __init__(self, project: _Optional[str] = ..., user: _Optional[str] = ..., model: _Optional[str] = ..., gpu_hours: _Optional[float] = ..., preempted_gpu_hours: _Optional[float] = ..., failed_gpu_hours: _Optional[float] = ...) -> None: ...
+    running_gpu_hours: float
+    starting_gpu_hours: float
+    waiting_gpu_hours: float
+    unconfirmed_gpu_hours: float
+    failures: _containers.ScalarMap[str, int]
+    def __init__(self, project: _Optional[str] = ..., user: _Optional[str] = ..., model: _Optional[str] = ..., gpu_hours: _Optional[float] = ..., preempted_gpu_hours: _Optional[float] = ..., failed_gpu_hours: _Optional[float] = ..., running_gpu_hours: _Optional[float] = ..., starting_gpu_hours: _Optional[float] = ..., waiting_gpu_hours: _Optional[float] = ..., unconfirmed_gpu_hours: _Optional[float] = ..., failures: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class UsageReport(_message.Message):
     __slots__ = ("since_at_ms", "until_at_ms", "rows")
