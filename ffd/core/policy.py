@@ -35,8 +35,6 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     fair_share_preemption: bool = False  # let a tenant with a low share preempt tenants that keep a higher share
     # A gang that is overtaken for this long gets nodes and quota set aside, whatever the queue order. 0 disables this.
     starvation_ms: int = 21_600_000
-    recovery_ms: int = 21_600_000  # how long a failed multi-node gang keeps its nodes and quota; 0 disables this
-    recovery_preemption: str = "off"  # which such gangs may preempt small ones to replace a node: off, quota or all
     aging_admissions_count: int = 100  # admissions in the same project that earn a pending gang one priority point
     aging_points_count: int = 100  # maximum priority points gained by waiting; 0 disables aging
     usage_half_life_ms: int = 0  # half-life of past usage in fair share; 0 counts only current usage
@@ -57,3 +55,5 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
         "uncorrectable NVLink error",
         "fallen off the bus",
     )
+    recovery_ms: int = 21_600_000  # how long a failed multi-node gang keeps its nodes and quota; 0 disables this
+    recovery_preemption: str = "off"  # which such gangs may preempt small ones to replace a node: off, quota or all

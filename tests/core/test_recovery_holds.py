@@ -12,7 +12,7 @@ from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.core.scheduler import victim_search
 from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
-from ffd.core.views.cluster import node_pages, queue_pages
+from ffd.core.views.cluster import drain_page, gpu_pages, node_pages, queue_pages
 from ffd.core.views.pending import pending_groups
 from ffd.core.views.why import explain
 from ffd.testing.builders import gpus, spec, submit, task
@@ -599,3 +599,9 @@ def test_what_if_sees_the_hold_and_leaves_it_alone():
     assert cluster.why(cluster.start(1, "llm"), what_if=("priority=501",)).what_ifs[0].outcome == "starts"
     cluster.repair()
     assert cluster.running([1, *pending]) == [1]
+
+
+def test_held_nodes_are_not_offered_to_other_gangs():
+    cluster, _ = waiting_gang()
+    assert gpu_pages(cluster.state)[0].gang_replicas == 0
+    assert drain_page(cluster.state, ["n4"], {}, None, cluster.now_ms).waiting_count == 1

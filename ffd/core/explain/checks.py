@@ -216,7 +216,7 @@ class _Examination:
                 reservation, preemption = self._reservation(), self._preemption()
                 checks += [self._with_start(reservation), preemption]
         if self.recovery is not None:
-            self.findings.recovery = own_hold_notes(self.recovery, self.now_ms)
+            self.findings.hold_notes = own_hold_notes(self.recovery, self.now_ms)
         if not state.ready_queue.journal.is_open and not self.is_brief:
             state.ready_queue.drop_empty()  # remove the temporary lane created for an item that is not queued
         reason, start = self._reason(checks), self.start

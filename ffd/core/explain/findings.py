@@ -24,7 +24,7 @@ class Findings:
         lacks_duration: Whether the item is held back only because its own duration is unknown.
         start: The forecast from the item's reservation, if any. It has no time if a running task has no estimate.
         preempts: When the item can preempt other gangs, or "" if it cannot.
-        recovery: The description of the item's recovery hold, if it has one.
+        hold_notes: The description of the item's recovery hold, if it has one.
         is_behind_recovery: Whether the item could start if it were not for the recovery holds of other gangs.
     """
 
@@ -35,7 +35,7 @@ class Findings:
     lacks_duration: bool = False
     start: Start | None = None
     preempts: Literal["", "in-its-turn", "after-min-runtime"] = ""
-    recovery: list[str] = field(default_factory=list)
+    hold_notes: list[str] = field(default_factory=list)
     is_behind_recovery: bool = False
 
     def note(self, check: str, *lines: str) -> None:

@@ -190,7 +190,7 @@ def queued_answer(
     """
     blocker, ref = blocker_of(state, it, results), label(it.live, it.name, it.number)
     summary, name = sentence(ref, *(f"is queued: {cause}" for cause in blocker.causes))
-    details = [*name, *results.findings.recovery, *blocker.details]
+    details = [*name, *results.findings.hold_notes, *blocker.details]
     if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
         details.insert(0, f"it needs {request_text(it.ask)}")
     if results.reason == "space" and results.findings.shrinks_at_ms:
@@ -232,7 +232,7 @@ def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int)
         return f"It may start {time_until_text(findings.shrinks_at_ms, now_ms)} with fewer replicas."
     if findings.preempts and results.reason != "preemption":
         return PREEMPTION_TEXTS[findings.preempts]
-    if results.reason == "space" and findings.recovery:
+    if results.reason == "space" and findings.hold_notes:
         return "It restarts as soon as it has replaced its missing nodes."
     if results.reason == "space" and findings.start is not None:
         return "No start estimate: a task in its way has no timeout and no earlier runs."
@@ -243,7 +243,7 @@ def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Itera
     """Yield the queue position, and one line for each further obstacle."""
     findings = results.findings
     for check in results.checks:
-        if check.name == "order" and findings.recovery:
+        if check.name == "order" and findings.hold_notes:
             yield RECOVERY_GOES_FIRST
         elif check.name == "order" and results.ahead is not None:
             yield ahead_text(results.ahead) if results.ahead.before_count else "it is next in line"

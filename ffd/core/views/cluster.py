@@ -26,6 +26,7 @@ from ffd.core.queue.groups import (
     ENTRY_WORKFLOW,
 )
 from ffd.core.quota.tenant_rules import project_of
+from ffd.core.scheduler._recovery_holds import active_holds, occupy
 from ffd.core.scheduler.backfill import Reservation, is_usable_by
 from ffd.core.scheduler.end_times import FOREVER_MS
 from ffd.core.scheduler.pending_item import gang_text, subject_of
@@ -157,6 +158,7 @@ def gpu_pages(state: State) -> list[GpuPage]:
 
 
 def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> GpuPage:
+    held = node_notes(state)  # No other gang fits on the nodes of recovery holds.
     total = free = fragmented = cordoned = quarantined = 0
     empty: dict[int, list[Node]] = {}  # schedulable nodes whose GPUs are all free, by GPU count
     for node_capacity in node_capacities:
@@ -171,7 +173,7 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> 
         else:
             free += whole
             fragmented += whole if whole < count else 0
-            if whole == count and node_capacity.slots > 0:
+            if whole == count and node_capacity.slots > 0 and node_capacity.node.name not in held:
                 empty.setdefault(count, []).append(node_capacity.node)
     size = max(empty, key=lambda count: (count * len(empty[count]), count), default=0)
     nodes = empty.get(size, [])
@@ -290,6 +292,8 @@ def drain_page(
     closed = frozenset(names)  # membership tests only
     evicted = sorted(victims(state, names), key=lambda victim: (-victim.live.row.priority, victim.attempt))
     with state.capacity.trial() as trial:
+        for hold in active_holds(state):
+            occupy(state, hold)
         for name in names:
             trial.close(name, "drained")
         for victim in evicted:
