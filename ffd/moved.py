@@ -1020,7 +1020,6 @@ RENAMED: dict[str, dict[str, str]] = {
         "WORDS": "BASIS_TEXTS",
     },
     "ffd.core.views.workflows": {
-        "retry_page": "ffd.compat.removed:retry_page",
         "TELLING": "ffd.core.model:STATE_PRECEDENCE",
         "has_cache": "is_first_input_read",
         "task_counts": "ffd.compat.removed:task_counts",

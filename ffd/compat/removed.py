@@ -13,19 +13,18 @@ from typing import Any, get_args
 
 from ffd.cli import items
 from ffd.cli.output import Column
-from ffd.core.commands import Retry, SetQuota
+from ffd.core.commands import SetQuota
 from ffd.core.limits import Limits
 from ffd.core.model import TERMINAL, CauseKind, DurationEstimate
-from ffd.core.pages import RetryPage, WorkflowPage
+from ffd.core.pages import WorkflowPage
 from ffd.core.queue.groups import Lane, Shape
 from ffd.core.quota.admission import check_gang, disabled_by
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts
 from ffd.core.scheduler.feasibility import unschedulable_reason
 from ffd.core.scheduler.preemption import lends
-from ffd.core.spec import Spec, Task
+from ffd.core.spec import Task
 from ffd.core.state.apply import State
-from ffd.core.views.workflows import retry_preview
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.outputs import read_outputs
 from ffd.plugins.store.event_log import OUTDATED
@@ -60,14 +59,6 @@ def is_within_nominal_quota(level: Tenant, asked: Amounts) -> bool:
 def finished_ratio(of: Mapping[str, int]) -> str:
     """Format the number of finished task instances out of the total, e.g. `3/5`. `of` maps states to counts."""
     return f"{sum(of.get(name, 0) for name in TERMINAL)}/{sum(of.values())}"
-
-
-def retry_page(live: LiveWorkflow, updated: Spec | None = None, given: Mapping[str, Any] | None = None) -> RetryPage:
-    """Preview a retry with the `updated` definition and the params in `given`, assuming that no file has changed."""
-    row = live.row
-    return retry_preview(
-        live, Retry(workflow=row.id, mended=updated, given=dict(given or {}), file_digests=row.file_digests)
-    )
 
 
 def looks_like_task_token(token: str) -> bool:

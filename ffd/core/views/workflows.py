@@ -29,7 +29,7 @@ from ffd.core.pages import (
 )
 from ffd.core.quota._goodput import time_page
 from ffd.core.scheduler.pending_item import gang_text
-from ffd.core.spec import SUBWORKFLOW_SEPARATOR
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Spec
 from ffd.core.state.apply import State
 from ffd.core.text import _LOST_PROGRESS
 from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
@@ -260,6 +260,14 @@ def item_pages(
         )
         for number, item in enumerate(items[after + 1 : after + 1 + limit], start=after + 1)
     ]
+
+
+def retry_page(live: LiveWorkflow, updated: Spec | None = None, given: Mapping[str, Any] | None = None) -> RetryPage:
+    """Preview a retry with the `updated` definition and the params in `given`, assuming that no file has changed."""
+    row = live.row
+    return retry_preview(
+        live, Retry(workflow=row.id, mended=updated, given=dict(given or {}), file_digests=row.file_digests)
+    )
 
 
 def retry_preview(live: LiveWorkflow, command: Retry) -> RetryPage:
