@@ -431,6 +431,17 @@ def test_oom_kills_are_distinguished_from_other_kills(tmp_path: Path, monkeypatc
     assert asyncio.run(kinds()) == {"direct": "oom", "user": "", "shell": "oom", "fails": "", "last": "oom"}
 
 
+def test_a_kill_by_ffd_is_not_taken_for_an_oom_kill(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def kind(world: LocalWorld) -> str:
+        async with opened(world) as watched:
+            await launched_waiting(watched, world, A)
+            monkeypatch.setattr(processes, "oom_kill_count", lambda: 1 << 40)
+            await watched.runtime.stop(A, 1, 0, "error")
+            return (await watched.exits(A))[0].kind
+
+    assert asyncio.run(kind(LocalWorld(tmp_path))) == ""
+
+
 @in_loop
 async def test_a_reused_pid_is_never_signalled(world: LocalWorld) -> None:
     """Record the PID of an unrelated process that is a session leader, as a replica would be."""

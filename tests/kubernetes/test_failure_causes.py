@@ -242,6 +242,19 @@ async def test_most_nodes_are_lost_after_outage_ms(world: KubernetesWorld) -> No
 
 
 @in_cluster
+async def test_no_launch_times_out_during_an_outage(world: KubernetesWorld) -> None:
+    with_settings(world, lost_ms=200, patience_ms=20, pending_ms=20)
+    script(world, Life(fault="ErrImagePull"))
+    await set_ready(world, "Unknown", 0, 1, 2, 3)
+    async with opened(world) as watched:
+        await watched.launch(world.order(A, Wish()))
+        await checks_pass(world, 5)
+        assert not any("deletionTimestamp" in pod["metadata"] for pod in world.api.pods())
+        await set_ready(world, "True", 0, 1, 2, 3)
+        assert isinstance(await end_of(watched, 0), LaunchFailed)
+
+
+@in_cluster
 async def test_a_task_can_be_stopped_during_an_outage(world: KubernetesWorld) -> None:
     with_settings(world, lost_ms=LOST_MS)
     async with opened(world) as watched:
@@ -325,5 +338,36 @@ def test_a_gang_avoids_unhealthy_nodes_and_is_retried_if_a_survivor_exits_first(
             finally:
                 await asyncio.to_thread(daemon.stop)
             assert {*nodes.values()} == {"node-0002", "node-0003", "node-0004"}
+
+    anyio.run(scenario)
+
+
+@pytest.mark.server
+def test_an_outage_makes_no_task_time_out_as_idle(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with fake_world(tmp_path) as world:
+            world.nodes.behave = lambda pod: Life(fault="ContainerCreating")
+            config = Path(config_of(world))
+            config.write_text(config.read_text() + "lost_ms = 1000")
+            daemon = RealDaemon(tmp_path / "d", "--config", str(config))
+            await daemon.start()
+            source = json.dumps({"tasks": {"t": {"command": ["train"], "timeout": {"idle": "200ms"}}}}).encode()
+            try:
+                async with daemon.client() as client:
+                    name = str((await client.submit(source)).workflow)
+                    await world.api.until(lambda: "ContainerCreating" in json.dumps(list(world.api.pods())))
+                    await set_ready(world, "Unknown", 0, 1, 2, 3)
+                    await checks_pass(world, 1)
+                    (pod,) = world.api.pods()
+                    status = {"phase": "Running", "containerStatuses": [{"name": "task", "state": {"running": {}}}]}
+                    world.api.change(f"{PODS}/{pod['metadata']['name']}", pod | {"status": status})
+                    await checks_pass(world, 9)  # Two seconds.
+                    assert (await client.items(name, "t"))[0].state == "running"
+                    await set_ready(world, "True", 0, 1, 2, 3)
+                    async for _ in client.events(name, token="0.0"):
+                        pass
+                    assert (await client.items(name, "t"))[0].cause.kind == "timeout"
+            finally:
+                await asyncio.to_thread(daemon.stop)
 
     anyio.run(scenario)

@@ -421,7 +421,8 @@ class LocalRuntime:
         self._finalize(replica, snapshot.facts if snapshot else RecordContents())
 
     def _finalize(self, replica: Replica, record: RecordContents) -> None:
-        exited = self._exit_report(replica.key, replica.own, record)
+        is_killed = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
+        exited = self._exit_report(replica.key, replica.own, record, is_killed)
         self._drop(replica)
         self._truncator.unwatch(f"{replica.own}.log")
         remove_large_inputs(replica.own)
@@ -433,9 +434,11 @@ class LocalRuntime:
         self._gpus.release(replica.name)
         self._release_files(replica)
 
-    def _exit_report(self, key: Key, prefix: str, record: RecordContents) -> ReplicaExited:
+    def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_killed: bool = False) -> ReplicaExited:
+        """Build a replica's exit report. `is_killed` means that its grace period is over, which explains a SIGKILL."""
         status = exit_of(record, self._boot_id)
-        if signal.SIGKILL in (status.signal, status.code - 128) and not status.kind and self._claim_oom_kill():
+        is_unexplained = not (status.kind or is_killed)
+        if signal.SIGKILL in (status.signal, status.code - 128) and is_unexplained and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
         at_ms = min(record.changed_by_ms, _now_ms()) if record.has_ended and record.changed_by_ms else _now_ms()
         exited = exit_report.exit_report(
