@@ -21,7 +21,11 @@ from typing import Any
 
 import anyio
 from anyio.from_thread import BlockingPortal, start_blocking_portal
+from msgspec.structs import replace
+from random_pipelines import PACKAGE, PACKAGE_VERSIONS, SECRET, SECRET_VALUE, Pipeline
 from random_workflows import MAIN_FILE, Project
+from test_staging_s3 import package_index
+from tiny_wheels import publish
 
 from ffd.client import Client
 from ffd.client.code_client import with_snapshot
@@ -52,9 +56,10 @@ class Results:
 class Runner:
     """A blocking client for one daemon. Workflows are identified by their numeric ID, as a string."""
 
-    def __init__(self, portal: BlockingPortal, client: Client) -> None:
+    def __init__(self, portal: BlockingPortal, client: Client, index_url: str = "") -> None:
         self.portal = portal
         self.client = client
+        self.index_url = index_url
         self._tenants: dict[Path, str] = {}
 
     def submit(self, project: Project, directory: Path, *, no_cache: bool = False, as_snapshot: bool = False) -> str:
@@ -69,6 +74,20 @@ class Runner:
         if as_snapshot:
             submission, _ = self.portal.call(with_snapshot, self.client, submission, str(directory))
         return str(self.portal.call(self.client.submit_one, submission).workflow)
+
+    def submit_remotely(self, pipeline: Pipeline, directory: Path) -> str:
+        """Submit a pipeline as if from another machine, so that no task runs in `directory`."""
+        return str(self.portal.call(self.client.submit_one, self._remote_submission(pipeline, directory)).workflow)
+
+    def retry_remotely(self, workflow: str, pipeline: Pipeline, directory: Path) -> None:
+        document = self._remote_submission(pipeline, directory)
+        self.portal.call(lambda: self.client.retry(workflow, document=document, may_lose=True))
+
+    def _remote_submission(self, pipeline: Pipeline, directory: Path) -> Submission:
+        tenant = self._tenants.setdefault(directory, f"p{len(self._tenants)}")
+        submission = _submission(pipeline, directory, params=pipeline.given, project=tenant)
+        submission = replace(submission, filename=str(directory / MAIN_FILE))
+        return self.portal.call(with_snapshot, self.client, submission)[0]
 
     def run(self, project: Project, directory: Path, *, no_cache: bool = False) -> Results:
         return self.results(self.submit(project, directory, no_cache=no_cache))
@@ -118,7 +137,7 @@ class Runner:
         )
 
 
-def _submission(project: Project, directory: Path, /, **options: Any) -> Submission:
+def _submission(project: Project | Pipeline, directory: Path, /, **options: Any) -> Submission:
     project.write(directory)
     documents = {path: text.encode() for path, text in project.documents().items()}
     return Submission(source=documents.pop(MAIN_FILE), filename=MAIN_FILE, documents=documents, **options)
@@ -133,6 +152,20 @@ def _comparable(value: Any) -> Any:
     return value
 
 
+def _write_config(state: Path) -> str:
+    """Provide the secret and the package index that pipelines use, and return the index's URL."""
+    secret = state / "secrets" / SECRET
+    secret.parent.mkdir(parents=True, mode=0o700)
+    secret.write_text(SECRET_VALUE)
+    secret.chmod(0o600)
+    index_url = package_index(state / "index")
+    for version in PACKAGE_VERSIONS:
+        publish(state / "index", PACKAGE, version)
+    python = f'[python]\nindex_url = "{index_url}"\nenv = {{UV_OFFLINE = "1"}}\n'
+    (state / "ffd.toml").write_text(f'[local]\nsecrets_dir = "{state}/secrets"\n{python}')
+    return index_url
+
+
 @contextmanager
 def running_daemon(state: Path) -> Iterator[Runner]:
     """Start a daemon with 16 pretend GPUs and its state in `state`, and stop it afterward."""
@@ -140,7 +173,8 @@ def running_daemon(state: Path) -> Iterator[Runner]:
     address = f"unix:{state}/s"
     command = [python, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", address]
     environment = os.environ | {"PATH": f"{Path(python).parent}{os.pathsep}{os.environ['PATH']}"}
-    command += ["--pretend", "2x8:H100"]
+    index_url = _write_config(state)
+    command += ["--pretend", "2x8:H100", "--config", str(state / "ffd.toml")]
     with (
         subprocess.Popen(command, cwd=state, env=environment, stderr=subprocess.PIPE) as daemon,
         ThreadPoolExecutor(1) as log_reader,
@@ -150,6 +184,6 @@ def running_daemon(state: Path) -> Iterator[Runner]:
             assert any(b'"loaded"' in line for line in daemon.stderr), "the daemon exited at startup"
             log_reader.submit(daemon.stderr.read)  # a full pipe would block the daemon
             with portal.wrap_async_context_manager(portal.call(Client.connect, address)) as client:
-                yield Runner(portal, client)
+                yield Runner(portal, client, index_url)
         finally:
             daemon.terminate()

@@ -38,7 +38,7 @@ def test_pods_resume_from_a_relative_checkpoint_path(tmp_path: Path) -> None:
 
 
 @contextmanager
-def daemon_on_real_nodes(directory: Path) -> Iterator[RealDaemon]:
+def daemon_on_real_nodes(directory: Path, secrets: dict[str, str]) -> Iterator[RealDaemon]:
     """Start two nodes and a daemon with a checkpoint claim. The process must be in its own Linux namespaces."""
     with real_cluster(directory, 2) as plane:
         plane.kubectl("apply", "-k", str(CONFIG))
@@ -46,12 +46,15 @@ def daemon_on_real_nodes(directory: Path) -> Iterator[RealDaemon]:
         claim = directory / "volume.json"
         claim.write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": volume(directory)}))
         plane.kubectl("apply", "-f", str(claim))
+        for name, value in secrets.items():
+            secret, key = name.split("/")
+            plane.kubectl("create", "secret", "generic", "-n", "ffd", secret, f"--from-literal={key}={value}")
         config, kubeconfig = directory / "ffd.toml", plane.write_daemon_kubeconfig(directory / "kubeconfig")
         config.write_text(
             f'[daemon]\nruntime = "kubernetes"\nadvertise_to_tasks = "{DAEMON}"\n'
             'tls_cert = "tls.crt"\ntls_ca = "tls.crt"\ntls_key = "tls.key"\ntokens_file = "tokens.toml"\n'
             f'[kubernetes]\nkubeconfig = "{kubeconfig}"\nnamespace = "ffd"\nimage = "{PYTHON}"\npod_tokens = true\n'
-            'checkpoint_claim = "runs"\n'
+            'checkpoint_claim = "runs"\nsecrets = ["*"]\n'
         )
         openssl = (
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=ffd "
@@ -68,7 +71,7 @@ def daemon_on_real_nodes(directory: Path) -> Iterator[RealDaemon]:
 
 
 def main(directory: Path) -> None:
-    with daemon_on_real_nodes(directory) as daemon:
+    with daemon_on_real_nodes(directory, {}) as daemon:
         client = ffd.connect(daemon.address)
         plain = client.submit({"tasks": {"plain": WITHOUT_WRAPPER}})
         check_checkpoint_paths(client, directory / "project", pairwise_cases()[:6])

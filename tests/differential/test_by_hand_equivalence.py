@@ -1,0 +1,63 @@
+"""A workflow gives the same results as its commands run by hand: at first, from the cache, and after `retry --with`."""
+
+from collections.abc import Iterator
+from random import Random
+
+import pytest
+from by_hand import differences, run_by_hand
+from random_pipelines import FAILED_CODE, Features, Pipeline, random_pipeline
+from servers.s3 import BUCKET, KEY, REGION, SECRET, s3_server
+
+
+def seeds(quick: tuple[int, ...], in_ci: int, count: int) -> list:
+    marks = (() if seed in quick else pytest.mark.server if seed < in_ci else pytest.mark.slow for seed in range(count))
+    return [pytest.param(seed, marks=mark) for seed, mark in enumerate(marks)]
+
+
+def check(runner, workflow: str, pipeline: Pipeline, tmp_path) -> int:
+    """Compare a workflow's results with those by hand, and return how many of them came from the cache."""
+    expected = run_by_hand(pipeline, tmp_path, runner.index_url)
+    actual = runner.results(workflow)
+    assert actual.state == "succeeded", actual.causes
+    found = differences({name: actual.tasks[name][1].get("seen") for name in expected}, expected)
+    assert not found, "\n".join(found)
+    return actual.reused_count
+
+
+def check_with_edits(runner, tmp_path, rng: Random, features: Features) -> None:
+    pipeline = random_pipeline(rng, features)
+    check(runner, runner.submit_remotely(pipeline, tmp_path / "project"), pipeline, tmp_path)
+    pipeline.edit(rng)
+    check(runner, runner.submit_remotely(pipeline, tmp_path / "project"), pipeline, tmp_path)
+
+
+@pytest.mark.parametrize("seed", seeds((0,), 4, 200))
+def test_a_run_and_a_cached_run_after_an_edit_equal_runs_by_hand(runner, tmp_path, seed):
+    check_with_edits(runner, tmp_path, Random(seed), Features())
+
+
+@pytest.mark.parametrize("seed", seeds((), 2, 100))
+def test_a_retry_with_an_updated_file_equals_a_run_by_hand(runner, tmp_path, seed):
+    rng = Random(f"retry {seed}")
+    pipeline = random_pipeline(rng, Features())
+    broken = rng.choice([stage for stage in pipeline.stages if not stage.allow_failure])
+    broken.exit_code = FAILED_CODE
+    workflow = runner.submit_remotely(pipeline, tmp_path / "project")
+    assert runner.results(workflow).state == "failed"
+    broken.exit_code = 0
+    pipeline.edit(rng, ["param", "stage"])  # A retry keeps the results of older code, if the user agrees.
+    runner.retry_remotely(workflow, pipeline, tmp_path / "project")
+    check(runner, workflow, pipeline, tmp_path)
+
+
+@pytest.fixture(scope="module")
+def s3_variables(tmp_path_factory) -> Iterator[dict[str, str]]:
+    with s3_server(tmp_path_factory.mktemp("s3")) as server:
+        keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+        yield {**keys, "AWS_ENDPOINT_URL": server.endpoint, "AWS_REGION": REGION}
+
+
+@pytest.mark.parametrize("seed", seeds((), 2, 40))
+def test_runs_that_copy_through_s3_equal_runs_by_hand(runner, tmp_path, s3_variables, seed):
+    features = Features(s3=s3_variables, bucket=f"s3://{BUCKET}/{seed}")
+    check_with_edits(runner, tmp_path, Random(f"s3 {seed}"), features)
