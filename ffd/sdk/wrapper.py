@@ -96,7 +96,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
         if was_stopped:
             return -signal.SIGTERM  # The artifacts may be incomplete.
         lines = store_artifacts(setup, artifacts)
-        for name, path, _, _ in artifacts:
+        for name, path, *_ in artifacts:
             lines += [f"{ARTIFACT}{name}=+left {owner} {path}"] if (owner := leftovers[name].finish()) else []
         with failing_as("cannot write $FFD_OUTPUT"):
             _append(output, lines)

@@ -48,7 +48,7 @@ class Plan(TypedDict, total=False):
     output_bytes: int  # the size above which the runtime cannot read $FFD_OUTPUT
     keeps_checkpoint: bool  # the task has `checkpoint`
     checkpoint: str  # a relative `checkpoint.path` to link to $FFD_CHECKPOINT_DIR, or ""
-    checkpoint_files: dict[str, str]  # the task's `files` below that path, if the runtime has not written them
+    files: dict[str, str]  # those of the task's `files` that the runtime does not write
 
 
 class StagingError(Exception):
@@ -256,6 +256,16 @@ def _inspect_checkpoint(setup: Setup) -> None:
             setup.fills_checkpoint = setup.env["FFD_RANK"] == "0" and not link.is_intact() and link.recover()
 
 
+def _write_files(setup: Setup) -> None:
+    for name, content in setup.plan.get("files", {}).items():
+        with failing_as(f"files: cannot write {name}"):
+            os.makedirs(os.path.dirname(name) or ".", exist_ok=True)
+            with suppress(FileNotFoundError):
+                os.unlink(name)  # The snapshot may have a link here.
+            with open(name, "w", encoding="utf-8", newline="") as file:
+                file.write(content)
+
+
 def _link_checkpoint(setup: Setup) -> None:
     if setup.checkpoint is None:
         return
@@ -263,12 +273,6 @@ def _link_checkpoint(setup: Setup) -> None:
     link = setup.checkpoint = CheckpointLink.at(path, setup.checkpoint.directory)  # An input may have replaced a link.
     try:
         with failing_as(f"cannot set up the checkpoint directory {path}"):
-            for name, content in setup.plan.get("checkpoint_files", {}).items():
-                os.makedirs(os.path.dirname(name) or ".", exist_ok=True)
-                with suppress(FileNotFoundError):
-                    os.unlink(name)
-                with open(name, "w", encoding="utf-8", newline="") as file:
-                    file.write(content)
             link.create(setup.fills_checkpoint, setup.env["FFD_ATTEMPT"], lambda: setup.daemon.post("phase", phase))
     except StagingError as error:
         if setup.directory:
@@ -286,5 +290,6 @@ STEPS: tuple[Callable[[Setup], None], ...] = (
     prepare_s3,
     _inspect_checkpoint,
     fetch_inputs,
+    _write_files,
     _link_checkpoint,
 )

@@ -1,7 +1,7 @@
 """Store a task's artifacts after its program has succeeded.
 
 Rank 0 stores each artifact once. If the replicas of a gang do not share the artifact's path, the others first pass
-their copies to rank 0 through the blob store, and rank 0 adds the files that it does not have itself:
+their copies to rank 0 through the blob store, and rank 0 applies their changes (see `_gang_changes`):
 
     rank 0 wrote    ckpt/shard-0  ckpt/config
     rank 1 wrote    ckpt/shard-1  ckpt/config
@@ -13,7 +13,7 @@ been copied, and its message says where the files of each artifact are.
 
 from __future__ import annotations
 
-import filecmp
+import json
 import os
 import shutil
 import threading
@@ -24,11 +24,13 @@ from typing import NamedTuple
 
 from ffd._checkpoint_dir import is_inside as is_inside
 from ffd.sdk import wrapper_s3
+from ffd.sdk._gang_changes import InitialFiles
 from ffd.sdk.blobs import _upload, download, uri_of
 from ffd.sdk.lines import notice
-from ffd.sdk.wrapper_setup import Setup, StagingError, failing_as, merge, signatures
+from ffd.sdk.wrapper_setup import Setup, StagingError, failing_as, signatures
 
 ARTIFACT = "FFD_ARTIFACT_"
+_CHANGES = ".changes"  # ends the name of the part that has a replica's `InitialFiles.changes`
 _PAUSES_S = (1, 2, 4)  # before copying again a file that a leftover process, such as a tracker, is still writing
 
 
@@ -38,12 +40,14 @@ class Artifact(NamedTuple):
     Attributes:
         destination: Its `to`, or "" for the blob store.
         before: The signatures of the files at its path before the program started.
+        initial: The files with which this replica of a gang started.
     """
 
     name: str
     path: str
     destination: str
     before: dict[str, tuple[int, ...]]
+    initial: InitialFiles | None = None
 
 
 def locate_artifacts(setup: Setup) -> list[Artifact]:
@@ -60,7 +64,9 @@ def locate_artifacts(setup: Setup) -> list[Artifact]:
             # Other replicas may be writing already, and the lock of a Python environment is written during set-up.
             is_untouched = setup.plan["ranks"] == 1 and "request" not in (setup.plan["python"] or ())
             before = signatures(path) if is_untouched and not _has_checkpoint(setup, path) else {}
-        artifacts.append(Artifact(name, path, destination, before))
+            link = setup.checkpoint.path if setup.checkpoint else ""
+            initial = InitialFiles(path, setup.directory, link) if setup.plan["ranks"] > 1 else None
+        artifacts.append(Artifact(name, path, destination, before, initial))
     return artifacts
 
 
@@ -90,7 +96,7 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
         with _staying_active(setup, f"storing artifact {name}"):
             try:
                 with failing_as(f"cannot store artifact {name}"):
-                    _add_parts(setup, artifact, digests)
+                    _add_parts(setup, artifact, parts)
                     if artifact.before and artifact.before == signatures(path):
                         lines.append(f"{ARTIFACT}{name}=+old - -")
                 lines += _copy_when_stable(setup, artifact)
@@ -176,6 +182,10 @@ def _upload_parts(setup: Setup, artifacts: list[Artifact], warning_lines: list[s
     artifacts = [artifact for artifact in artifacts if not _is_shared(setup, os.path.realpath(artifact.path))]
     if artifacts and setup.checkpoint and setup.checkpoint.is_intact():
         os.unlink(setup.checkpoint.path)  # Rank 0 stores the checkpoint directory, which all replicas share.
+    for artifact in artifacts:
+        if changes := artifact.initial and artifact.initial.changes():
+            with failing_as(f"cannot store artifact {artifact.name}"):
+                parts[artifact.name + _CHANGES] = setup.daemon.blobs.put(json.dumps(changes).encode())
     artifacts = [artifact._replace(destination="") for artifact in artifacts if os.path.exists(artifact.path)]
     for artifact in artifacts:
         with _staying_active(setup, f"storing artifact {artifact.name}"):
@@ -195,18 +205,18 @@ def _is_shared(setup: Setup, path: str) -> bool:
     return any(is_inside(path, directory) for directory in shared)
 
 
-def _add_parts(setup: Setup, artifact: Artifact, digests: list[str]) -> None:
-    """Merge the other replicas' copies of an artifact into rank 0's. `digests` starts with that of rank 1."""
-    for digest in filter(None, dict.fromkeys(digests)):
-        rank = digests.index(digest) + 1
+def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) -> None:
+    """Merge the other replicas' copies of an artifact into rank 0's. `parts` starts with those of rank 1."""
+    copies = [(each.get(artifact.name), each.get(artifact.name + _CHANGES)) for each in parts]
+    for digest, changes_digest in filter(any, dict.fromkeys(copies)):
+        assert artifact.initial is not None
+        rank = copies.index((digest, changes_digest)) + 1
         part = setup.temporary_path(f"{artifact.name}.{rank}")
-        download(setup.daemon.blobs, digest, part)
-        for theirs, ours in merge(part, os.path.realpath(artifact.path)):
-            if ours in setup.copies and signatures(ours) == {ours: setup.copies[ours]} and os.path.isfile(theirs):
-                if not filecmp.cmp(theirs, ours, shallow=False):  # only the other replica has changed this file
-                    os.replace(theirs, ours)
-            elif not (os.path.isfile(theirs) and os.path.isfile(ours) and filecmp.cmp(theirs, ours, shallow=False)):
-                notice(f"artifact {artifact.name}: rank {rank} has a different {ours}; the lowest rank's is stored")
+        if digest:
+            download(setup.daemon.blobs, digest, part)
+        changes = json.loads(setup.daemon.blobs.get(changes_digest)) if changes_digest else {}
+        for path in artifact.initial.apply(part, changes):
+            notice(f"artifact {artifact.name}: rank {rank} has a different {path}; the lowest rank's is stored")
 
 
 @contextmanager

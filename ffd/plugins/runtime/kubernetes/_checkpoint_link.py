@@ -34,28 +34,36 @@ seed() {
 
 def path_to_link(launch: Launch) -> str:
     """Return the normalized `checkpoint.path` of a task that uses the managed directory, or "" if it gets no link."""
-    is_private = launch.staging is not None and launch.staging.is_private and not launch.workdir.startswith("/")
     has_shell = bool(launch.script or launch.function or launch.files or declared_places(launch))
     has_shell = has_shell or (bool(launch.argv) and launch.argv[0] in SHELLS)
-    is_possible = can_link(launch.checkpoint_path, launch.workdir if is_private else "")
+    is_possible = can_link(launch.checkpoint_path, launch.workdir if _is_private(launch) else "")
     return posixpath.normpath(launch.checkpoint_path) if is_possible and (launch.staging or has_shell) else ""
 
 
+def _is_private(launch: Launch) -> bool:
+    return launch.staging is not None and launch.staging.is_private and not launch.workdir.startswith("/")
+
+
 def split_files(launch: Launch, link: str) -> tuple[Launch, dict[str, str]]:
-    """Return the request without the `files` below the link, and those files."""
+    """Take the `files` that are written during set-up out of the request, and return both.
+
+    These are the files below the link. In a private directory they are all files, so that the wrapper can tell them
+    from those that the program writes.
+    """
+    is_private = _is_private(launch)
     below = {
         name: content
         for name, content in launch.files.items()
-        if link and is_inside(name, link) and ".." not in name.split("/") and not name.endswith("/")
+        if (is_private or (link and is_inside(name, link))) and {"", ".."}.isdisjoint(name.split("/"))
     }
     others = {name: content for name, content in launch.files.items() if name not in below}
     return (msgspec.structs.replace(launch, files=others) if below else launch), below
 
 
 def link_script(launch: Launch, link: str, files: dict[str, str]) -> str:
-    """Return the shell commands that create the link and the `files` below it."""
-    if not link:
-        return ""
+    """Return the shell commands that create the link and the `files` below it, unless the wrapper does."""
+    if launch.staging or not link:  # A task with `files` still gets a shell, which also puts the SDK on its PYTHONPATH.
+        return ":\n" if files else ""
     path = shlex.quote(f"./{link}")
     lines = ['[ -w . ] || cd "$HOME"'] if files and not launch.workdir else []  # as for the other `files`
     lines.append(f"link {path}")

@@ -169,12 +169,12 @@ def pod_of(
     order = _with_default_env(settings.env | template.env, order)
     volumes, mounts = _volumes(settings, order)
     link = "" if _checkpoint_path(settings, order) else _checkpoint_link.path_to_link(order)
-    order, checkpoint_files = _checkpoint_link.split_files(order, link)
-    link_script = "" if order.staging else _checkpoint_link.link_script(order, link, checkpoint_files)
+    order, files = _checkpoint_link.split_files(order, link)
+    link_script = _checkpoint_link.link_script(order, link, files)
     command, plan = _command(settings, order, link_script), dict[str, str]()
     if order.staging:
-        checkpoint = {"checkpoint": link, "checkpoint_files": checkpoint_files}
-        command, plan = _stage(settings, order, command, credentials, python or PythonSettings(), checkpoint)
+        extra = {"checkpoint": link, "files": files}
+        command, plan = _stage(settings, order, command, credentials, python or PythonSettings(), extra)
     container = {
         "name": CONTAINER,
         "image": image,
@@ -333,7 +333,7 @@ def _stage(
     command: list[str],
     credentials: dict[str, str],
     python: PythonSettings,
-    checkpoint: dict[str, Any],
+    extra: dict[str, Any],
 ) -> tuple[list[str], dict[str, str]]:
     """Return the command that runs `command` in the task wrapper, and the variables that hold the wrapper's plan."""
     assert launch.staging is not None
@@ -359,7 +359,7 @@ def _stage(
             launch.image or settings.image,
             is_on_node=_mounts_envs(settings, launch),
         ),
-        **checkpoint,
+        **extra,
     )
     if exports := _exports(launch):  # They come first, so that the wrapper can put its own directories before them.
         wrapper = ("/bin/sh", "-euc", "\n".join((*exports, 'exec "$@"')), "sh", *wrapper)

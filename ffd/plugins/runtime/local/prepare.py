@@ -317,12 +317,13 @@ def _stage(
     if rank and launch.launcher == "mpi":  # This replica is only a placeholder.
         launch, checkpoint = msgspec.structs.replace(launch, staging=Staging()), ""
     assert launch.staging is not None
+    has_scratch_dir = not launch.base_dir and not launch.workdir.startswith("/")
     command, plan = wrap(
         launch,
         command,
         sys.executable,
         os.path.dirname(host.sdk.install(host.folders.root)),
-        directory=f"{prefix}.work" if launch.staging.is_private else "",
+        directory=f"{prefix}.work" if launch.staging.is_private or has_scratch_dir else "",
         scratch=f"{prefix}.staging",
         shared=None,
         records=f"{host.folders.root}/{CHECKSUMS_DIR}",
