@@ -43,6 +43,13 @@ class ReplicaSetUp(Report, frozen=True, gc=False):
     rank: int
 
 
+class _ProgressUnsaved(Report, frozen=True, gc=False):
+    """The task wrapper has found that the program saves its progress where the next attempt cannot read it."""
+
+    attempt: AttemptId
+    text: str
+
+
 class ReplicaExited(Report, frozen=True, gc=False):
     """A replica is confirmed to have exited.
 
@@ -204,6 +211,7 @@ class RecordsQueued(Report, frozen=True, gc=False):
 AnyReport = (
     ReplicaStarted
     | ReplicaSetUp
+    | _ProgressUnsaved
     | ReplicaExited
     | LaunchFailed
     | InventoryReported

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import anyio
 import pytest
-from checkpoint_scenario import Case, check_checkpoint_paths, pairwise_cases
+from checkpoint_scenario import WAIT_S, Case, check_checkpoint_paths, pairwise_cases
 from harness import RealDaemon
 
 import ffd
@@ -30,3 +33,28 @@ def test_gang_resumes_from_its_own_files_and_stores_them(daemon: RealDaemon, tmp
 @pytest.mark.timeout(400)
 def test_every_pair_of_equal_and_nested_paths(daemon: RealDaemon, tmp_path: Path) -> None:
     check_checkpoint_paths(ffd.connect(daemon.address), tmp_path / "project", pairwise_cases())
+
+
+def test_restart_that_loses_progress_has_a_warning(daemon: RealDaemon, tmp_path: Path) -> None:
+    cases = {  # name -> `checkpoint`, what the first attempt does, and part of the warning
+        "no_path": (True, "echo >state.json", "wrote state.json, which the next attempt does not get; set"),
+        "undeclared": (False, "mkdir out; echo >out/ckpt.pt", "wrote out/ckpt.pt"),
+        "wrong_path": ({"path": "other"}, "mkdir checkpoint-5; echo >checkpoint-5/a", "wrote checkpoint-5/a"),
+        "replaced": ({"path": "out"}, "rm -r out; mkdir out; echo >out/a", "it replaced out itself"),
+        "saved": ({"path": "out"}, "echo >out/a; echo >best.pt", ""),
+        "by_variable": (True, "echo >$FFD_CHECKPOINT_DIR/a; echo >b", ""),
+        "only_logs": (True, "echo >train.log", ""),
+        "not_training": (False, "echo >table.csv", ""),
+    }
+    script = "if [ $FFD_ATTEMPT = 1 ]; then {}; exit 1; fi"
+    tasks = {name: {"checkpoint": case[0], "run": script.format(case[1])} for name, case in cases.items()}
+    (tmp_path / "start.pt").write_text("part of the snapshot")
+    defaults = {"retry": {"max": 1, "backoff": "1ms"}}
+    (tmp_path / "flow.json").write_text(json.dumps({"code": ".", "defaults": defaults, "tasks": tasks}))
+    run = ffd.connect(daemon.address).submit(tmp_path / "flow.json").wait(WAIT_S, check=True)
+    command = [sys.executable, "-m", "ffd.cli.main", "describe", run.handle, "--address", daemon.address]
+    described = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    lines = described.partition("\nWarnings\n")[2].partition("\n\n")[0].splitlines()
+    warnings = dict(line.strip().split(": ", 1) for line in lines)
+    assert warnings.keys() == {name for name, case in cases.items() if case[2]}, described
+    assert all(cases[name][2] in warning for name, warning in warnings.items()), warnings

@@ -19,6 +19,7 @@ from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core.cluster.gpu_assignment import place_on
 from ffd.core.cluster.node_health import blamed_node, end_at_ms, gpu_error_line, proven_nodes
+from ffd.core.handlers._lost_progress import with_lost_progress
 from ffd.core.handlers._root_cause import is_root_cause
 from ffd.core.handlers.drain import drain_timer_fired
 from ffd.core.handlers.quarantine import node_timer_fired, review_hardware
@@ -208,11 +209,12 @@ def _replica_ended(
             return
     outcome, cause = _outcome(root or attempt.stop_cause, cause, len(attempt.places))
     if outcome == "succeeded":
-        all_warnings = _all_warnings(attempt, spec, outputs, warnings)
+        all_warnings = with_lost_progress(_all_warnings(attempt, spec, outputs, warnings), item, attempt, outcome)
         is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
-        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, all_warnings or None, is_full_run, metrics))
+        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, all_warnings, is_full_run, metrics))
     else:
-        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, metrics=metrics))
+        kept = with_lost_progress({}, item, attempt, outcome)
+        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, kept, metrics=metrics))
     _update_node_health(work, attempt_id, attempt, outcome, cause)
 
 

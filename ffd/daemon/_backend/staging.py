@@ -4,6 +4,7 @@
     "ready"       records durably that the replica is set up   all replicas are set up, so the attempt is running
     "finished"    remembers the files that the replica stored  rank 0: all replicas have finished
                                                                other ranks: rank 0 has exited
+    "unsaved"     records that a restart loses progress        always
     other text    shows the text in `ffd why`                  always
 
 A replica repeats its call until it may proceed. Whatever a failover erases from memory is therefore sent again.
@@ -12,7 +13,7 @@ A replica repeats its call until it may proceed. Whatever a failover erases from
 from __future__ import annotations
 
 from ffd.core.model import Attempt, AttemptId, Item
-from ffd.core.reports import ReplicaSetUp
+from ffd.core.reports import ReplicaSetUp, _ProgressUnsaved
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.errors import Refusal
 from ffd.protocol.shapes import StagingState
@@ -43,6 +44,9 @@ async def report_phase(
             state = StagingState(True, [liveness.parts[each] for each in range(1, len(running.places))])
         else:
             state = StagingState(False)
+    elif phase == "unsaved":
+        await term.inbox.tell(_ProgressUnsaved(attempt, parts.get("warning", "")))
+        state = StagingState(True)
     else:
         liveness.phases[rank], liveness.active_at_ms = phase, now_ms
         return StagingState(True)
