@@ -7,6 +7,7 @@ import pytest
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, ReplicaExited, ReplicaStarted, _ProgressUnsaved
+from ffd.core.step import step
 from ffd.core.views.workflows import item_pages, task_pages
 from ffd.testing.builders import from_yaml, nodes, submit
 from ffd.testing.cluster import Cluster
@@ -48,3 +49,9 @@ def test_no_warning_for_a_program_that_saves_through_the_sdk() -> None:
     cluster = running()
     cluster.send(CheckpointReported(FIRST, {"step": 1}), UNSAVED)
     assert shown(cluster) == ""
+
+
+@pytest.mark.parametrize("attempt", [FIRST, AttemptId(1, "t", 0, 7)])
+def test_wrapper_always_gets_an_answer(attempt: AttemptId) -> None:
+    cluster = running()
+    assert step(cluster.state, [_ProgressUnsaved(attempt, "text")], cluster.now_ms).answers == [(0, None)]

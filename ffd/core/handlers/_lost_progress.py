@@ -14,6 +14,7 @@ from ffd.core.text import _LOST_PROGRESS
 
 
 def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> None:
+    work.answer(None)  # The wrapper waits for this before it exits.
     current = work.state.current(report.attempt)
     if current is None:
         return
