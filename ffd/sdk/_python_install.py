@@ -72,7 +72,8 @@ def install(uv: Uv, header: Mapping[str, Any], lock: str, root: str, python: str
     path.write_text(_pylock.render(packages), encoding="utf-8")
     # uv would reuse its build of a directory for as long as the pyproject.toml is unchanged.
     rebuilt = [f"--reinstall-package={package.field('name')}" for package in packages if package.has("directory")]
-    uv.run("pip", "install", "-r", str(path), "--no-editable", *rebuilt, *common, *arguments, cwd=root)
+    command = ["pip", "install", "-r", str(path), "--preview-features", "pylock", "--no-editable"]
+    uv.run(*command, *rebuilt, *common, *arguments, cwd=root)
 
 
 def install_requirements(

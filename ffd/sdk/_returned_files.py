@@ -15,16 +15,11 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Iterable, Mapping
-from pathlib import Path
-from typing import TYPE_CHECKING
 
-from ffd.sdk.blobs import download, upload
+from ffd.sdk.blob_client import BlobClient
 from ffd.sdk.context import read_env
 from ffd.sdk.lines import notice
 from ffd.sdk.local_rank import LOCAL_RANK_VARIABLES
-
-if TYPE_CHECKING:
-    from ffd.sdk.wrapper_setup import Setup
 
 SUFFIX = ".returned"
 
@@ -41,24 +36,19 @@ def hand_over(source: str, destination: str) -> None:
         file.write(json.dumps([env.rank, max(local_ranks, default=0), os.path.realpath(source)]) + "\n")
 
 
-def send_returned(setup: Setup, name: str, destination: str, is_shared: Callable[[str], bool]) -> dict[str, str]:
+def send_returned(blobs: BlobClient, name: str, destination: str, is_shared: Callable[[str], bool]) -> dict[str, str]:
     """Copy the private paths that a replica other than rank 0 returned. Return the part that lists the shared ones."""
     sources = [] if is_shared(os.path.realpath(destination)) else _take_sources(destination)
     _add_sources((path for path in sources if not is_shared(path)), destination)
     shared = list(filter(is_shared, sources))
-    if not shared:
-        return {}
-    listing = Path(setup.temporary_path(name + SUFFIX))
-    listing.write_text(json.dumps(shared), encoding="ascii")
-    return {name + SUFFIX: upload(setup.daemon.blobs, str(listing)).digest}
+    return {name + SUFFIX: blobs.put(json.dumps(shared).encode())} if shared else {}
 
 
-def collect_returned(setup: Setup, name: str, destination: str, parts: Iterable[Mapping[str, str]]) -> None:
+def collect_returned(blobs: BlobClient, name: str, destination: str, parts: Iterable[Mapping[str, str]]) -> None:
     """Copy the paths that rank 0 returned, and the shared ones that the other replicas' `parts` list."""
-    sources, listing = _take_sources(destination), Path(setup.temporary_path(name + SUFFIX))
+    sources = _take_sources(destination)
     for digest in filter(None, dict.fromkeys(part.get(name + SUFFIX) for part in parts)):
-        download(setup.daemon.blobs, digest, str(listing), overwrite=True)
-        sources += json.loads(listing.read_bytes())
+        sources += json.loads(blobs.get(digest))
     _add_sources(dict.fromkeys(sources), destination)
 
 
@@ -78,21 +68,28 @@ def _add_sources(sources: Iterable[str], destination: str) -> None:
 
     A path that does not exist is skipped, because all ranks often return a file that only one of them writes.
     """
-    for source in filter(os.path.exists, sources):
+    for source in filter(os.path.lexists, sources):
         if os.path.isdir(source) and (os.path.isdir(destination) or not os.path.lexists(destination)):
             os.makedirs(destination, exist_ok=True)
             for name in sorted(os.listdir(source)):
                 _add_sources([os.path.join(source, name)], os.path.join(destination, name))
         elif not os.path.lexists(destination):
             _copy(source, destination)
-        elif not (os.path.samefile(source, destination) or filecmp.cmp(source, destination, shallow=False)):
+        elif os.path.exists(source) and not _is_same(source, destination):
             notice(f"{source} differs from the file that another rank returned, which is stored in its place")
+
+
+def _is_same(first: str, second: str) -> bool:
+    return os.path.exists(second) and (os.path.samefile(first, second) or filecmp.cmp(first, second, shallow=False))
 
 
 def _copy(source: str, destination: str) -> None:
     """Copy a file or directory, with hard links where possible."""
     if os.path.isdir(source):
         shutil.copytree(source, destination, copy_function=_copy, dirs_exist_ok=True)
+        return
+    if os.path.islink(source) and not os.path.exists(source):  # The upload decides about a broken link.
+        os.symlink(os.readlink(source), destination)
         return
     try:
         os.link(os.path.realpath(source), destination)

@@ -140,26 +140,47 @@ class _Compiler:
             return [], []
         pins, provided, arguments = self._prefer_system() if self._uses_system else (self._pins(), [], [])
         indexes = {normalized(name): without_login(url) for name, url in _PIN_INDEX.findall(pins)}
-        lock = self._compile("pylock.toml", "--generate-hashes", *arguments)
+        packages = [package for package in self._packages(*arguments) if package.field("name") not in provided]
         packages = [
             package if package.has("index") else package.with_index(indexes.get(package.field("name"), ""))
-            for package in _located(lock, self._uv.scratch, self._root)
-            if package.field("name") not in provided
+            for package in self._with_other_platforms(packages)
         ]
         return self._with_allowed_files(packages, provided), provided
 
-    def _run(self, *command: str) -> None:
+    def _run(self, *command: str, is_quiet: bool = False) -> None:
         is_file = isinstance(self._requirements, str)
         source, stdin = (f"./{self._requirements}", "") if is_file else ("-", "\n".join(self._requirements))
-        self._uv.run(*command[:2], *self._arguments, *command[2:], source, cwd=self._root, stdin=stdin)
+        self._uv.run(
+            *command[:2], *self._arguments, *command[2:], source, cwd=self._root, stdin=stdin, is_quiet=is_quiet
+        )
 
-    def _compile(self, name: str, *arguments: str) -> str:
+    def _compile(self, name: str, *arguments: str, is_quiet: bool = False) -> str:
         """Resolve to the file `name`, whose extension selects the format. uv prefers the versions that it has."""
         output = Path(self._uv.scratch, name)
         refresh = [] if self._is_refreshed else ["--refresh"]  # uv's cached index pages could hide a new release
         self._is_refreshed = True
-        self._run("pip", "compile", "--python", self._python.path, "--output-file", str(output), *refresh, *arguments)
+        command = ["pip", "compile", "--python", self._python.path, "--output-file", str(output), *refresh]
+        self._run(*command, *arguments, is_quiet=is_quiet)
         return output.read_text("utf-8")
+
+    def _packages(self, *arguments: str, is_quiet: bool = False) -> list[Package]:
+        Path(self._uv.scratch, "pylock.toml").unlink(missing_ok=True)
+        lock = self._compile("pylock.toml", "--generate-hashes", *arguments, is_quiet=is_quiet)
+        return _located(lock, self._uv.scratch, self._root)
+
+    def _with_other_platforms(self, packages: list[Package]) -> list[Package]:
+        """Add the wheels of the same releases for other platforms, because a task may run on another kind of node."""
+        specific = [each for each in packages if each.has("wheels") and not _is_portable(each)]
+        if not specific:
+            return packages
+        pins = Path(self._uv.scratch, "specific.txt")
+        pins.write_text("".join(f"{each.field('name')}=={each.field('version')}\n" for each in specific))
+        try:
+            universal = self._packages("--universal", "--no-deps", str(pins), is_quiet=True)
+        except Refusal:  # The requirements cannot be met on all platforms.
+            return packages
+        by_file = {location: package for package in universal for location in package.locations()}
+        return [by_file.get(each.locations()[0], each) if each in specific else each for each in packages]
 
     def _pins(self, *arguments: str, preferred: str = "") -> str:
         """Resolve to a requirements file. Only this format tells which index each package comes from."""
@@ -263,6 +284,10 @@ def _local_checksums(
                     hint=f"add ./{path} to the requirements, or use `python.project` with a uv.lock",
                 )
     return local
+
+
+def _is_portable(package: Package) -> bool:
+    return all(location.endswith("-any.whl") or not location.endswith(".whl") for location in package.locations())
 
 
 def _name(line: str) -> str:

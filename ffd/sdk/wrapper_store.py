@@ -25,6 +25,7 @@ from typing import NamedTuple
 from ffd._checkpoint_dir import is_inside as is_inside
 from ffd.sdk import wrapper_s3
 from ffd.sdk._gang_changes import InitialFiles
+from ffd.sdk._returned_files import collect_returned, send_returned
 from ffd.sdk.blobs import _upload, download, uri_of
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_setup import Setup, StagingError, failing_as, signatures
@@ -88,6 +89,8 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
     places, errors = [], []
     for artifact in artifacts:
         name, path, digests = artifact.name, artifact.path, [each.get(artifact.name, "") for each in parts]
+        with _gathering(setup, name):
+            collect_returned(setup.daemon.blobs, name, path, parts)
         if not os.path.exists(path) and not any(digests):
             raise StagingError(
                 f"artifact {name}: no regular file or directory exists at {path}; "
@@ -107,6 +110,17 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
     if errors:
         raise _copy_error(errors[0], places)
     return lines
+
+
+@contextmanager
+def _gathering(setup: Setup, name: str) -> Iterator[None]:
+    """Wrap the copying of the files that a task function returned (see `_returned_files`)."""
+    try:
+        with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
+            yield
+    except StagingError as error:
+        setup.copies.clear()
+        raise _copy_error(error, [f"{name} remains where it was written"]) from None
 
 
 def _copy_error(error: StagingError, places: list[str]) -> StagingError:
@@ -179,6 +193,9 @@ def _rescue(setup: Setup, artifact: Artifact) -> str:
 
 def _upload_parts(setup: Setup, artifacts: list[Artifact], warning_lines: list[str]) -> dict[str, str]:
     parts = {}
+    for name, path, *_ in artifacts:
+        with _gathering(setup, name):
+            parts.update(send_returned(setup.daemon.blobs, name, path, lambda each: _is_shared(setup, each)))
     artifacts = [artifact for artifact in artifacts if not _is_shared(setup, os.path.realpath(artifact.path))]
     if artifacts and setup.checkpoint and setup.checkpoint.is_intact():
         os.unlink(setup.checkpoint.path)  # Rank 0 stores the checkpoint directory, which all replicas share.

@@ -48,6 +48,13 @@ def test_workflow_fits_the_project(ffd: Ffd, files: dict[str, str], python: dict
     assert ffd("lint", "workflow.yaml").output == "workflow.yaml: valid\n"
 
 
+@pytest.mark.parametrize("name", ["poetry.lock", "environment.yml"])
+def test_the_file_of_another_package_manager_is_named(ffd: Ffd, name: str) -> None:
+    write({name: ""})
+    said = ffd("init").output
+    assert f"ffd cannot read {name}" in said and "found no Python requirements" not in said
+
+
 def test_commented_examples_are_valid(ffd: Ffd) -> None:
     ffd("init")
     text = re.sub(r"(?m)^( *)# (?= *[a-z_.]+:( |$))", r"\1", Path("workflow.yaml").read_text())

@@ -64,6 +64,7 @@ def produce(directory, value, option):
     with open(f"{directory}/shard-{rank}", "w") as shard:
         time.sleep(0.3 * bool(int(rank)))  # Rank 0 returns while the others are still writing.
         shard.write(rank)
+    os.symlink("/missing", f"{directory}/broken-{rank}")
     variables = [os.environ.get(name) for name in ("FFD_GPU_COUNT", "A", "B", "C")]
     return [value, option, variables, sorted(map(str, pathlib.Path().glob("*.txt")))]
 
@@ -107,9 +108,11 @@ class Forms(NamedTuple):
 def generate(seed: int, shared: str) -> Forms:
     rng = random.Random(seed)
     fields, overrides = ({key: rng.choice(each) for key, each in FIELDS.items() if rng.random() < 0.7} for _ in "ab")
-    argument, option = ARGUMENTS[seed % len(ARGUMENTS)], rng.choice(OPTIONS)
+    argument = ARGUMENTS[seed % len(ARGUMENTS)]
+    # A refusal would hide a wrong result, so the first seeds use the plainest signature and definition.
+    option, definition = (each[0] if seed < len(ARGUMENTS) else rng.choice(each) for each in (OPTIONS, DEFINITIONS))
     function = FUNCTION.format(place=PLACES[seed % len(PLACES)].format(shared=shared))
-    definition = rng.choice(DEFINITIONS).format(function=function)
+    definition = definition.format(function=function)
     python = FLOW.format(
         fields=fields, overrides=overrides, definition=definition, option=option[0], argument=argument[0]
     )

@@ -18,7 +18,13 @@ from random_python_projects import FORMS, Layout, publish_indexes
 from ffd.client.code_client import with_snapshot
 from ffd.protocol.shapes import Submission
 
-SEEDS = [pytest.param(seed, marks=pytest.mark.server if seed < 8 else pytest.mark.slow) for seed in range(48)]
+# One fault can hide another, so the first projects have one feature each.
+SIMPLE = [
+    ("pyproject", "editable"), ("pyproject", "constraint"), ("pyproject", "explicit_index"), ("requirements", "nested"),
+    ("requirements", "wrong_hash"), ("locked", "explicit_index"), ("member", "nested"),
+]  # fmt: skip
+LAYOUTS = [*(Layout(form, frozenset({feature})) for form, feature in SIMPLE), *map(Layout.generate, range(48))]
+NUMBERS = [pytest.param(n, marks=pytest.mark.server if n < 10 else pytest.mark.slow) for n in range(len(LAYOUTS))]
 # Prints the version, the dependencies and the code of each installed package.
 PROBE = """
 import importlib.metadata, importlib.util, json
@@ -68,9 +74,9 @@ def under_ffd(runner, layout, root, variables):
     return results.tasks["probe"][1].get("seen"), results.causes
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_a_task_gets_the_packages_that_uv_installs(runner, indexes, tmp_path, seed):
-    layout, root = Layout.generate(seed), tmp_path / f"uv{seed}" / "code"
+@pytest.mark.parametrize("number", NUMBERS)
+def test_a_task_gets_the_packages_that_uv_installs(runner, indexes, tmp_path, number):
+    layout, root = LAYOUTS[number], tmp_path / f"uv{number}" / "code"
     root.mkdir(parents=True)
     variables = {"UV_DEFAULT_INDEX": f"{indexes[0]}/default"}
     for edition in (1, 2):

@@ -32,12 +32,19 @@ LAUNCHERS = {
     "mpirun": LAUNCHER.format(command="sys.argv[5:]", variable="OMPI_COMM_WORLD_LOCAL_RANK"),
 }
 RANKS = """
-import os, low
+import os, ffd, low
+@ffd.task
+def shard() -> ffd.File:
+    name = os.environ["FFD_RANK"] + os.environ["LOCAL_RANK"]
+    os.makedirs(f"out{name}")
+    open(f"out{name}/{name}", "w").close()
+    return ffd.File(f"out{name}")
 def main():
     assert open("data").read() == low.VERSION
     rank = os.environ.get("LOCAL_RANK") or os.environ["OMPI_COMM_WORLD_LOCAL_RANK"]
     return {"seen": [rank, os.environ.get("PRTE_MCA_hwloc_default_binding_policy", "")]}
 """
+SHARDS = "${{ tasks.shard.artifacts.result.uri }}"
 
 
 class Project:
@@ -97,6 +104,9 @@ async def check_reuse(project: Project, home: Path) -> None:
     assert edited["python_env"].reused_from and edited["a"].outputs["seen"] == ["1.0", venv, "a"]
     hidden.rename(project.index)
 
+    project.write({"pyproject.toml": "[tool.uv]\npackage = false"})  # This setting does not concern the packages.
+    assert (await project.run(await project.submission(tasks={"a": REPORT})))["python_env"].reused_from
+
     fresh = await project.run(await project.submission(no_cache=True, tasks={"a": REPORT}))
     assert fresh["a"].outputs["seen"][0] == "2.0"
 
@@ -127,8 +137,15 @@ async def check_launchers(project: Project) -> None:
     tasks = {
         "data": {"run": "printf 1.0 >out", "artifacts": {"out": {"path": "out", "store": True}}},
         **{name: {**gang, "gang": {"replicas": 2, "launcher": name}} for name in ("torchrun", "mpi")},
+        "shard": {
+            "call": "ranks:shard.with_files",
+            "gang": {"replicas": 2, "launcher": "torchrun"},
+            "artifacts": {"result": {"path": "ffd-outputs/result", "store": True}},
+        },
+        "shards": {"run": "test $(ls in | xargs | tr ' ' ,) = 00,01,10,11", "inputs": {"in": SHARDS}},
     }
     done = await project.run(await project.submission(tasks=tasks))
+    assert done["shards"].state == "succeeded", done["shards"].cause
     assert [done[name].outputs for name in ("torchrun", "mpi")] == [{"seen": ["0", ""]}, {"seen": ["0", "none"]}]
 
 

@@ -246,6 +246,15 @@ def test_a_file_without_an_allowed_hash_is_left_out_of_the_lock(machine: Machine
     assert [file["url"] for file in tomllib.loads(lock)["packages"][0]["wheels"]] == [allowed.as_uri()]
 
 
+def test_the_lock_has_the_wheels_for_other_platforms(machine: Machine) -> None:
+    names = {f"native-1.0-py3-none-manylinux2014_{cpu}.whl" for cpu in ("x86_64", "aarch64")}
+    for name in names:
+        wheel(machine.root / "wheels", "native", "1.0").rename(machine.root / "wheels" / name)
+    lock = machine.resolve(requirements=["-f wheels", "native"])
+    assert {file["path"] for file in tomllib.loads(lock)["packages"][0]["wheels"]} == {f"wheels/{n}" for n in names}
+    assert (machine.build(lock) / "bin/native").exists()
+
+
 def test_the_default_index_of_a_project_takes_precedence_over_the_mirror(machine: Machine) -> None:
     url = publish(machine.home / "own", "low", "0.5")
     (machine.root / "uv.toml").write_text(f'[[index]]\nurl = "{url}"\ndefault = true\n')
