@@ -48,6 +48,7 @@ def test_restart_that_loses_progress_has_a_warning(daemon: RealDaemon, tmp_path:
     }
     script = "if [ $FFD_ATTEMPT = 1 ]; then {}; exit 1; fi"
     tasks = {name: {"checkpoint": case[0], "run": script.format(case[1])} for name, case in cases.items()}
+    tasks["saved"]["artifacts"] = {"plain": {"path": "out/a"}, "stored": {"path": "out", "store": True}}
     (tmp_path / "start.pt").write_text("part of the snapshot")
     defaults = {"retry": {"max": 1, "backoff": "1ms"}}
     (tmp_path / "flow.json").write_text(json.dumps({"code": ".", "defaults": defaults, "tasks": tasks}))

@@ -16,7 +16,8 @@ The wrapper defines `pause`, `kept`, `records_of` and `fingerprint` itself, beca
 # * `prepare` prints the fingerprint of whatever is already at an artifact's path, and withdraws that permission.
 # * `await_ranks` waits until the gang's other replicas have finished. It gives up on one that it cannot see starting,
 #   because the directory may not be shared between nodes after all.
-# * `register` records the artifact's size and checksum.
+# * `register` records the artifact's size and checksum. A resumed attempt may find it finished in its checkpoint
+#   directory (`is_checkpoint`, from `_artifact_history`).
 SHELL = r"""
 trap 'trap - TERM; kill -TERM $$' TERM  # same trap as `launch.SHELL_WAITS`
 newline='
@@ -120,7 +121,8 @@ register() {
   case $2 in *://*) tell "$1" - - "$2"; return ;; esac
   [ -f "$2" ] || [ -d "$2" ] || tell "$1" missing - "$2"
   ffd_unread=unsummed; measure "$1" "$2"
-  [ -z "$3" ] || [ "$3" != "$(fingerprint "$2" 2>/dev/null)" ] || tell "$1" +old - -
+  [ -z "$3" ] || [ "$3" != "$(fingerprint "$2" 2>/dev/null)" ] ||
+    { [ "${FFD_ATTEMPT-1}" != 1 ] && is_checkpoint "$2"; } || tell "$1" +old - -
   tell "$1" "$size" "$sum" "$2"
 }
 sha='echo -'
