@@ -254,7 +254,8 @@ class WorkflowTracker:
         if event.type == "attempt.admitted":
             row.placed = {rank: place["node"] for rank, place in enumerate(event.data["places"])}
         self._index_by_state(row, event.at_ms)
-        return _item_changes(row, event, state, cause)
+        warnings = _first_warning(row, event) if origin and event.data.get("warning") else []
+        return warnings + _item_changes(row, event, state, cause)
 
     def _move(self, row: Row, item: int, state: str) -> None:
         self._add(row.move(item, state), -1)

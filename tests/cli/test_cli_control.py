@@ -106,6 +106,14 @@ def test_retry_with_an_updated_workflow_file(ffd: Ffd, running: Network, tmp_pat
     assert ffd("retry", "hello.1", "--pretend", "1x8:H100", "--address", "grpc://a:1").exit_code == 2
 
 
+@pytest.mark.parametrize("other_loss", [{}, {"lost": ("a",)}, {"older_code": ("a",)}])
+def test_script_may_discard_only_checkpoints_without_yes(ffd: Ffd, running: Network, other_loss: dict) -> None:
+    running.retry_page = RetryPage(workflow="hello.1", lost_checkpoints=("b",), **other_loss)
+    result = ffd("retry", "hello.1", "--with", "-", input="tasks: {b: {run: x}}")
+    assert "b will restart without checkpoints" in result.stderr
+    assert bool(running.calls_to("retry")[0].get("may_lose")) == (not other_loss)
+
+
 def test_retry_with_an_idempotency_key_ignores_a_preview_conflict(ffd: Ffd, running: Network) -> None:
     running.fail["preview_retry"] = Refusal("hello.1 is running", code="conflict")
     assert ffd("retry", "hello.1", "--idempotency-key", "k").exit_code == 0

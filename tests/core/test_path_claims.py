@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from ffd.core import events as ev
+from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
 from ffd.testing.builders import from_yaml, nodes, submit
@@ -47,6 +50,43 @@ def test_second_run_fails_only_if_it_shares_a_path(fields: str, base_dir: str, c
     assert ["w.1/t[0] is running" in text and f" {conflict}; " in text for text in failures(cluster)] == [True] * bool(
         conflict
     )
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_runs_that_replace_each_other_never_write_at_once_and_the_last_succeeds(seed: int) -> None:
+    random = Random(seed)
+    cluster = Cluster(nodes(), lambda attempt, rank: Behaviour(run_ms=60_000, stop_ms=random.choice([1, 3_000])))
+    spec, count = from_yaml("name: w\ntasks:\n  t: {run: a, artifacts: {m: {path: /m}}}"), random.randint(2, 4)
+    for workflow in range(1, count + 1):
+        cluster.send(*([Cancel(by="me", workflow=workflow - 1)] if workflow > 1 else []), submit(spec))
+        for _ in range(2):
+            cluster.run(random.choice([0, 50, 500, 4_000]))
+            if random.random() < 0.4:
+                cluster.restart()
+    cluster.run()
+    running = set()
+    for _, event in cluster.event_log:
+        running |= {event.attempt} if isinstance(event, ev.AttemptRunning) else set()
+        running -= {event.attempt} if isinstance(event, ev.AttemptEnded) else set()
+        assert len(running) <= 1
+    assert [cluster.final_states[each + 1]["t"] for each in range(count)] == ["cancelled"] * (count - 1) + ["succeeded"]
+
+
+def test_second_of_two_waiting_runs_fails() -> None:
+    cluster, spec = Cluster(nodes()), from_yaml("name: w\ntasks:\n  t: {run: a, artifacts: {m: {path: /m}}}")
+    cluster.send(submit(spec))
+    cluster.run(500)
+    cluster.send(Cancel(by="me", workflow=1), submit(spec), submit(spec))
+    cluster.run()
+    assert [cluster.final_states[each]["t"] for each in (1, 2, 3)] == ["cancelled", "succeeded", "failed"]
+    assert failures(cluster)[-1].startswith("w.2/t[0] is running and writes the artifact at /m")
+
+
+@pytest.mark.parametrize(("path", "is_shared"), [("out", True), ("a.zarr", True), ("a.b/", True), ("m.bin", False)])
+def test_items_start_together_unless_their_path_looks_like_a_file(path: str, is_shared: bool) -> None:
+    cluster = Cluster(nodes())
+    cluster.send(submit(from_yaml(f"tasks:\n  t: {{run: a, foreach: [1, 2], artifacts: {{m: {{path: /{path}}}}}}}")))
+    assert bool(failures(cluster)) != is_shared
 
 
 def test_error_does_not_name_a_task_of_another_project() -> None:

@@ -48,7 +48,7 @@ LEAVING_FILES = {
 }
 
 
-@pytest.mark.parametrize("store", [False, True])
+@pytest.mark.parametrize("store", [False, pytest.param(True, marks=pytest.mark.server)])
 @pytest.mark.parametrize(("kind", "replicas"), [("appends", 1), ("skips", 1), ("adds", 1), ("adds", 2)])
 def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str, replicas: int, store: bool) -> None:
     artifacts = {"out": {"path": "out", "store": store}}
@@ -59,7 +59,7 @@ def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str
         assert "artifact out may contain data from w." in warning and "/make[0]#1, which did not succeed" in warning
 
 
-@pytest.mark.parametrize("store", [False, True])
+@pytest.mark.parametrize("store", [False, pytest.param(True, marks=pytest.mark.server)])
 @pytest.mark.parametrize("remedy", ["deletes", "checkpoint", "writes nothing"])
 def test_retry_without_doubtful_leftovers_is_cached(here: Directory, remedy: str, store: bool) -> None:
     (here.path / "out").mkdir()
@@ -75,6 +75,17 @@ def test_retry_without_doubtful_leftovers_is_cached(here: Directory, remedy: str
     assert (here.run(make=make).reused_count, (here.path / "out/mine").exists()) == (1, True)
 
 
+def test_warning_about_an_untouched_artifact_returns_with_a_cache_hit(here: Directory, runner: Runner) -> None:
+    async def warnings(workflow: str) -> list[str]:
+        events = [event async for batch in runner.client.events(workflow, token="0.0") for event in batch.events]
+        return [event.data.get("warning", "") for event in events if event.type == "item.ended"]
+
+    (here.path / "out").write_text("there before")
+    make = {"run": "true", "cache": True, "artifacts": {"out": {"path": "out"}}}
+    here.run(make=make)
+    assert "already existed" in runner.portal.call(warnings, here.submit(make=make))[0]
+
+
 def test_leftovers_of_an_earlier_workflow_are_noticed(here: Directory) -> None:
     make = {"run": LEAVING_FILES["skips"], "artifacts": {"out": {"path": "out"}}}
     assert here.run(make=make).state == "failed"
@@ -84,7 +95,7 @@ def test_leftovers_of_an_earlier_workflow_are_noticed(here: Directory) -> None:
 # ---------------------------------------------------------------------------------------- changes by an upstream task
 
 
-@pytest.mark.parametrize("reader", ["expression", "sdk"])
+@pytest.mark.parametrize("reader", ["expression", pytest.param("sdk", marks=pytest.mark.server)])
 @pytest.mark.parametrize("slim", [f'rm "{DIR}/optimizer"', "rm ck/optimizer"])
 def test_reader_gets_the_change_of_an_upstream_task_in_every_run(here: Directory, slim: str, reader: str) -> None:
     program = "import ffd, os; print(*os.listdir(ffd.get_input('make.out')['uri']))"
@@ -163,6 +174,19 @@ def test_shared_directory_is_verified_as_the_last_item_left_it(here: Directory) 
 def test_items_that_overwrite_each_other_fail(here: Directory, script: str, max_parallel: int) -> None:
     make = SHARD | {"run": f"mkdir -p out; sleep 0.02; {script}", "max_parallel": max_parallel, "retry": RETRY}
     assert "overwrite each other's files, such as " in here.run(make=make).causes["make"]
+
+
+def test_items_that_wrote_one_file_at_once_are_not_cached(here: Directory) -> None:
+    script = "echo ${{ item }} > out; touch ${{ item }}; until [ -e a -a -e b ]; do sleep 0.02; done"
+    make = SHARD | {"run": script, "cache": True, "foreach": ["a", "b"]}
+    assert "both wrote the artifact" in here.run(make=make).causes["make"]
+    loser = "b" if (here.path / "out").read_text() == "a\n" else "a"
+    assert here.run(make=make | {"foreach": [loser]}).reused_count == 0
+
+
+def test_items_cannot_store_one_directory_at_once(here: Directory) -> None:
+    make = SHARD | {"run": "mkdir -p out", "artifacts": {"out": {"path": "out", "store": True}}}
+    assert "is running and writes the artifact" in here.run(make=make).causes["make"]
 
 
 # ------------------------------------------------------------------------------------------------------ sub-workflows

@@ -200,6 +200,7 @@ FORMS: Mapping[type, Form | None] = {
         "The item ended in `state`, which only a manual retry can change. On a cache hit, `origin` is set.", "state",
         cause=_CAUSE, outputs=lambda event: event.result and event.result.outputs,
         origin=lambda event: event.result and _origin(event.result.origin),
+        warning=lambda event: event.result and (warning_text(event.result.warnings) or None),
     ),
     ev.ItemAdmitted: _form(
         "attempt.admitted", "The scheduler allocated quota, nodes and GPUs to the attempt.",

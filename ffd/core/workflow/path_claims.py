@@ -135,7 +135,8 @@ def claims_of(launch: Launch) -> dict[str, Claim]:
             claims.append(Claim(*holder, path, "files", content))
     for name, location in launch.artifacts().items():
         if not SCHEME.match(location) and (path := _artifact_path(launch, name)):
-            is_shared = launch.sharing_group and may_be_directory(location)
+            is_copied = launch.staging is not None and name in launch.staging.stored  # each item would copy a part
+            is_shared = launch.sharing_group and may_be_directory(location) and not is_copied
             group = f"{launch.attempt.workflow}/{launch.sharing_group}" if is_shared else ""
             claims.append(Claim(*holder, path, "writes", group))
     return {_location(launch, claim.path): claim for claim in claims}

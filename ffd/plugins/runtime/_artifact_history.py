@@ -114,6 +114,7 @@ compare_items() {
 } 2>/dev/null
 register_shared() {
   find_group "$2" "$4"
+  [ ! -f "$2" ] || [ -z "$group" ] || [ "$(count "$group"/*.open)" -le 1 ] || tell "$1" +clash - "$2"
   [ -d "$2" ] && [ -n "$group" ] && [ -w "$group" ] || { register "$@"; return; }
   { complete=$(cat "$group"/*.alone | LC_ALL=C sort -u); last=$(cat "$group/last"); } 2>/dev/null
   [ -z "$(find -L "$2" -type f -newer "$me.open" 2>/dev/null | head -n 1)" ] || true >"$me.wrote"

@@ -63,6 +63,7 @@ _WARNINGS = {
         "artifact {name} may contain data from {detail}, which did not succeed, so this result is not cached; make the "
         "program delete {path} first, or put it in `checkpoint.path` if the program resumes from it",
     ),
+    "+clash": (DOUBTED, "another item also writes the file {path}, so this result is not cached"),
     "+skipped": (
         "incomplete artifact ",
         "artifact {name} was copied without {detail} of its entries, such as {path}, "

@@ -1,0 +1,80 @@
+"""Test on real kubelets, with BusyBox, the artifacts and run directories that more than one attempt writes to."""
+
+from __future__ import annotations
+
+import json
+import sys
+from pathlib import Path
+
+import anyio
+import conftest  # noqa: F401  (makes `harness` importable when this file runs as a script)
+import pytest
+from harness import RealDaemon
+from images import BUSYBOX
+from real_nodes import real_cluster
+from shared_cluster import apply
+from test_real_nodes import CONFIG, run_in_namespaces, volume
+
+
+def in_run_dir(script: str, path: str, **fields: object) -> dict[str, object]:
+    return {"run": f'cd "$FFD_RUN_DIR"; {script}', "artifacts": {"out": {"path": f"$FFD_RUN_DIR/{path}"}}, **fields}
+
+
+FIT = {"run": 'cat "$FFD_RUN_DIR/data" > "$FFD_RUN_DIR/score-${{ params.seed }}"'}
+TASKS = {
+    "left": in_run_dir("echo x >> rows; [ $FFD_ATTEMPT != 1 ]", "rows", retry={"max": 1, "backoff": "1ms"}),
+    "train": in_run_dir("mkdir ck; echo w > ck/model; echo o > ck/optimizer; echo d > data", "ck"),
+    "slim": {"run": 'rm "${{ tasks.train.artifacts.out.uri }}/optimizer"'},
+    "publish": {"needs": ["slim"], "run": 'test "$(ls "${{ tasks.train.artifacts.out.uri }}")" = model'},
+    "shard": in_run_dir("mkdir -p parts; echo ${{ item }} > parts/${{ item }}", "parts", foreach=["a", "b", "c"]),
+    "join": {"run": 'test "$(cat "${{ tasks.shard.artifacts.out.uri[0] }}"/* | xargs)" = "a b c"'},
+    "clash": in_run_dir("mkdir -p one; echo ${{ item }} > one/m", "one", foreach=["a", "b"], max_parallel=1),
+    "trial": {
+        "needs": ["train"],
+        "use": {"params": {"seed": 0}, "tasks": {"fit": FIT}},
+        "foreach": [1, 2],
+        "with": {"seed": "${{ item }}"},
+    },
+    "report": {"needs": ["trial"], "run": 'test "$(cat "$FFD_RUN_DIR"/score-* | xargs)" = "d d"'},
+}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_pods_track_the_writers_of_an_artifact(tmp_path: Path) -> None:
+    run_in_namespaces(__file__, tmp_path)
+
+
+def main(directory: Path) -> None:
+    with real_cluster(directory, 2) as plane:
+        plane.kubectl("apply", "-k", str(CONFIG))
+        plane.kubectl("wait", "--for=create", "--timeout=60s", "-n", "ffd", "serviceaccount/default")
+        apply(plane, *volume(directory))
+        plane.kubectl("-n", "ffd", "wait", "--for=jsonpath={.status.phase}=Bound", "--timeout=90s", "pvc", "--all")
+        config, kubeconfig = directory / "ffd.toml", plane.write_daemon_kubeconfig(directory / "kubeconfig")
+        config.write_text(
+            f'[daemon]\nruntime = "kubernetes"\n[kubernetes]\nkubeconfig = "{kubeconfig}"\nimage = "{BUSYBOX}"\n'
+            'run_claim = "runs"\n'
+        )
+        anyio.run(run_tasks, RealDaemon(directory / "d", "--config", str(config)))
+
+
+async def run_tasks(daemon: RealDaemon) -> None:
+    await daemon.start()
+    try:
+        async with daemon.client() as client:
+            workflow = str((await client.submit(json.dumps({"fail_fast": False, "tasks": TASKS}).encode())).workflow)
+            with anyio.fail_after(240):
+                async for _ in client.watch(workflow, token="0.0"):
+                    pass
+            tasks = {page.name: page for page in await client.tasks(workflow)}
+    finally:
+        daemon.stop()
+    failed = {name: page.cause for name, page in tasks.items() if page.state != "succeeded"}
+    assert list(failed) == ["clash"] and failed["clash"].kind == "output", failed
+    assert "left[0]#1, which did not succeed" in tasks["left"].warning, tasks["left"]
+    assert "changed while this task ran" in tasks["slim"].warning and not tasks["shard"].warning, tasks
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))
