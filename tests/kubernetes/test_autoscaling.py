@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import anyio
 import pytest
 from fake_api import error_response, merged
 from kubernetes_world import A, KubernetesWorld, in_cluster, with_settings
@@ -80,7 +81,10 @@ async def test_placeholders_follow_the_demand(world: KubernetesWorld) -> None:
         await watched.runtime.demand(wanting(2, "node-0001"))
         await until_on_nodes(world, "", "node-0000", "node-0001")
     uids = {pod["metadata"]["uid"] for pod in placeholders(world).values()}
-    async with opened(world) as watched:  # A new leader adopts the placeholders.
+    async with opened(world) as watched:  # A new leader adopts the placeholders, however late its first demand is.
+        await watched.until(lambda reports: any(isinstance(report, NodePoolsReported) for report in reports))
+        with anyio.move_on_after(4 * autoscaling.SETTLE_S):
+            await until_on_nodes(world)
         await watched.runtime.demand(wanting(3, "node-0001"))
         assert not any(node.others.gpu_count for node in await watched.runtime.inventory())
         await until_on_nodes(world, "", "", "node-0000", "node-0001")

@@ -57,7 +57,7 @@ LIFE_S = (
 USER_ID = 65_535
 INTERVAL_S = 0.5
 # Demand lags the scheduler by up to a second. A shortage must last longer, or a gang that has just started would get a
-# second set of nodes. A new leader waits this long for its first demand before it deletes placeholders.
+# second set of nodes. A new leader waits this long, and for its first demand, before it deletes placeholders.
 SETTLE_S = 2.5
 HINT = "apply config/kubernetes/autoscaling"
 
@@ -127,12 +127,14 @@ class Placeholders:
         self._wanted: Counter[str] = Counter()
         self._shortages: dict[str, list[tuple[float, int]]] = {}  # Recent (time, missing pods), oldest first.
         self._closed_nodes: set[str] = set()
+        self._has_demand = False
         labels = {PLACEHOLDER: settings.name, **owner}
         query = {"labelSelector": ",".join(f"{name}={value}" for name, value in labels.items())}
         self._reflector = Reflector(api, self._path, Pod, self._on_pod, query)
 
     def set_demand(self, demand: tuple[Waiting, ...]) -> None:
         self._manifests, self._wanted, self._closed_nodes = {}, Counter(), set()
+        self._has_demand = True
         self._quotas.add_projects(waiting.project for waiting in demand)
         for waiting in demand:
             try:
@@ -154,7 +156,7 @@ class Placeholders:
                     group.create_task(watch)
                 if report != (report := NodePoolsReported(self._nodes.pools(), self._quotas.all())):
                     self._report(report)
-                if self._reflector.is_synced.is_set() and time.monotonic() >= ready_s:
+                if self._has_demand and self._reflector.is_synced.is_set() and time.monotonic() >= ready_s:
                     await self._reconcile()
                 await asyncio.sleep(INTERVAL_S)
 
