@@ -16,8 +16,10 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
 def pytest_collection_modifyitems(items):
-    """Mark the server tests as slow, and give slow tests more time unless they set their own timeout."""
+    """Mark `test_real_*.py` as server tests, and server tests as slow. Give slow tests more time by default."""
     for item in items:
+        if item.path.name.startswith("test_real_"):
+            item.add_marker(pytest.mark.server)
         if item.get_closest_marker("server"):
             item.add_marker(pytest.mark.slow)
         if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):

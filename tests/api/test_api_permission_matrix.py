@@ -223,7 +223,7 @@ async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, v
 
 def test_handlers_make_changes_only_through_the_audited_methods() -> None:
     """Use `Access.ask` and `Access.write`, which add the audit entry to the commit."""
-    api = Path(audit.__file__).parent
+    api = Path(audit.__file__).parents[1]
     direct = re.compile(r"engine\.ask\(|records(\(\))?\.write\(")
-    found = {str(path.relative_to(api)) for path in api.rglob("*.py") if direct.search(path.read_text())}
+    found = {path.name for path in api.rglob("*.py") if direct.search(path.read_text())}
     assert found == {"request_context.py", "audit.py", "refusal_log.py", "roles.py", "schedules.py"}

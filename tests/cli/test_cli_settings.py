@@ -52,7 +52,7 @@ def test_every_setting_is_used() -> None:
         if not path.name.endswith("settings.py") and "proto" not in path.parts:
             lines = path.read_text().splitlines()
             text += "\n".join(line for line in lines if not re.match(r"    \w+: (int|str|bool) = ", line))
-    assert [name for _, name, _ in fields() if not re.search(rf"\b{name}\b", text)] == []
+    assert {name for _, name, _ in fields()} - set(re.findall(r"\w+", text)) == set()
 
 
 def test_limits_combine_core_and_api_limits() -> None:

@@ -1,4 +1,4 @@
-"""Kill the daemon 50 times under load, and check that running tasks are adopted and every task runs exactly once."""
+"""Kill the daemon repeatedly under load, and check that running tasks are adopted and every task runs exactly once."""
 
 from __future__ import annotations
 
@@ -7,30 +7,31 @@ from pathlib import Path
 from random import Random
 
 import anyio
+import pytest
 from harness import RealDaemon
 from load import assert_ran_exactly_once, document, lines_of
 
 from ffd.errors import Unavailable
 
-CYCLES = 50
 PATIENCE_S = 240.0
 
 
-def test_fifty_kills_under_load(tmp_path: Path) -> None:
-    anyio.run(_fifty_kills, tmp_path)
+@pytest.mark.parametrize("cycles", [8, pytest.param(50, marks=pytest.mark.server)])
+def test_kills_under_load(tmp_path: Path, cycles: int) -> None:
+    anyio.run(_kills, tmp_path, cycles)
 
 
-async def _fifty_kills(tmp_path: Path) -> None:
-    journal, gate, random = tmp_path / "journal", tmp_path / "gate", Random(50)
+async def _kills(tmp_path: Path, cycles: int) -> None:
+    journal, gate, random = tmp_path / "journal", tmp_path / "gate", Random(cycles)
     daemon = RealDaemon(tmp_path / "state", "--pretend", "4x8:H100")  # Enough slots for all the `held` tasks.
     accepted: dict[str, int] = {}
     await daemon.start()
-    for cycle in range(CYCLES):
+    for cycle in range(cycles):
         await _load_then_kill(daemon, document(journal, gate), f"key-{cycle}", accepted, random)
         await daemon.start()
     gate.touch()
     async with daemon.client() as client:
-        for key in [f"key-{cycle}" for cycle in range(CYCLES)]:
+        for key in [f"key-{cycle}" for cycle in range(cycles)]:
             result = await client.submit(document(journal, gate), key=key)  # The key deduplicates resubmissions.
             assert accepted.setdefault(key, result.workflow) == result.workflow
         with anyio.fail_after(PATIENCE_S):
@@ -38,7 +39,7 @@ async def _fifty_kills(tmp_path: Path) -> None:
                 async for _ in client.watch(str(workflow), token="0.0"):
                     pass
         states = {workflow: (await client.get(str(workflow))).state for workflow in accepted.values()}
-    assert Counter(states.values()) == {"succeeded": CYCLES}
+    assert Counter(states.values()) == {"succeeded": cycles}
     assert daemon.stop() == 0
     assert_ran_exactly_once(lines_of(journal), sorted(accepted.values()))
     assert (await anyio.run_process([*_ffd(), "fsck", "--state", str(daemon.state)])).returncode == 0

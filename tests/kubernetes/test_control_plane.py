@@ -47,6 +47,8 @@ BIG = json.dumps(  # A pod that takes all GPUs on the first node.
     separators=(",", ":"),
 )  # fmt: skip
 
+pytestmark = pytest.mark.server
+
 
 @pytest.fixture(scope="session")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:

@@ -208,7 +208,7 @@ CASES = (
     server_with_a_path, password, embedded_certificates, plugin_beside_the_kubeconfig,
     plugin_that_issues_a_certificate, token_overrides_plugin, oidc_provider,
 )  # fmt: skip
-PROGRAMS = ["ffd", pytest.param("kubectl", marks=pytest.mark.slow)]
+PROGRAMS = ["ffd", pytest.param("kubectl", marks=pytest.mark.server)]
 
 
 async def get_version(program: str, path: str, directory: Path) -> None:

@@ -14,7 +14,7 @@ from test_api_faults import GANG, degraded, running_daemon, until
 from test_control_plane import CONFIG
 from test_kubernetes_daemon import until_succeeded
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 
 def kill_api_server(plane: ControlPlane) -> subprocess.Popen[bytes]:

@@ -31,7 +31,6 @@ WITHOUT_WRAPPER = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_pods_resume_from_a_relative_checkpoint_path(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

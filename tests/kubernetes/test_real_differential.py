@@ -22,7 +22,6 @@ from random_workflows import MAIN_FILE
 SEEDS = range(4)
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_pipelines_in_pods_equal_runs_by_hand(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

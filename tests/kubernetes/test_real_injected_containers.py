@@ -45,7 +45,6 @@ OVER_DISK = "dd if=/dev/zero of=$HOME/x bs=1M count=30; sleep 999"
 STOPPED = """sh -c 'trap "sleep 2; ps | grep -c [s]leep.99999$; exit" TERM; echo ready; sleep 999 & wait'; echo no"""
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_tasks_work_beside_injected_containers(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

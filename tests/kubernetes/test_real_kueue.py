@@ -20,7 +20,7 @@ from test_gangs import GPUS, SAME_SIZE
 from ffd.errors import Unavailable
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 NUMBERS = itertools.count()
 QUEUES = f"""
 apiVersion: kueue.x-k8s.io/v1beta2

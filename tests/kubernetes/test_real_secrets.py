@@ -48,7 +48,6 @@ async def failure(watched: Watched, order: Any) -> str:
     return messages(watched.reports)[0]
 
 
-@pytest.mark.server
 @pytest.mark.timeout(300)
 def test_each_pod_gets_a_secret_that_is_deleted_with_it(tmp_path: Path) -> None:
     try:
@@ -101,7 +100,6 @@ async def check_secrets(plane: ControlPlane, world: KubernetesWorld) -> None:
                 await anyio.lowlevel.checkpoint()
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_container_receives_a_stored_secret(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

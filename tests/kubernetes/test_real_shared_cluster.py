@@ -29,7 +29,6 @@ from test_volumes_and_events import ZONE, zonal_volume
 from ffd.client.client import Client
 from ffd.testing.conformance.runtime import CHECKS, Check
 
-pytestmark = pytest.mark.slow
 LABELS = {"team": "{tenant}"}
 PLACEHOLDERS = "/api/v1/namespaces/ffd-autoscaling/pods"
 PATIENCE_S = 60

@@ -34,7 +34,6 @@ HUNG = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_stacks_are_read_in_pods(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

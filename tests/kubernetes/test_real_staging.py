@@ -63,7 +63,6 @@ FAILING = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_the_task_wrapper_works_in_pods(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

@@ -166,7 +166,7 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
         pytest.skip(str(error))
 
 
-@pytest.mark.slow
+@pytest.mark.server
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("check", REAL_CHECKS, ids=lambda check: check.__name__)
 def test_real_volcano(check: Test, plane: ControlPlane, tmp_path: Path) -> None:
