@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 from by_hand import differences, run_by_hand
-from random_pipelines import FAILED_CODE, Features, Pipeline, random_pipeline
+from random_pipelines import FAILED_CODE, Artifact, Features, Pipeline, Stage, random_pipeline
 from servers.s3 import BUCKET, KEY, REGION, SECRET, s3_server
 
 
@@ -61,3 +61,11 @@ def s3_variables(tmp_path_factory) -> Iterator[dict[str, str]]:
 def test_runs_that_copy_through_s3_equal_runs_by_hand(runner, tmp_path, s3_variables, seed):
     features = Features(s3=s3_variables, bucket=f"s3://{BUCKET}/{seed}")
     check_with_edits(runner, tmp_path, Random(f"s3 {seed}"), features)
+
+
+@pytest.mark.parametrize("code", ["", "."])
+def test_a_gang_keeps_every_shard_and_no_deleted_file(runner, tmp_path, code):
+    gang = Stage("gang", replicas=2, files={"out/gone": "x"}, deletes=["out/gone"])
+    gang.artifact = Artifact("out", is_file=False, kind="store")
+    pipeline = Pipeline(Features(), code, {}, [gang, Stage("last", inputs={"got": gang})])
+    check(runner, runner.submit_remotely(pipeline, tmp_path / "project"), pipeline, tmp_path)

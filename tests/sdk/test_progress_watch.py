@@ -1,0 +1,28 @@
+"""The wrapper's regular check for unsaved progress, which must warn before a node is lost."""
+
+from __future__ import annotations
+
+import queue
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from ffd.sdk import _progress_watch
+
+
+def test_running_program_gets_one_warning_about_its_checkpoint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(_progress_watch, "INTERVAL_S", 0.01)
+    (tmp_path / "initial.pt").touch()
+    warnings = queue.Queue()
+    daemon = SimpleNamespace(_warn_of_lost_progress=warnings.put)
+    plan, env = {"keeps_checkpoint": True}, {"FFD_RANK": "0"}
+    setup = SimpleNamespace(plan=plan, env=env, directory=str(tmp_path.resolve()), checkpoint=None, daemon=daemon)
+    watch = _progress_watch.ProgressWatch(setup)
+    (tmp_path / "config.json").touch()  # While the program runs, only the names of checkpoints count.
+    with watch.watching():
+        (tmp_path / "last.ckpt").touch()
+        assert warnings.get(timeout=60).startswith("the program wrote last.ckpt,")
+    watch.check(has_ended=True)
+    assert warnings.empty()
