@@ -289,10 +289,12 @@ class World:
             for rank in range(len(request.places)):
                 self._next_inputs.append(LaunchFailed(attempt, rank, "error", behavior.launch_fault, now_ms))
             return
+        keeps_checkpoint = request.keeps_checkpoint
         if request.report_only:  # the attempt started before the snapshot was taken
             current = self.state.current(attempt)
             if current is not None:
-                _, _, _, running = current
+                live, _, _, running = current
+                keeps_checkpoint = live.dag.tasks[attempt.task].checkpoint is not None
                 began_at_ms = min(now_ms, running.running_at_ms or running.admitted_at_ms)
         for rank in range(len(request.places)):
             self._next_inputs.append(ReplicaStarted(attempt, rank, now_ms))
@@ -300,10 +302,10 @@ class World:
         if self._checkpointed_ms:
             duration_ms -= self._checkpointed_ms.get((attempt.workflow, attempt.task, attempt.item), 0)
         self._sequence = token = self._sequence + 1
-        started = _RunningAttempt(token, request.places, began_at_ms, behavior, request.keeps_checkpoint)
+        started = _RunningAttempt(token, request.places, began_at_ms, behavior, keeps_checkpoint)
         started.ends_at_ms = max(now_ms, began_at_ms + duration_ms)
         self._running[attempt] = started
-        if began_at_ms < now_ms and self._checkpoint_every_ms and request.keeps_checkpoint:
+        if began_at_ms < now_ms and self._checkpoint_every_ms and keeps_checkpoint:
             self._save_checkpoint(attempt, started, self._next_inputs)  # the work from before the snapshot
         self._schedule_next(attempt, started)
 

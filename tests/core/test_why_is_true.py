@@ -166,3 +166,16 @@ def test_raising_a_timeout_does_not_stretch_the_learned_duration() -> None:
         assert page.start_at_ms - world.now_ms == (MINUTE_MS if timeout_ms == MINUTE_MS else 3_000) - 1
         world.run()
         world.restart()
+
+
+def test_gang_that_aged_behind_a_similar_gang_stays_behind_it() -> None:
+    """The first workflow's second task becomes ready late, but precedes the similar task of the second workflow."""
+    world = exact_cluster((Node("n", "H100", 4),), Policy(aging_admissions_count=1, preempt="off"))
+    hour = Timeouts(run_ms=HOUR_MS)
+    first, later = (task(name, needs, resources=gpus(4), timeouts=hour) for name, needs in (("a", ()), ("t", ("a",))))
+    world.send(submit(spec(first, later)), submit(spec(task("t", resources=gpus(4), timeouts=hour), name="second")))
+    world.send(submit(spec(first, name="urgent"), priority=900))
+    world.run(3 * HOUR_MS // 2)
+    assert [explain(world.state, workflow, "t", 0, world.now_ms).position for workflow in (1, 2)] == [1, 2]
+    world.run()
+    assert [event.attempt.workflow for event in world.of(ev.ItemAdmitted)] == [1, 3, 1, 2]

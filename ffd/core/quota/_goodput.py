@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from copy import copy
 from operator import attrgetter
 from typing import Final
 
@@ -41,6 +42,7 @@ def add_wait(item: Item, opened_at_ms: int, at_ms: int) -> None:
     """Count the time that a pending item has spent in the state that it leaves at `at_ms`."""
     totals, waited_ms = totals_of(item), at_ms - (item.since_at_ms or opened_at_ms)
     if waited_ms > 0:
+        totals = item.times = copy(totals)  # A dry run undoes an admission by restoring the old object.
         totals.waiting_ms += waited_ms
         totals.last_wait_ms += waited_ms
 

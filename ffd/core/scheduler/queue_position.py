@@ -155,13 +155,19 @@ def _gangs_ahead(state: State, lane: Lane, item: PendingItem) -> tuple[int, int,
         return 0, MAX_GANGS_EXAMINED, 0, False
     rank = queued_entry[ENTRY_RANK]
     urgency = (rank - bonus.of(queued_entry) if bonus else rank, queued_entry)
+    # Aging does not reorder a lane, so the gang is also behind everything that precedes an earlier gang of its lane.
+    for earlier in lane.ahead((rank, queued_entry), None, MAX_GANGS_EXAMINED) if bonus else ():
+        if bonus and earlier[ENTRY_RANK] == rank and state.is_eligible(earlier, lane):
+            just_behind = (*earlier[:ENTRY_READY_SINCE], 1 << 62, 0)
+            urgency = max(urgency, (rank - bonus.of(earlier), just_behind))
     by_priority = by_order = by_aging = 0
     budget = MAX_GANGS_EXAMINED
     for branch in state.ready_queue.branches.get(lane.branch.tenant.path, {}).values():
         project_lane = branch.lane
         for other in project_lane.ahead(urgency, bonus, budget) if project_lane is not None and budget else ():
             budget -= 1
-            if project_lane is not None and state.is_eligible(other, project_lane):
+            is_behind = project_lane is lane and other[ENTRY_RANK] == rank and other >= queued_entry
+            if project_lane is not None and not is_behind and state.is_eligible(other, project_lane):
                 by_priority += other[ENTRY_RANK] < rank
                 by_order += other[ENTRY_RANK] == rank
                 by_aging += other[ENTRY_RANK] > rank
