@@ -89,6 +89,7 @@ from ffd.core.workflow.live import LiveWorkflow
 
 ADMISSION_UNITS: Final = 8  # work units charged per proposal, in addition to the placement search
 NODES_PER_UNIT: Final = 256  # A placement search costs one work unit per this many nodes.
+_HELD_REPLICAS_PER_UNIT: Final = 2  # Setting recovery holds aside costs one work unit per this many replicas.
 ANYWHERE: Final = nullcontext()  # used instead of the expiry filter when no node expires
 ALLOCATIONS_PER_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
 
@@ -192,11 +193,15 @@ class Cycle:
     def _next_around_holds(self) -> Proposal | None:
         """Return the next proposal while there are recovery holds, which most gangs must see as resources in use."""
         proposal = self._admit_preemptor() or self._recover()
-        if proposal is None:
+        if proposal is None and self._work_left <= 0:
+            self.is_done = False
+        elif proposal is None:
+            holds = active_holds(self._state)
             self._are_holds_set_aside = True
-            with set_aside(self._state, active_holds(self._state)):
+            with set_aside(self._state, holds):
                 proposal = self._next_in_order()
             self._are_holds_set_aside = False
+            self._work_left -= sum(len(hold.places) for hold in holds) // _HELD_REPLICAS_PER_UNIT
         return proposal or (self._override_holds() if self.is_done else None)
 
     def _next_in_order(self) -> Proposal | None:
