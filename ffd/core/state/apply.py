@@ -20,9 +20,7 @@ from ffd.core.model import (
     Approval,
     Attempt,
     AttemptId,
-    Item,
     Origin,
-    Recovery,
     Result,
     Task,
     Workflow,
@@ -32,6 +30,7 @@ from ffd.core.quota.tenant_rules import max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW
 from ffd.core.resources import amounts_on
 from ffd.core.spec import Task as TaskSpec
+from ffd.core.state._apply_recovery import progress_made, recovery_ended, recovery_started, set_recovery
 from ffd.core.state.apply_tenants import TenantState
 from ffd.core.state.indexes import ItemLookup
 from ffd.core.workflow.dag import Dag, dag_of
@@ -372,7 +371,7 @@ class State(TenantState):
         self.allocations.add(attempt, live)
         self._require_full_gang(live, name, attempt.item)
         if item.recovery is not None:
-            self._set_recovery(live, attempt, None)
+            set_recovery(self, attempt, None)
         self.ready_queue.record_admission(live.tenant, live.tenant.path if self.is_fair else "")
         self.capacity.allocate(places, request)
         self.capacity.mix.observe(request, len(places))
@@ -497,33 +496,6 @@ class State(TenantState):
             self._reorder_queue(live, task.name)
             self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
 
-    def _progress_made(self, e: ev.ProgressMade, at_ms: TimestampMs) -> None:
-        attempt = e.attempt
-        item = self.workflows[attempt.workflow].tasks[attempt.task].items[attempt.item]
-        item.user_failures_at_progress, item.infra_failures_at_progress = item.user_failures, item.infra_failures
-        item.recoveries_count = 0
-        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
-
-    def _recovery_started(self, e: ev.RecoveryStarted, at_ms: TimestampMs) -> None:
-        self._set_recovery(self.workflows[e.attempt.workflow], e.attempt, e.recovery).recoveries_count += 1
-
-    def _recovery_ended(self, e: ev.RecoveryEnded, at_ms: TimestampMs) -> None:
-        live = self.workflows[e.attempt.workflow]
-        if self._set_recovery(live, e.attempt, None).state == "ready":
-            self._change_lane(live, e.attempt.task, e.attempt.item)
-
-    def _set_recovery(self, live: LiveWorkflow, attempt: AttemptId, recovery: Recovery | None) -> Item:
-        task = live.tasks[attempt.task]
-        item, key = task.items[attempt.item], (attempt.workflow, task.vertex.order, attempt.item)
-        item.recovery = recovery
-        if recovery is None:
-            del self.recovering[key]
-        else:
-            self.recovering[key] = None
-        self.ready_queue.mark_dirty()
-        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
-        return item
-
     def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: TimestampMs) -> None:
         _, _, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
         item.retry_at_ms = e.retry_at_ms
@@ -559,7 +531,7 @@ class State(TenantState):
         live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
         item.cause, item.queued_at_ms = cause, -1
         if item.recovery is not None:
-            self._set_recovery(live, attempt, None)
+            set_recovery(self, attempt, None)
         if e.result is not None:
             item.origin, item.outputs, item.warnings = e.result.origin, e.result.outputs, e.result.warnings
         self._count_ended_item(task, state)
@@ -613,9 +585,9 @@ _APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.OutputsSet: State._outputs_set,
     ev.CheckpointSaved: State._checkpoint_saved,
     ev.AttemptEnded: State._attempt_ended,
-    ev.ProgressMade: State._progress_made,
-    ev.RecoveryStarted: State._recovery_started,
-    ev.RecoveryEnded: State._recovery_ended,
+    ev.ProgressMade: progress_made,
+    ev.RecoveryStarted: recovery_started,
+    ev.RecoveryEnded: recovery_ended,
     ev.ItemBackedOff: State._item_backed_off,
     ev.ItemReady: State._item_ready,
     ev.RequestsComputed: State._requests_computed,

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from copy import copy
 from types import TracebackType
 from typing import Self
 
@@ -86,6 +87,7 @@ class DryRun:
                 state._dirty_items.pop(row_key, None)
 
         self._undo.append(undo)
+        item.times = copy(item.times)  # The admission adds to these totals in place.
         state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)
 
     def move(self, live: LiveWorkflow, task: Task, numbers: Sequence[int], is_small: bool) -> Lane:

@@ -1,0 +1,134 @@
+"""Test recovery holds in random histories in which many multi-node gangs fail (invariants L6, L7 and L9)."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from ffd.core import events as ev
+from ffd.core.commands import Cancel, Drain, Resume, SetPriority, SetQuota, Suspend, Uncordon
+from ffd.core.model import Node
+from ffd.core.policy import Policy
+from ffd.core.reports import InventoryReported, Poke, ReplicaExited
+from ffd.core.spec import Checkpoint, Gang, Retry
+from ffd.core.views.cluster import queue_pages
+from ffd.core.views.why import explain
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Behaviour, Cluster
+
+MINUTE = 60_000
+NODES = tuple(Node(f"n{k}", "H100" if k < 6 else "A100", 4, labels={"rack": f"r{k // 3}"}) for k in range(8))
+PROJECTS = ("org/a", "org/b", "c")
+GANGS = (Gang(), Gang(), Gang(2), Gang(4), Gang(3, topology="same-rack"), Gang(3, topology="compact"),
+         Gang(4, min_replicas=2, wait_ms=5 * MINUTE))  # fmt: skip
+MOVES_HOLDS = ev.NodesChanged | ev.NodeCordoned | ev.NodeQuarantined | ev.NodeFailed | ev.RecoveryStarted
+
+
+class HoldCheckingCluster(Cluster):
+    """A cluster that fails the test if the first hold shrinks although no node and no other hold has changed."""
+
+    def send(self, *inputs):
+        before, seen_count = dict(self.state.ready_queue.recovery_holds), len(self.event_log)
+        answers = super().send(*inputs)
+        events = [event for _, event in self.event_log[seen_count:]]
+        is_quiet = not any(isinstance(event, MOVES_HOLDS) for event in events)
+        after = self.state.ready_queue.recovery_holds
+        for key, hold in before.items() if is_quiet and list(before) == list(after) else ():
+            if set(after[key].avoided) <= set(hold.avoided) and key == next(iter(before)):
+                assert len(after[key].places) >= len(hold.places), f"L9 {hold.attempt.label()} lost a node: {events}"
+        return answers
+
+
+class History:
+    def __init__(self, seed: int) -> None:
+        self.rng = rng = Random(seed)
+        policy = Policy(
+            order=rng.choice(("fair", "fair", "fair", "fifo")),
+            preempt=rng.choice(("all", "all", "reclaim", "off")),
+            recovery_ms=rng.choice((15, 360)) * MINUTE,
+            recovery_preemption=rng.choice(("off", "quota", "all")),
+            starvation_ms=rng.choice((20, 360)) * MINUTE,
+            overtakes_count=rng.choice((1, 16)),
+            min_runtime_ms=rng.choice((0, 0, 5 * MINUTE)),
+        )
+        self.cluster = HoldCheckingCluster(NODES, self.behave, policy=policy, now_ms=MINUTE)
+        for tenant in (*PROJECTS, "org"):
+            if rng.random() < 0.4:
+                quota = {"nominal": rng.choice((4, 8, 16)) * 1_000, "borrow_max": rng.choice((None, 12_000))}
+                self.cluster.send(SetQuota(tenant=tenant, changes={"gpus": quota}))
+
+    def behave(self, attempt, rank) -> Behaviour:
+        return Behaviour(
+            run_ms=(20, 45, 200)[attempt.workflow % 3] * MINUTE, stop_ms=(200, MINUTE)[attempt.workflow % 2]
+        )
+
+    def submit(self) -> None:
+        rng = self.rng
+        job = task(
+            "t",
+            resources=gpus(rng.choice((2, 4, 4))),
+            gang=rng.choice(GANGS),
+            retry=Retry(20, rng.choice((1_000, 3 * MINUTE))),
+            checkpoint=Checkpoint(),
+            **rng.choice(({}, {}, {}, {"foreach": (1, 2)}, {"foreach": (1, 2), "max_parallel": 1})),
+        )
+        self.cluster.send(submit(spec(job), project=rng.choice(PROJECTS), priority=rng.choice((500, 500, 600))))
+
+    def fail(self) -> None:
+        cluster, rng = self.cluster, self.rng
+        gangs = [each for each in cluster.state.active_attempts() if len(each[1].places) > 1 and not each[1].exited]
+        if gangs:
+            attempt, running, _ = rng.choice(gangs)
+            kind, node = rng.choice(("error", "gpu-error", "node-lost", "drain")), running.places[0].node
+            if kind == "node-lost":
+                cluster.lose(node)
+            elif kind == "drain":
+                cluster.send(Drain(nodes=(node,)))
+            else:
+                cluster._end(attempt, 0, ReplicaExited(attempt, 0, 1, kind=kind))
+
+    def control(self) -> None:
+        workflow = self.rng.choice(list(self.cluster.state.workflows) or [1])
+        commands = [kind(workflow=workflow) for kind in (Cancel, Suspend, Resume)]
+        self.cluster.send(self.rng.choice((*commands, SetPriority(workflow=workflow, priority=700))))
+
+    def repair(self) -> None:
+        self.cluster.send(InventoryReported(NODES), Uncordon(nodes=tuple(node.name for node in NODES)))
+
+    def ask_why(self) -> None:
+        """Check that every queued item has a reason to wait, and that asking changes no hold."""
+        cluster, state = self.cluster, self.cluster.state
+        cluster.send(Poke())
+        holds = dict(state.ready_queue.recovery_holds)
+        for live in list(state.workflows.values()):
+            if live.tasks["t"].items[0].state == "ready":
+                page = explain(state, live.row.id, "t", 0, cluster.now_ms)
+                assert page.reason and (page.reason != "order" or not state.is_fair), page.checks
+        assert all(page.reason for page in queue_pages(state)) and state.ready_queue.recovery_holds == holds
+
+
+def check_history(seed: int) -> int:
+    """Run a random history to its end, with the invariants checked after each step. Return the number of holds."""
+    history = History(seed)
+    cluster, rng = history.cluster, history.rng
+    actions = [history.submit] * 4 + [history.fail] * 4 + [history.control, history.repair, cluster.restart]
+    for _ in range(40):
+        rng.choice(actions)()
+        cluster.run(rng.choice((0, 2_000, MINUTE, 12 * MINUTE)))
+        if cluster.state.recovering and rng.random() < 0.3:
+            history.ask_why()
+    history.repair()
+    cluster.send(*(Resume(workflow=workflow) for workflow in cluster.state.workflows))
+    stopped_count = len(cluster.of(ev.AttemptStopping))
+    cluster.run()
+    assert not cluster.state.workflows, "L6 some workflows never end"
+    assert len(cluster.of(ev.AttemptStopping)) - stopped_count < 60, "L7 the gangs preempt each other in a loop"
+    return len(cluster.of(ev.RecoveryStarted))
+
+
+@pytest.mark.parametrize(
+    "seeds", [range(5), pytest.param(range(5, 400), marks=pytest.mark.slow)], ids=["quick", "many"]
+)
+def test_random_histories_with_failures(seeds: range) -> None:
+    assert sum(map(check_history, seeds)) >= 3 * len(seeds)
