@@ -139,6 +139,7 @@ def grpc() -> str:
         "roles",
         "schedules",
         "secrets",
+        "storage",
         "exec",
         "live",
         "export",

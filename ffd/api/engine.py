@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Protocol
 
+from ffd.core.cache._entries import CacheEntry
 from ffd.core.commands import Answer, AnyCommand
 from ffd.core.model import AttemptId, Rows
 from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage
@@ -42,7 +43,7 @@ from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.plugins.secret_keys import KeyFile
 from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
-from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
+from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, StoragePage, TaskInputs, WatchPage
 
 
 class Changes(Protocol):
@@ -116,6 +117,12 @@ class Engine(Protocol):
     def project_blobs(self) -> ProjectBlobs:
         """Return the blobs of projects. Call this for each request instead of keeping the result."""
         ...
+
+    async def blob_usage(self, project: str) -> StoragePage:
+        """Return the space that a project's blobs use, without the fields about cached results."""
+        ...
+
+    async def cached_results(self, project: str) -> list[CacheEntry]: ...
 
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         """Execute a command, such as `Submit` or `Cancel`, and return its result once the result is stored durably."""

@@ -14,6 +14,7 @@ from ffd.api._auth.authz import Authenticator, TokenMinter
 from ffd.api._connections.listen import GRPC_SCHEMES, HTTP_SCHEMES, BoundSocket, Tls, bind
 from ffd.api._operations.live_pages import LivePages
 from ffd.api.engine import Engine
+from ffd.api.grpc._storage import Storage
 from ffd.api.grpc.cluster import Cluster, Health, Logs
 from ffd.api.grpc.exec import Exec
 from ffd.api.grpc.export import Export
@@ -52,6 +53,7 @@ SERVICES = tuple(
         "Metrics",
         "Secrets",
         "Stacks",
+        "Storage",
     )
 )
 
@@ -138,6 +140,7 @@ class ApiServer:
             Exec(serving),
             Metrics(serving),
             Secrets(serving),
+            Storage(serving),
             Health(serving, SERVICES),
         )
         return GrpcServer(services, bound, serving.limits, lambda: self._create_http_server(bound), serving.connections)

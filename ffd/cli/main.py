@@ -61,6 +61,8 @@ COMMANDS: dict[str, CommandEntry] = {
     "code": CommandEntry(DOCUMENTS, "code:code", "Preview and restore code snapshots."),
     "schedule": CommandEntry(DAILY, "schedule:schedule", "Run workflows at recurring times."),
     "secret": CommandEntry(DAILY, "secret:secret", "Store secrets for the tasks of a project."),
+    "cache": CommandEntry(DAILY, "_storage:cache", "List and drop a project's cached results."),
+    "storage": CommandEntry(CLUSTER, "_storage:storage", "Show how much of the blob store a project uses."),
     "lint": CommandEntry(DOCUMENTS, "document:lint", "Check workflow files for errors."),
     "explain": CommandEntry(DOCUMENTS, "document:explain", "Show a resolved workflow file and its resource needs."),
     "graph": CommandEntry(DOCUMENTS, "document:graph", "Draw the dependency graph of a workflow file."),

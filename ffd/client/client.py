@@ -9,6 +9,7 @@ import builtins
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from typing import Any, Self
 
+from ffd.client._storage_client import StorageCalls
 from ffd.client.cluster_client import ClusterCalls, new_key
 from ffd.client.code_client import with_snapshot
 from ffd.client.connection import Connection
@@ -72,6 +73,7 @@ class Client(
     RoleCalls,
     ScheduleCalls,
     SecretCalls,
+    StorageCalls,
     StackCalls,
     SeriesCalls,
     LiveCalls,

@@ -220,6 +220,12 @@ class RemoveTenant(Command, frozen=True, kw_only=True):
     tenant: str
 
 
+class DropResults(Command, frozen=True, kw_only=True):
+    """A request to remove results of `project` from the result cache. The response is `ResultsRemoved`."""
+
+    keys: tuple[str, ...]
+
+
 class Accepted(msgspec.Struct, frozen=True):
     """The response to a workflow submission.
 
@@ -269,7 +275,14 @@ class TenantSet(msgspec.Struct, frozen=True):
     duplicate: bool = False
 
 
-Answer = Accepted | Done | NodesMarked | TenantSet
+class ResultsRemoved(msgspec.Struct, frozen=True):
+    """The response to `DropResults`, with the number of its keys that were in the cache."""
+
+    count: int
+    duplicate: bool = False
+
+
+Answer = Accepted | Done | NodesMarked | TenantSet | ResultsRemoved
 AnyTenantCommand = SetTenant | SetQuota | RemoveTenant
 AnyCommand = (
     Submit
@@ -284,4 +297,5 @@ AnyCommand = (
     | Uncordon
     | Drain
     | AnyTenantCommand
+    | DropResults
 )

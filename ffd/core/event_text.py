@@ -139,6 +139,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ),
     ev.InputsRead: lambda e: f"{_attempt_label(e)} read its inputs",
     ev.ResultKept: lambda e: f"result of {_attempt_label(e)} saved to the cache",
+    ev.ResultsDropped: lambda e: f"{len(e.keys)} cached results of {e.project} dropped{_by(e.by)}",
     ev.NodesChanged: lambda e: f"inventory has {len(e.nodes)} nodes",
     ev.NodesUpdated: lambda e: f"{len(e.nodes)} nodes added or changed, {len(e.removed)} removed",
     ev.NodeCordoned: lambda e: (

@@ -414,6 +414,16 @@ class ResultKept(Event, frozen=True, gc=False):
     key: str
     dropped: tuple[str, ...]
     team: str = ""  # whose share of the cache the result uses; empty before storage format 5
+    project: str = ""  # empty before storage format 6
+    expires_at_ms: int = 0  # when the result stops keeping its blobs, or 0 for never
+
+
+class ResultsDropped(Event, frozen=True, gc=False):
+    """A user removed results of `project` from the result cache."""
+
+    project: str
+    keys: tuple[str, ...]
+    by: str
 
 
 # ----------------------------------------------------------------------------------------------------- inventory
@@ -615,6 +625,7 @@ AnyEvent = (
     | ReplicaMoved
     | NodesUpdated
     | ResultKept
+    | ResultsDropped
     | ApprovalAsked
     | TaskApproved
     | InputsRead

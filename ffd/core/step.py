@@ -19,6 +19,7 @@ from ffd.core import events as ev
 from ffd.core.decision import Decision
 from ffd.core.expr import Meter
 from ffd.core.handlers import cache_lookup, completion, control, launch, nodes, queue_timeouts, report_handlers
+from ffd.core.handlers._drop_results import drop_results
 from ffd.core.handlers._lost_progress import progress_unsaved
 from ffd.core.handlers._recovery import review_recoveries, update_after
 from ffd.core.handlers.cancel_item import cancel_item
@@ -50,6 +51,7 @@ HANDLE: dict[type, Stage] = {
     commands.SetTenant: set_tenant,
     commands.SetQuota: set_quota,
     commands.RemoveTenant: remove_tenant,
+    commands.DropResults: drop_results,
     reports.ReplicaStarted: report_handlers.replica_started,
     reports.ReplicaSetUp: report_handlers.replica_set_up,
     reports._ProgressUnsaved: progress_unsaved,

@@ -9,8 +9,9 @@ The leader runs a collection every 12 hours, and deletes a blob when three colle
 Any request for the blob deletes the record first (`project_blobs`), so a client has a day between an upload and the
 submission that refers to it. Counting collections means that neither an outage nor a clock jump shortens that day.
 
-Marking is conservative. A blob is in use if its digest appears as text in a stored workflow, a cached result or a
-record below `RECORD_ROOTS`, or if a manifest lists it. The daemon keeps working meanwhile, so two more rules apply:
+Marking is conservative. A blob is in use if its digest appears as text in a stored workflow, an unexpired cached result
+or a record below `RECORD_ROOTS`, or if a manifest lists it. The daemon keeps working meanwhile, so two more rules
+apply:
 
 * Every commit during the marking is marked too. A reference that moves, as in a cache hit, is therefore not missed.
 * A blob that anyone asks for during the collection is kept. A new reference always starts with such a request.
@@ -24,6 +25,7 @@ from itertools import chain, islice
 
 import msgspec
 
+from ffd.core.cache._entries import has_expired
 from ffd.core.model import Listing, Rows
 from ffd.core.state.apply import State
 from ffd.daemon._write_path.commits import Commits
@@ -158,7 +160,8 @@ class BlobCollector:
         try:
             await self._require_durable()
             await self._commits.wait_readable()
-            marks |= await self._marks_of([row for _, row in self._state.result_cache])
+            now_ms, results = self._deps.clock.wall_ms(), [row for _, row in self._state.result_cache]
+            marks |= await self._marks_of(b"" if has_expired(row, now_ms) else row for row in results)
             for prefix in RECORD_ROOTS:
                 marks |= await self._marks_of([value async for _, value in self._scan(prefix)])
             finished, before = {}, 0

@@ -27,6 +27,7 @@ from ffd.daemon.dependencies import Dependencies
 from ffd.errors import PluginError, Refusal, only_error
 from ffd.plugins.blob_store import BlobInfo
 from ffd.plugins.records import Records
+from ffd.protocol.shapes import StoragePage
 
 PREFIX = "projects/"
 CONTENT, MANIFESTS = "_sha256", "_manifests"  # no project name has a segment that starts with an underscore
@@ -35,6 +36,7 @@ MAX_BLOB_BYTES = 64 << 20
 PIECE_BYTES = 2 << 20  # read from the blob store at once
 CHECKS_COUNT = 32  # chunks of a manifest that are looked up at once
 RECOUNT_MS = 60_000  # an older count of a project's bytes is repeated before an upload is refused
+_SCAN_COUNT = 1_000  # records per read
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 
 
@@ -147,6 +149,18 @@ class StoredProjectBlobs:
 
     # ---------------------------------------------------------------------------------------------------------- quota
 
+    async def usage(self, project: str) -> StoragePage:
+        """Count a project's blobs, and those among them that the collector has found unused."""
+        prefix, unused, after = f"{UNUSED_RECORDS}{project}/", set[str](), ""
+        while page := await self._records.scan(prefix, after=after, limit=_SCAN_COUNT):
+            unused.update(key.removeprefix(prefix) for key, _ in page)
+            after = page[-1][0]
+        count = size = unused_size = 0
+        async for info in self._store.list(f"{PREFIX}{project}/{CONTENT}/"):
+            count, size = count + 1, size + info.size
+            unused_size += info.size if info.key.rpartition("/")[2] in unused else 0
+        return StoragePage(project, count, size, unused_size, self._deps.settings.of_plugin("blobs").project_bytes)
+
     @asynccontextmanager
     async def _charged(self, blob: BlobId, size: int) -> AsyncIterator[None]:
         """Count an upload against `blobs.project_bytes`, or raise `Refusal` (`limit`) if it does not fit."""
@@ -167,7 +181,8 @@ class StoredProjectBlobs:
                     f"project {project} {usage}, and {size:,} more would exceed its quota of {quota:,}",
                     code="limit",
                     field="blobs.project_bytes",
-                    hint="store less or give workflows a shorter ttl, or ask the operator to raise blobs.project_bytes",
+                    hint="see `ffd storage`; to free space within a few days, use `ffd cache drop` and give workflows "
+                    "a shorter ttl, or else ask the operator to raise blobs.project_bytes",
                 )
             self._incoming_bytes[project] += size
         try:

@@ -31,11 +31,14 @@ from ffd.proto.ffd.v1 import (
     schedules_pb2,
     secrets_pb2,
     series_pb2,
+    storage_pb2,
     workflows_pb2,
 )
 from ffd.protocol import role_shapes, schedule_shapes, secret_shapes, series_shapes
 from ffd.protocol.shapes import (
     BarrierState,
+    CachedResults,
+    CacheDropped,
     Caller,
     CodeRequest,
     EventBatch,
@@ -43,6 +46,7 @@ from ffd.protocol.shapes import (
     LogChunk,
     LogLines,
     SnapshotHead,
+    StoragePage,
     TaskInputs,
     WatchPage,
 )
@@ -106,6 +110,9 @@ MESSAGES: dict[type[msgspec.Struct], type[Message]] = {
     secret_shapes.SecretPage: secrets_pb2.SecretPage,
     secret_shapes.SecretList: secrets_pb2.SecretList,
     secret_shapes.KeyRotation: secrets_pb2.KeyRotation,
+    CachedResults: storage_pb2.CachedResults,
+    StoragePage: storage_pb2.StoragePage,
+    CacheDropped: storage_pb2.CacheDropped,
     series_shapes.Series: series_pb2.Series,
     series_shapes.SeriesPage: series_pb2.SeriesPage,
     LogChunk: logs_pb2.LogChunk,

@@ -238,3 +238,50 @@ class BarrierState(msgspec.Struct, frozen=True):
     arrived_count: int
     replicas: int
     released: bool
+
+
+class CachedResults(msgspec.Struct, frozen=True):
+    """The cached results that one task has produced, over all runs of workflows with one name.
+
+    Attributes:
+        workflow: The workflow's name, without a number.
+        expired_count: How many of the results are older than their `cache.ttl`. These keep no blobs.
+        blob_bytes: The size of the stored artifacts that the other results keep. Equal content counts each time.
+        latest_at_ms: When the newest result was cached.
+    """
+
+    workflow: str
+    task: str
+    count: int = 0
+    expired_count: int = 0
+    blob_bytes: int = 0
+    latest_at_ms: int = 0
+
+
+class StoragePage(msgspec.Struct, frozen=True):
+    """The space that a project uses in the blob store, without its subprojects.
+
+    Attributes:
+        blob_bytes: The size of all its blobs, which counts against the quota.
+        unused_bytes: The part of `blob_bytes` that the last collection found unused, and that will be deleted.
+        quota_bytes: The setting `blobs.project_bytes`, or 0 if there is no quota.
+        cached_bytes: The sum of `blob_bytes` over all cached results.
+        cached: The cached results, largest first. At most 1,000 tasks are listed.
+    """
+
+    project: str
+    blob_count: int = 0
+    blob_bytes: int = 0
+    unused_bytes: int = 0
+    quota_bytes: int = 0
+    cached_count: int = 0
+    cached_bytes: int = 0
+    cached: tuple[CachedResults, ...] = ()
+
+
+class CacheDropped(msgspec.Struct, frozen=True):
+    """The number of cached results that were dropped, and the size of the stored artifacts that they kept."""
+
+    project: str
+    count: int = 0
+    blob_bytes: int = 0

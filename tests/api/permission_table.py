@@ -119,6 +119,8 @@ CASES = {
     "metrics": Case(DAEMON),
     "tenant_metrics": Case(DAEMON),
     "read_artifact": Case(WORKFLOW, {"name": "model"}, fails="not_found"),
+    "storage": Case(PROJECT),
+    "drop_cache": Case(PROJECT),
     "read_blob": Case(PROJECT, {"sha256": "0" * 64}, fails="unsupported"),
     "write_blob": Case(PROJECT, {"sha256": "0" * 64}, fails="unsupported"),
     "snapshot": Case(DAEMON),

@@ -31,8 +31,10 @@ from ffd.core.commands import (
     AnyTenantCommand,
     Done,
     Drain,
+    DropResults,
     NodesMarked,
     OfNodes,
+    ResultsRemoved,
     Submit,
     TenantSet,
 )
@@ -72,7 +74,7 @@ from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.address import parse_address
 from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
-from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, TaskInputs, WatchPage
+from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, StoragePage, TaskInputs, WatchPage
 
 KEY = bytes(range(32))
 HELLO = b"name: hello\ntasks: {hi: {run: echo hi}}\n"
@@ -267,11 +269,19 @@ class ScriptedEngine:
             answer = NodesMarked(command.nodes or ("n1",), stopping_count=3 if isinstance(command, Drain) else 0)
         elif isinstance(command, AnyTenantCommand):
             answer = TenantSet(command.tenant)
+        elif isinstance(command, DropResults):
+            answer = ResultsRemoved(len(command.keys))
         else:
             page = self.pages[command.workflow]
             answer = Done(page.id, page.handle, page.state)
         self._keys[scope] = (command.payload_digest, answer)
         return answer
+
+    async def blob_usage(self, project: str) -> StoragePage:
+        return StoragePage(project)
+
+    async def cached_results(self, project: str) -> list[Any]:
+        return []
 
     async def tell(self, report: OutputsReported | CheckpointReported) -> None:
         await self.check(report.attempt)

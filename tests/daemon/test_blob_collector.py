@@ -10,7 +10,9 @@ import msgspec
 import pytest
 from world import World, ended, failing, leader_term, submit, submit_of, task
 
-from ffd.core.commands import Retry
+from ffd.core.commands import DropResults, Retry
+from ffd.core.model import Origin, Result
+from ffd.core.spec import Cache
 from ffd.daemon import blob_collector
 from ffd.daemon.blob_collector import EVERY_MS, RECORD_ROOTS, marks_in
 from ffd.daemon.project_blobs import UNUSED_RECORDS, BlobId
@@ -170,6 +172,33 @@ async def test_a_cached_result_and_a_commit_during_the_marking_keep_a_blob(world
     world.store.before_read = commit_a_reference
     await world.collect(daemon)
     assert await world.has(digest)
+
+
+@in_world
+async def test_an_expired_or_dropped_result_releases_its_blob(world, daemon):
+    digests = {}
+    for name, ttl_ms in (("expires", 2_000), ("dropped", 0), ("kept", 100 * EVERY_MS)):
+        digests[name] = await put(daemon, name.encode())
+        env = {"VIRTUAL_OUTPUTS": msgspec.json.encode({"model": digests[name]}).decode()}
+        cached = task(name, env=env, outputs={"model": "string"}, cache=Cache(ttl_ms=ttl_ms))
+        await ended(daemon, (await submit(daemon, cached)).workflow)
+    await world.collect(daemon)
+    assert len(await world.store.sweep(world.clock.wall_ms(), 1, 1, 10)) == 3
+    keys = {entry.task: entry.key for entry in await daemon.engine.cached_results(PROJECT)}
+    await daemon.engine.ask(DropResults(keys=(keys["dropped"],)))
+    await world.collect(daemon)
+    usage = await daemon.engine.blob_usage(PROJECT)
+    assert (usage.blob_count, usage.blob_bytes, usage.unused_bytes) == (3, 18, 14)
+    await world.collect(daemon, 2)
+    assert [name for name, digest in digests.items() if await world.has(digest)] == ["kept"]
+
+
+@in_world
+async def test_a_result_of_an_earlier_version_is_listed_by_its_stored_artifacts(world, daemon):
+    outputs = {"model": {"uri": f"ffd://lab/one/{'a' * 64}", "size": 7}}
+    leader_term(daemon).state.result_cache.keep("key", Result(Origin(1, "w.1", "t", -1, 1, 5), outputs), "lab")
+    assert await daemon.engine.cached_results("lab/one") == [("key", "w", "t", 5, False, 7)]
+    assert await daemon.engine.cached_results("lab") == []
 
 
 @in_world

@@ -59,6 +59,7 @@ AUDITED_FIELDS: Mapping[type, tuple[str, tuple[str, ...]]] = {
     commands.SetTenant: ("set_tenant", ("weight_millis", "enabled", "parent", *TENANT_RULES)),
     commands.SetQuota: ("set_quota", ("changes", "replace")),
     commands.RemoveTenant: ("remove_tenant", ()),
+    commands.DropResults: ("drop_cache", ()),
 }
 _DEFAULTS = {kind: {field.name: field.default for field in msgspec.structs.fields(kind)} for kind in AUDITED_FIELDS}
 

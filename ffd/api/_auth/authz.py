@@ -100,6 +100,8 @@ REQUIRED_PERMISSIONS: Mapping[str, Permission | Literal["public", "known", "task
     "read_artifact": "read",
     "sinks": "admin",
     "replay_sink": "admin",
+    "storage": "read",
+    "drop_cache": "write",
     "read_blob": "read",
     "write_blob": "write",
     "inputs": "task",

@@ -18,6 +18,7 @@ from ffd.api import logs
 from ffd.api._connections.inflight import closing
 from ffd.api.access import Change
 from ffd.api.http import schemas as shapes
+from ffd.api.http._storage_routes import STORAGE_ROUTES
 from ffd.api.http.artifact_routes import ARTIFACT_ROUTES
 from ffd.api.http.blob_routes import BLOB_ROUTES
 from ffd.api.http.cluster_routes import CLUSTER_ROUTES
@@ -433,6 +434,7 @@ ROUTES: tuple[Route, ...] = (
     UV_ROUTE,
     *ROLE_ROUTES,
     *SECRET_ROUTES,
+    *STORAGE_ROUTES,
     *SCHEDULE_ROUTES,
     *TASK_ROUTES,
     Route("GET", PREFIX + "/whoami", "whoami", "Get your identity and permissions", whoami, Caller),

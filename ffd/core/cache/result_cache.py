@@ -27,11 +27,13 @@ Row = tuple[int, Result]  # (increasing sequence number, result)
 
 
 class _StoredRow(msgspec.Struct, array_like=True, gc=False):
-    """A `Row`, optionally followed by its team, with the result still encoded."""
+    """A `Row`, optionally followed by the fields of `ResultKept` that describe it, with the result still encoded."""
 
     number: int
     result: msgspec.Raw
     team: str = ""
+    project: str = ""
+    expires_at_ms: int = 0
 
 
 _decode_row = msgspec.msgpack.Decoder(_StoredRow).decode
@@ -74,6 +76,9 @@ class ResultCache:
     def __len__(self) -> int:
         return len(self._rows)
 
+    def __contains__(self, key: object) -> bool:
+        return key in self._rows
+
     def __iter__(self) -> Iterator[tuple[str, bytes]]:
         return iter(self._rows.items())
 
@@ -105,9 +110,10 @@ class ResultCache:
             counts[victim], sizes[victim] = counts[victim] - 1, sizes[victim] - size
         return tuple(evicted)
 
-    def keep(self, key: str, result: Result, team: str = "") -> bytes:
+    def keep(self, key: str, result: Result, team: str = "", project: str = "", expires_at_ms: int = 0) -> bytes:
         """Store a result, replacing any result with the same key, and return its encoded row."""
-        row = _encode((self._next_number, result, team) if team else (self._next_number, result))
+        more = (team, project, expires_at_ms) if project else (team,) if team else ()  # as in formats 6, 5 and 3
+        row = _encode((self._next_number, result, *more))
         self._put(key, row)
         return row
 

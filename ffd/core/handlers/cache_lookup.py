@@ -170,7 +170,9 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     if item.has_inputs:
         key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
-    team = team_of(live.row.project)
-    size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings), team)))
+    project, team = live.row.project, team_of(live.row.project)
+    expires_at_ms = work.now_ms + spec.cache.ttl_ms if spec.cache and spec.cache.ttl_ms else 0
+    size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings), team, project, expires_at_ms)))
     if key and size_bytes <= limits.results_bytes:
-        work.emit(ev.ResultKept(attempt, key, work.state.result_cache.keys_to_evict(size_bytes, limits, team), team))
+        evicted = work.state.result_cache.keys_to_evict(size_bytes, limits, team)
+        work.emit(ev.ResultKept(attempt, key, evicted, team, project, expires_at_ms))

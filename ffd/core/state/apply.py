@@ -550,13 +550,19 @@ class State(TenantState):
         found = self.find(e.attempt)
         assert found is not None, e.attempt.label()
         (live, task, item), attempt = found, e.attempt
-        for key in e.dropped:
-            self.result_cache.drop(key)
-            self._dirty_meta[f"result/{key}"] = REMOVED
+        self._drop_results(e.dropped)
         number = attempt.item if task.vertex.spec.is_fanout else -1
         origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)
         result = Result(origin, item.outputs or {}, item.warnings)
-        self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result, e.team)
+        self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result, e.team, e.project, e.expires_at_ms)
+
+    def _results_dropped(self, e: ev.ResultsDropped, at_ms: TimestampMs) -> None:
+        self._drop_results(e.keys)
+
+    def _drop_results(self, keys: tuple[str, ...]) -> None:
+        for key in keys:
+            self.result_cache.drop(key)
+            self._dirty_meta[f"result/{key}"] = REMOVED
 
 
 _APPLY: dict[type, Callable[[State, Any, int], None]] = {
@@ -594,6 +600,7 @@ _APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.ItemQueued: State._item_queued,
     ev.ItemEnded: State._item_ended,
     ev.ResultKept: State._result_kept,
+    ev.ResultsDropped: State._results_dropped,
     ev.InputsRead: State._inputs_read,
     ev.NodesChanged: State._nodes_changed,
     ev.NodeCordoned: State._node_cordoned,

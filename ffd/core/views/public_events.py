@@ -271,6 +271,7 @@ FORMS: Mapping[type, Form | None] = {
     ev.SpecAdded: None,
     ev.KeyRemembered: None,
     ev.ResultKept: None,
+    ev.ResultsDropped: None,
     ev.InputsRead: None,
     ev.ProgressMade: None,
     ev.RecoveryStarted: None,

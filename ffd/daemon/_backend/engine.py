@@ -16,6 +16,7 @@ import anyio.to_thread
 import msgspec
 
 import ffd
+from ffd.core.cache._entries import CacheEntry
 from ffd.core.commands import (
     Accepted,
     Answer,
@@ -63,6 +64,7 @@ from ffd.core.views.attempts import Histories
 from ffd.core.views.usage import usage_report
 from ffd.core.workflow.spec_diff import given_params
 from ffd.daemon._backend import explanations
+from ffd.daemon._backend.cached_results import cached_results
 from ffd.daemon._backend.gauges import register_gauges
 from ffd.daemon._backend.listing import list_pages
 from ffd.daemon._backend.reused_keys import DELETED_WARNING, conflict_error
@@ -82,7 +84,7 @@ from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 from ffd.protocol.address import default_state_dir
 from ffd.protocol.export_shapes import ExportControl
 from ffd.protocol.series_shapes import SeriesPage, SeriesQuery
-from ffd.protocol.shapes import EventBatch, SnapshotHead, WatchPage
+from ffd.protocol.shapes import EventBatch, SnapshotHead, StoragePage, WatchPage
 
 T = TypeVar("T")
 CHANGES_TO_WORKFLOWS = (Cancel, CancelItem, Suspend, Resume, SetPriority, Approve)
@@ -155,6 +157,12 @@ class DaemonEngine(TaskCalls):
 
     def project_blobs(self) -> StoredProjectBlobs:
         return self.require_leader().blobs
+
+    async def blob_usage(self, project: str) -> StoragePage:
+        return await self.project_blobs().usage(project)
+
+    async def cached_results(self, project: str) -> list[CacheEntry]:
+        return await cached_results(self.require_leader(), project, self._deps.clock.wall_ms())
 
     async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
         if isinstance(command, Retry):

@@ -235,6 +235,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.NodesUpdated((Node("n1", others=Use(cpu_millis=500, gpu_count=1)), Node("n3", ends_at_ms=AT_MS)), ("n2",)),
     ev.ItemEnded(_ATTEMPT, "succeeded", None, Result(Origin(5, "etl.1", "train", 3, 1, AT_MS), {"loss": 0.25})),
     ev.ResultKept(_ATTEMPT, "0" * 32, ("1" * 32,)),
+    ev.ResultsDropped("research/llm", ("0" * 32,), "me"),
     ev.InputsRead(_ATTEMPT),
     ev.ApprovalAsked(4, "publish", ("user:anna", "group:llm-leads")),
     ev.TaskApproved(4, "publish", "anna", "better than the last one"),

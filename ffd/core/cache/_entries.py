@@ -1,0 +1,50 @@
+"""Read a cached result's project and expiry, and the blobs that it keeps.
+
+A result is stored with the `cache.ttl` of the task that produced it. After that time it no longer keeps its blobs. It
+stays in the cache, because a task with a longer `ttl` can still use it, and a hit checks that the blobs exist.
+
+A result from before storage format 6 never expires. Its project is known only from the URIs of its stored artifacts.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ffd.core.cache.result_cache import _decode_result, _decode_row
+from ffd.core.spec import STORED_SCHEME
+
+MAX_ARTIFACT_BYTES = 1 << 44  # a `json` output can look like an artifact, and have any size
+
+
+class CacheEntry(NamedTuple):
+    key: str
+    workflow: str  # the name of the workflow that produced the result
+    task: str
+    at_ms: int
+    is_expired: bool
+    blob_bytes: int  # the size of the stored artifacts that it keeps
+
+
+def has_expired(row: bytes, now_ms: int) -> bool:
+    return 0 < _decode_row(row).expires_at_ms < now_ms
+
+
+def entry_of(key: str, row: bytes, project: str, now_ms: int) -> CacheEntry | None:
+    """Describe a row of the result cache, or return None if it does not belong to `project`."""
+    stored = _decode_row(row)
+    if stored.project not in ("", project):
+        return None
+    result = _decode_result(stored.result)
+    sizes = [
+        value["size"]
+        for value in result.outputs.values()
+        if isinstance(value, dict)
+        and str(value.get("uri")).rpartition("/")[0] == f"{STORED_SCHEME}{project}"
+        and isinstance(value.get("size"), int)
+        and 0 <= value["size"] < MAX_ARTIFACT_BYTES
+    ]
+    if not stored.project and not sizes:
+        return None
+    origin, is_expired = result.origin, has_expired(row, now_ms)
+    name = origin.handle.rpartition(".")[0]
+    return CacheEntry(key, name, origin.task, origin.ended_at_ms, is_expired, 0 if is_expired else sum(sizes))

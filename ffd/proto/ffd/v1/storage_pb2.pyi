@@ -1,0 +1,68 @@
+from google.protobuf.internal import containers as _containers
+from google.protobuf import descriptor as _descriptor
+from google.protobuf import message as _message
+from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Mapping, Optional as _Optional, Union as _Union
+
+DESCRIPTOR: _descriptor.FileDescriptor
+
+class StorageRequest(_message.Message):
+    __slots__ = ("project",)
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    def __init__(self, project: _Optional[str] = ...) -> None: ...
+
+class DropCacheRequest(_message.Message):
+    __slots__ = ("project", "workflow", "task")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    WORKFLOW_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    workflow: str
+    task: str
+    def __init__(self, project: _Optional[str] = ..., workflow: _Optional[str] = ..., task: _Optional[str] = ...) -> None: ...
+
+class CachedResults(_message.Message):
+    __slots__ = ("workflow", "task", "count", "expired_count", "blob_bytes", "latest_at_ms")
+    WORKFLOW_FIELD_NUMBER: _ClassVar[int]
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    EXPIRED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    BLOB_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LATEST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    workflow: str
+    task: str
+    count: int
+    expired_count: int
+    blob_bytes: int
+    latest_at_ms: int
+    def __init__(self, workflow: _Optional[str] = ..., task: _Optional[str] = ..., count: _Optional[int] = ..., expired_count: _Optional[int] = ..., blob_bytes: _Optional[int] = ..., latest_at_ms: _Optional[int] = ...) -> None: ...
+
+class StoragePage(_message.Message):
+    __slots__ = ("project", "blob_count", "blob_bytes", "unused_bytes", "quota_bytes", "cached_count", "cached_bytes", "cached")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    BLOB_COUNT_FIELD_NUMBER: _ClassVar[int]
+    BLOB_BYTES_FIELD_NUMBER: _ClassVar[int]
+    UNUSED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CACHED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    CACHED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CACHED_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    blob_count: int
+    blob_bytes: int
+    unused_bytes: int
+    quota_bytes: int
+    cached_count: int
+    cached_bytes: int
+    cached: _containers.RepeatedCompositeFieldContainer[CachedResults]
+    def __init__(self, project: _Optional[str] = ..., blob_count: _Optional[int] = ..., blob_bytes: _Optional[int] = ..., unused_bytes: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., cached_count: _Optional[int] = ..., cached_bytes: _Optional[int] = ..., cached: _Optional[_Iterable[_Union[CachedResults, _Mapping]]] = ...) -> None: ...
+
+class CacheDropped(_message.Message):
+    __slots__ = ("project", "count", "blob_bytes")
+    PROJECT_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    BLOB_BYTES_FIELD_NUMBER: _ClassVar[int]
+    project: str
+    count: int
+    blob_bytes: int
+    def __init__(self, project: _Optional[str] = ..., count: _Optional[int] = ..., blob_bytes: _Optional[int] = ...) -> None: ...

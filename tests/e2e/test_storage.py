@@ -1,0 +1,77 @@
+"""Space can be seen and freed, with a real daemon."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+
+import anyio
+import pytest
+from harness import RealDaemon
+
+import ffd
+
+pytestmark = pytest.mark.server
+
+
+@pytest.fixture
+def daemon(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "s").mkdir()
+    started = RealDaemon(tmp_path / "s")
+    anyio.run(started.start)
+    yield started
+    if started.process.poll() is None:
+        started.stop()
+
+
+def cli(*words, **env):
+    command = [sys.executable, "-m", "ffd", *words]
+    return subprocess.run(command, env={**os.environ, **env}, capture_output=True, text=True, check=False)
+
+
+def test_cached_results_can_be_listed_and_dropped(daemon, tmp_path):
+    task = {"cache": True, "run": "head -c 3000 /dev/urandom > m; echo >> $RUNS", "env": {"RUNS": f"{tmp_path}/runs"}}
+    stored = {**task, "foreach": [1, 2], "artifacts": {"m": {"path": "m${{ item }}", "store": True}}}
+    stored["run"] = task["run"].replace("> m;", "> $FFD_ARTIFACT_m;")
+    (tmp_path / "w.json").write_text(json.dumps({"name": "w", "tasks": {"a": stored, "b": task}}))
+
+    def run(project):
+        (tmp_path / "runs").write_text("")
+        ffd.connect(daemon.address).submit("w.json", project=project).wait(120, check=True)
+        return len((tmp_path / "runs").read_text())
+
+    def call(*words):
+        return cli(*words, "--project", "lab/one", FFD_ADDRESS=daemon.address)
+
+    assert (run("lab/one"), run("lab/two")) == (3, 3)
+    (page,) = json.loads(call("storage", "-o", "json").stdout)
+    assert (page["cached_count"], page["cached_bytes"]) == (3, 6000) and 6000 <= page["blob_bytes"] < 8000
+    assert call("cache", "ls").stdout.splitlines()[1].split()[:4] == ["w/a", "2", "0", "5.9KiB"]
+    assert "no cached results of w.1" in call("cache", "drop", "w.1").stderr
+    assert call("cache", "drop", "w/a").stdout == "dropped 2 cached results, which kept 5.9KiB of artifacts\n"
+    assert (run("lab/one"), run("lab/two")) == (2, 0)
+    assert call("cache", "drop", "--all").stdout.startswith("dropped 3 cached results")
+    daemon.stop()
+    assert cli("fsck", "--state", str(tmp_path / "s")).returncode == 0
+    anyio.run(daemon.start)
+    assert (run("lab/one"), run("lab/two")) == (3, 0)
+
+
+def test_aliases_of_a_long_script_take_space_once(daemon, tmp_path):
+    script = f"'test -e {tmp_path}/fixed # {'x' * 200_000}'"
+    aliases = "".join(f"  t{number}: {{run: *script}}\n" for number in range(40))
+    (tmp_path / "w.yaml").write_text(
+        f"name: w\nfail_fast: false\ntasks:\n  first: {{run: &script {script}}}\n{aliases}"
+    )
+    ffd.connect(daemon.address).submit("w.yaml").wait(120)
+    (tmp_path / "fixed").touch()
+    assert cli("retry", "w.1", "--with", "w.yaml", "--yes", FFD_ADDRESS=daemon.address).returncode == 0
+    daemon.stop()
+    anyio.run(daemon.start)
+    assert cli("wait", "w.1", FFD_ADDRESS=daemon.address).returncode == 0
+    daemon.stop()
+    assert sum(path.stat().st_size for path in (tmp_path / "s").rglob("*") if path.is_file()) < 3 << 20  # of 32 MB
+    assert cli("fsck", "--state", str(tmp_path / "s")).returncode == 0
