@@ -46,7 +46,8 @@ def _rows(node_count: int, default_topology: bool, *, shares: bool) -> Iterator[
     label = (
         f"4 {node_count} nodes{', no topology' if default_topology else ''}, {'tenants' if shares else 'one project'}"
     )
-    yield at_most(f"{label}: mean wait", result.mean_s(), mean_s, note="the target is the reference")
+    allowed = 1.10 if shares else 1.0  # With tenants, a wait includes the work that is lost to reclaim.
+    yield at_most(f"{label}: mean wait", result.mean_s(), allowed * mean_s, note=f"reference {mean_s:,.1f} s")
     large = result.mean_s([job.gpus > LARGE for job in trace])
     yield at_most(f"{label}: above 8 GPUs", large, 1.10 * large_s, note=f"reference {large_s:,.1f} s")
     if not default_topology:
