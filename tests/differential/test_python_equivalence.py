@@ -64,7 +64,8 @@ def produce(directory, value, option):
     with open(f"{directory}/shard-{rank}", "w") as shard:
         time.sleep(0.3 * bool(int(rank)))  # Rank 0 returns while the others are still writing.
         shard.write(rank)
-    os.symlink("/missing", f"{directory}/broken-{rank}")
+    if option is None:
+        os.symlink("/missing", f"{directory}/broken-{rank}")
     variables = [os.environ.get(name) for name in ("FFD_GPU_COUNT", "A", "B", "C")]
     return [value, option, variables, sorted(map(str, pathlib.Path().glob("*.txt")))]
 

@@ -78,7 +78,7 @@ def under_ffd(runner, layout, root, variables):
 def test_a_task_gets_the_packages_that_uv_installs(runner, indexes, tmp_path, number):
     layout, root = LAYOUTS[number], tmp_path / f"uv{number}" / "code"
     root.mkdir(parents=True)
-    variables = {"UV_DEFAULT_INDEX": f"{indexes[0]}/default"}
+    variables = {"UV_DEFAULT_INDEX": f"{indexes[0]}/default", "UV_OFFLINE": "0"}  # The daemon's uv is offline.
     for edition in (1, 2):
         layout.write(root, *indexes, edition)
         (root / "uv.lock").unlink(missing_ok=True)
