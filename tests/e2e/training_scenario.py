@@ -186,7 +186,8 @@ class Training:
                     await self.event("attempt.stopping", number)
                     self.site.notice_silence(node)
                 case "preempt":
-                    urgent = {"name": "urgent", "tasks": {"t": {"run": "true", "resources": NODE}}}
+                    task = {"run": "true", "resources": NODE, "timeout": {"run": "2m"}}
+                    urgent = {"name": "urgent", "tasks": {"t": task}}
                     async with self.daemon.client() as client:
                         await client.submit(json.dumps(urgent).encode(), priority=900)
                 case "kill_daemon":

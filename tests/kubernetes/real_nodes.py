@@ -17,7 +17,7 @@ import os
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from control_plane import INSTALL_S, ControlPlane, NotInstalled, installed
@@ -79,10 +79,13 @@ def _call(directory: Path, *command: str) -> None:
 
 
 @contextmanager
-def real_cluster(directory: Path, nodes_count: int) -> Iterator[ControlPlane]:
+def real_cluster(
+    directory: Path, nodes_count: int, gpus_count: int = 8, system_buses: dict[str, str] | None = None
+) -> Iterator[ControlPlane]:
     """Start a cluster whose nodes are named after their addresses: 127.0.0.1, 127.0.0.2 and so on.
 
-    Each node advertises eight GPUs and imports every `.tar` image in `directory`.
+    Each node advertises `gpus_count` GPUs and imports every `.tar` image in `directory`. A node that has a D-Bus
+    address in `system_buses` stops its pods when that bus announces a shutdown, and reports its status every second.
     """
     tools = programs()
     os.environ["PATH"] = (
@@ -94,15 +97,25 @@ def real_cluster(directory: Path, nodes_count: int) -> Iterator[ControlPlane]:
     make_images(directory, tools / "bin" / "busybox")
     (directory / "plane").mkdir()
     with ControlPlane(directory / "plane") as plane:
-        started = [_start_dns(plane, directory), *[_start_node(plane, directory, k + 1) for k in range(nodes_count)]]
+        started = [_start_dns(plane, directory)]
+        started += [_start_node(plane, directory, k + 1, system_buses or {}) for k in range(nodes_count)]
         try:
             for k in range(nodes_count):
-                _until_ready(plane, f"127.0.0.{k + 1}")
+                _until_ready(plane, f"127.0.0.{k + 1}", gpus_count)
             yield plane
         finally:
             for process in started:
                 process.kill()
                 process.wait()
+
+
+def kubelet_pid(node: str) -> int:
+    """Return the PID of a node's kubelet. Only this cluster's processes are visible in its PID namespace."""
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):
+            if (process / "cmdline").read_bytes().endswith(f"\0--hostname-override\0{node}\0".encode()):
+                return int(process.name)
+    raise AssertionError(f"the kubelet of {node} is not running")
 
 
 def _start_dns(plane: ControlPlane, directory: Path) -> subprocess.Popen[bytes]:
@@ -118,7 +131,7 @@ def _start_dns(plane: ControlPlane, directory: Path) -> subprocess.Popen[bytes]:
     return _run("coredns", ["coredns", "-conf", "Corefile"], directory)
 
 
-def _start_node(plane: ControlPlane, directory: Path, number: int) -> subprocess.Popen[bytes]:
+def _start_node(plane: ControlPlane, directory: Path, number: int, buses: dict[str, str]) -> subprocess.Popen[bytes]:
     """Start a node in separate Linux namespaces, so that it has its own /run and /var."""
     name, node_dir = f"127.0.0.{number}", directory / f"node-{number}"
     (node_dir / "cni").mkdir(parents=True)
@@ -142,8 +155,12 @@ bin_dir = "{programs()}/usr/lib/cni"
 conf_dir = "{node_dir}/cni"
 """
     )
-    (node_dir / "kubelet.json").write_text(json.dumps(_settings(plane, node_dir, name)))
+    settings = _settings(plane, node_dir, name)
     env = {**os.environ, "NODE": name, "KUBECONFIG": str(plane.kubeconfig)}
+    if name in buses:
+        settings |= {"shutdownGracePeriod": "60s", "nodeStatusUpdateFrequency": "1s"}
+        env["DBUS_SYSTEM_BUS_ADDRESS"] = buses[name]
+    (node_dir / "kubelet.json").write_text(json.dumps(settings))
     return _run("node", ["unshare", *NAMESPACES[1:], "sh", "-c", NODE], node_dir, env)
 
 
@@ -162,10 +179,10 @@ def _settings(plane: ControlPlane, directory: Path, name: str) -> dict[str, obje
     }  # fmt: skip
 
 
-def _until_ready(plane: ControlPlane, node: str) -> None:
+def _until_ready(plane: ControlPlane, node: str, gpus_count: int) -> None:
     for condition in ("create", "condition=Ready"):
         plane.kubectl("wait", f"--for={condition}", f"--timeout={READY_S}s", f"node/{node}")
-    gpus = {"nvidia.com/gpu": "8"}
+    gpus = {"nvidia.com/gpu": str(gpus_count)}
     change = json.dumps({"status": {"capacity": gpus, "allocatable": gpus}})
     plane.kubectl("patch", "node", node, "--subresource=status", "--type=merge", "--patch", change)
 

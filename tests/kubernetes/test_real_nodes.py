@@ -101,7 +101,7 @@ def test_gangs_artifacts_sdk_and_logs_work_on_real_nodes(tmp_path: Path) -> None
     run_in_namespaces(__file__, tmp_path)
 
 
-def run_in_namespaces(script: str, tmp_path: Path) -> None:
+def run_in_namespaces(script: str, tmp_path: Path, limit_s: float = LIMIT_S) -> None:
     """Run a script that starts a cluster in new Linux namespaces. Skip the test if this machine cannot do that."""
     if os.geteuid() or shutil.which("unshare") is None:
         pytest.skip("real nodes require root and the unshare command from util-linux")
@@ -113,7 +113,7 @@ def run_in_namespaces(script: str, tmp_path: Path) -> None:
     except NotInstalled as error:
         pytest.skip(str(error))
     command = ["unshare", *NAMESPACES, sys.executable, script, str(tmp_path)]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=LIMIT_S)
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=limit_s)
     _remove_cgroups(tmp_path)
     assert result.returncode == 0, result.stderr[-5000:]
 
