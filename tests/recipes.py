@@ -3,6 +3,8 @@
 A recipe is a section of that page, and is named after its workflow file. Its packages are installed under .recipes, in
 a virtual environment named after the first package. CI does not run the recipes: `test_docs.py` skips their commands,
 and pytest does not collect this file.
+
+One more check, `disturbed-training`, runs `e2e/training_scenario.py` with PyTorch's DistributedDataParallel.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ from test_docs import ROOT, PageRunner, first_missing
 PAGE = ROOT / "docs" / "how-to" / "recipes.md"
 SKIP_MARKER = " skip=needs-packages"  # makes test_docs.py skip a console block
 LARGE = {"torch": "6 GB"}
+TRAINING = "disturbed-training"
 TIMEOUT_S = 900.0  # per command; long enough for large pip downloads
 
 
@@ -76,7 +79,7 @@ def recipes() -> dict[str, str]:
     """Return the page's sections that contain a workflow file, keyed by the file's base name."""
     sections = PAGE.read_text().split("\n## ")
     named = ((re.search(r"^```yaml file=(\S+)\.yaml$", section, re.MULTILINE), section) for section in sections)
-    return {found[1]: section for found, section in named if found}
+    return {found[1]: section for found, section in named if found} | {TRAINING: "$ pip install torch"}
 
 
 def run_recipe(name: str, recipe: str, is_named: bool) -> None:
@@ -91,7 +94,22 @@ def run_recipe(name: str, recipe: str, is_named: bool) -> None:
     if not (environment / "bin" / "pip").exists():
         venv.create(environment, with_pip=True, symlinks=True)
     with tempfile.TemporaryDirectory(prefix="recipe-") as home:
-        RecipeRunner(Path(home), environment).run(recipe.replace(SKIP_MARKER, ""))
+        if name == TRAINING:
+            run_disturbed_training(Path(home), environment)
+        else:
+            RecipeRunner(Path(home), environment).run(recipe.replace(SKIP_MARKER, ""))
+
+
+def run_disturbed_training(home: Path, environment: Path) -> None:
+    sys.path.append(str(ROOT / "tests" / "e2e"))
+    from training_scenario import check_training_locally
+
+    python = str(environment / "bin" / "python")
+    install = subprocess.run([python, "-m", "pip", "install", "--quiet", "torch"], capture_output=True, text=True)
+    if install.returncode:
+        raise Skipped(f"`pip install torch` failed: {install.stderr.strip()[-200:]}")
+    # With more than two ranks, the order of a sum would depend on DDP's buckets, which change after the first step.
+    check_training_locally(home, python, "train_torch.py", nodes_count=2, seed=1)
 
 
 def main() -> int:
