@@ -305,7 +305,7 @@ class Recovery(msgspec.Struct, frozen=True, array_like=True, gc=False):
     since_at_ms: int
 
 
-class _TimeTotals(msgspec.Struct, array_like=True, gc=False):
+class _TimeTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """How an item has spent its time, without its current state or active attempt (see `quota._goodput`)."""
 
     running_ms: int = 0

@@ -17,9 +17,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from copy import copy
 from operator import attrgetter
 from typing import Final
+
+from msgspec.structs import replace
 
 from ffd.core.model import TERMINAL, Attempt, Cause, Item, _TimeTotals
 from ffd.core.pages import TimePage
@@ -28,42 +29,43 @@ from ffd.core.spec import Task
 
 PENDING_STATES: Final = frozenset({"ready", "backoff", "ended"})
 PARTS: Final = ("running_ms", "starting_ms", "waiting_ms", "lost_ms", "unconfirmed_ms")
+EMPTY: Final = _TimeTotals()
+PARTIAL: Final = _TimeTotals(is_partial=True)
 
 
 def totals_of(item: Item) -> _TimeTotals:
-    """Return an item's totals for updating. Call this before the item changes state."""
-    totals = item.times
-    if totals is None:  # If the item has changed state before, it did so under a version that kept no totals.
-        totals = item.times = _TimeTotals(is_partial=item.since_at_ms != 0)
-    return totals
+    """Return an item's totals. An item that has changed state without getting any did so under an earlier version."""
+    return item.times or (PARTIAL if item.since_at_ms else EMPTY)
 
 
-def add_wait(item: Item, opened_at_ms: int, at_ms: int) -> None:
-    """Count the time that a pending item has spent in the state that it leaves at `at_ms`."""
-    totals, waited_ms = totals_of(item), at_ms - (item.since_at_ms or opened_at_ms)
-    if waited_ms > 0:
-        totals = item.times = copy(totals)  # A dry run undoes an admission by restoring the old object.
-        totals.waiting_ms += waited_ms
-        totals.last_wait_ms += waited_ms
+def after_wait(item: Item, opened_at_ms: int, at_ms: int) -> _TimeTotals:
+    """Return a pending item's totals, including the time in the state that it leaves at `at_ms`."""
+    old, waited_ms = totals_of(item), at_ms - (item.since_at_ms or opened_at_ms)
+    if waited_ms <= 0:
+        return old
+    return replace(old, waiting_ms=old.waiting_ms + waited_ms, last_wait_ms=old.last_wait_ms + waited_ms)
 
 
-def add_attempt(item: Item, task: Task, attempt: Attempt, failure: Cause | None, stopped_at_ms: int, at_ms: int) -> int:
-    """Count an attempt that ended at `at_ms`, and return how long the item had waited for it.
-
-    `failure` is None if the attempt succeeded or was cancelled.
-    """
-    totals, started_at_ms = totals_of(item), _started_at_ms(attempt, at_ms)
-    kept_until_ms = at_ms if failure is None else lost_since_ms(task, attempt, stopped_at_ms, at_ms)
-    totals.starting_ms += max(0, started_at_ms - attempt.admitted_at_ms)
-    totals.running_ms += kept_until_ms - started_at_ms
+def after_attempt(
+    old: _TimeTotals, task: Task, attempt: Attempt, failure: Cause | None, stopped_at_ms: int, at_ms: int
+) -> _TimeTotals:
+    """Return the totals including an attempt that ended at `at_ms`. `failure` is None unless it failed."""
+    started_at_ms, kept_until_ms = _started_at_ms(attempt, at_ms), at_ms
+    unconfirmed_ms, failures = 0, old.failures
     if failure is not None:
-        totals.lost_ms += at_ms - kept_until_ms
-        if _is_unconfirmed(task, attempt):
-            totals.unconfirmed_ms += kept_until_ms - started_at_ms
-        failures = totals.failures = totals.failures or {}
+        kept_until_ms = lost_since_ms(task, attempt, stopped_at_ms, at_ms)
+        unconfirmed_ms = kept_until_ms - started_at_ms if _is_unconfirmed(task, attempt) else 0
+        failures = dict(failures or {})
         failures[failure.kind] = failures.get(failure.kind, 0) + 1
-    waited_ms, totals.last_wait_ms = totals.last_wait_ms, 0
-    return waited_ms
+    return _TimeTotals(
+        running_ms=old.running_ms + kept_until_ms - started_at_ms,
+        starting_ms=old.starting_ms + max(0, started_at_ms - attempt.admitted_at_ms),
+        waiting_ms=old.waiting_ms,
+        lost_ms=old.lost_ms + at_ms - kept_until_ms,
+        unconfirmed_ms=old.unconfirmed_ms + unconfirmed_ms,
+        failures=failures,
+        is_partial=old.is_partial,
+    )
 
 
 def time_page(items: Sequence[Item], opened_at_ms: int, now_ms: int) -> TimePage | None:

@@ -25,7 +25,7 @@ from ffd.core.model import (
     Task,
     Workflow,
 )
-from ffd.core.quota._goodput import PENDING_STATES, add_attempt, add_wait
+from ffd.core.quota._goodput import PENDING_STATES, after_attempt, after_wait, totals_of
 from ffd.core.quota.tenant_rules import max_run_ms
 from ffd.core.quota.tenant_tree import ONE_WORKFLOW
 from ffd.core.resources import amounts_on
@@ -347,7 +347,7 @@ class State(TenantState):
         assert found is not None, attempt.label()
         _, task, item = found
         if item.state in PENDING_STATES:
-            add_wait(item, task.row.opened_at_ms, at_ms)
+            item.times = after_wait(item, task.row.opened_at_ms, at_ms)
         item.state = ITEM.get((item.state, trigger)) or advance(ITEM, item.state, trigger, attempt.label())
         item.since_at_ms = at_ms
         if self.keeps_rows:
@@ -455,9 +455,10 @@ class State(TenantState):
             attempt.outputs = {**attempt.outputs, **e.outputs}
         places = attempt.places
         failure = e.cause if e.outcome == "failed" else None
-        waited_ms = add_attempt(item, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
+        times = totals_of(item)
+        item.times = after_attempt(times, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
         if attempt_id in self.allocations.with_gpus:
-            row = live.row
+            row, waited_ms = live.row, times.last_wait_ms
             self.usage.charge(row.project, row.by, vertex.spec, attempt, failure, stopped_at_ms, at_ms, waited_ms)
         self.allocations.remove(attempt_id)
         self.capacity.release(places, vertex.spec.resources)

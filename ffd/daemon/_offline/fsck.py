@@ -148,11 +148,9 @@ def _to_legacy_rows(rows: Rows, stored: Rows) -> Rows:
             tasks[name] = msgspec.msgpack.encode(msgspec.structs.replace(task, opened_at_ms=old.opened_at_ms))
     for key in rows.items.keys() & stored.items.keys():
         item, old_item = (msgspec.msgpack.decode(blob, type=Item) for blob in (rows.items[key], stored.items[key]))
-        if not old_item.ran_ms:
-            item.ran_ms = 0
-        if old_item.times is None or old_item.times.is_partial:
-            item.times = old_item.times
-        items[key] = msgspec.msgpack.encode(item)
+        ran_ms = item.ran_ms if old_item.ran_ms else 0
+        times = old_item.times if old_item.times is None or old_item.times.is_partial else item.times
+        items[key] = msgspec.msgpack.encode(msgspec.structs.replace(item, ran_ms=ran_ms, times=times))
     return msgspec.structs.replace(rows, workflows=workflows, tasks=tasks, items=items)
 
 
