@@ -120,9 +120,10 @@ register_shared() {
   [ -z "$(find -L "$2" -type f -newer "$me.open" 2>/dev/null | head -n 1)" ] || true >"$me.wrote"
   true >"$me.$FFD_ATTEMPT.ended"
   ticket=$(count "$group"/*.ended); started=$(count "$group"/*.open); lost=
-  [ "$started" -le "$ticket" ] || lenient=1
+  lenient=1
   [ "$started" = 1 ] || set -- "$1" "$2" ''
   register "$@"; lenient=
+  [ "$sum" != - ] || [ "$sha" = 'echo -' ] || [ "$(count "$group"/*.open)" -gt "$ticket" ] || tell "$1" unsummed - "$2"
   [ "$(count "$group"/*.open)" = 1 ] || tell "$1" +shared "$ticket" -
   [ "$sum" = - ] || compare_items "$1" "$2"
   [ -z "$lost" ] || tell "$1" overwritten - "$2/${lost#*  ./}"
