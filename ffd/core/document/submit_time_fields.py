@@ -36,6 +36,7 @@ from ffd.core.expr import (
     render_text,
 )
 from ffd.core.expr.scope import _param_types
+from ffd.core.expr.scope import declared_type as declared_type  # earlier releases offered it here
 from ffd.core.spec import Param
 
 DOCUMENT_FIELDS = ("description", "labels", "priority", "max_parallel", "fail_fast", "timeout", "ttl", "storage")
