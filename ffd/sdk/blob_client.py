@@ -19,7 +19,7 @@ from ffd.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
 from ffd.sdk import _blocking_retries
 from ffd.sdk._blocking_retries import NEEDS_REPAIR, BlockingRetries
-from ffd.sdk._problems import error_of, parse_problem
+from ffd.sdk._problems import PROXY_HINT, error_of, parse_problem
 from ffd.sdk._tls import client_context
 from ffd.sdk.blob_manifest import MAX_BLOB_BYTES, check_digest
 from ffd.sdk.context import content_of, read_env
@@ -36,6 +36,8 @@ class _Response(NamedTuple):
     status: int
     body: bytes
     location: str
+    retry_after: str = ""
+    content_type: str = ""
 
 
 class BlobClient:
@@ -134,6 +136,8 @@ class BlobClient:
             response = exchange(target.address, method, path, body, token)
         except _CONNECTION_ERRORS as error:
             raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
+        if response.status < 300 and response.content_type.startswith("text/html"):
+            raise target.left("cannot be reached: the server responded with a web page")
         self._retries.has_connected = True
         is_rejected = response.status == 401 or (response.status == 429 and b'"unauthenticated"' in response.body)
         if is_rejected and may_renew and self._tokens.renew(token):
@@ -141,12 +145,13 @@ class BlobClient:
         return response
 
     def _error_of(self, target: Target, response: _Response) -> FfdError:
-        problem = parse_problem(response.status, response.body)
+        problem = parse_problem(response.status, response.body, response.retry_after)
         code, message, hint = problem["code"], problem["detail"], problem["hint"]
         if hint == "see /openapi.json":
             return Refusal("this daemon is too old to transfer files", code="unsupported", hint="upgrade the daemon")
         if response.status == 413:  # also sent by proxies, without details
-            hint = hint or f"allow request bodies of {MAX_BLOB_BYTES >> 20} MiB in the proxy in front of the daemon"
+            if hint in ("", PROXY_HINT):
+                hint = f"allow request bodies of {MAX_BLOB_BYTES >> 20} MiB in the proxy in front of the daemon"
             return Refusal(message, code="limit", hint=hint, field=problem["field"])
         if code in NEEDS_REPAIR:
             return Unavailable(message, code=code, hint=hint)
@@ -176,11 +181,14 @@ def exchange(
             for start in range(0, len(body or b""), SEND_BYTES):
                 connection.send(memoryview(body or b"")[start : start + SEND_BYTES])
         with connection.getresponse() as response:
+            if response.status < 200:  # http.client skips only 100, and takes other interim responses for final ones
+                raise http.client.HTTPException(f"unexpected interim response {response.status}")
             if response.length is not None and response.length <= MAX_BLOB_BYTES:
                 data = response.read()  # raises if the response is cut short
             else:
                 data = response.read(MAX_BLOB_BYTES + 1)
-            return _Response(response.status, data, response.getheader("Location", ""))
+            headers = (response.getheader(name, "") for name in ("Location", "Retry-After", "Content-Type"))
+            return _Response(response.status, data, *headers)
 
 
 def _connect(address: str) -> socket.socket:

@@ -156,10 +156,10 @@ class Calls:
         self._reached = True
         if response.status >= 300:
             raise self._handle_error_response(response)
-        return json.loads(response.body) if response.body else None
+        return response._json()
 
     def _handle_error_response(self, response: Answer) -> FfdError:
-        problem = parse_problem(response.status, response.body)
+        problem = parse_problem(response.status, response.body, response._retry_after)
         if problem.get("faults"):
             problem.update(detail="\n".join(_format_validation_error(error) for error in problem["faults"]), hint="")
         if problem["code"] == "unauthenticated" and os.environ.get("FFD_TASK"):

@@ -7,8 +7,9 @@ event loop. Callers are responsible for interpreting error responses and for ret
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from ffd.sdk._tls import client_context
@@ -29,6 +30,22 @@ class Answer(NamedTuple):
 
     status: int
     body: bytes
+
+    @property
+    def _retry_after(self) -> str:
+        """Return the Retry-After header, or "". It is not a field, because callers may unpack the tuple."""
+        return str(getattr(self, "headers", {}).get("retry-after", ""))
+
+    def _json(self) -> Any:
+        """Decode the body of a successful response, or return None if it is empty."""
+        try:
+            return json.loads(self.body) if self.body else None
+        except ValueError:  # such as a proxy's maintenance page
+            raise BadAnswer("the server's response is not JSON") from None
+
+
+class _AnswerWithHeaders(Answer):
+    headers: Mapping[str, str]
 
 
 class Event(NamedTuple):
@@ -71,7 +88,7 @@ class Http:
             connection, is_reused = await self._acquire()
             try:
                 status = await connection.ask(request)
-                response = Answer(status, await connection.body())
+                response = await connection.answer(status)
             except (EOFError, ConnectionError):
                 if is_reused and not connection.has_answered:
                     continue
@@ -90,7 +107,7 @@ class Http:
         try:
             status = await connection.ask(request)
             if not connection.headers.get("content-type", "").startswith("text/event-stream"):
-                yield Answer(status, await connection.body())
+                yield await connection.answer(status)
                 return
             rest, chunks = b"", connection.pieces()
             while (chunk := await within(SILENCE_S, _next_chunk(chunks))) is not None:
@@ -171,6 +188,11 @@ class _Connection:
         """Send a request and return the status code. Store the response headers in `headers`, with lowercase names."""
         self.has_answered = self.is_free = False
         self.transport.write(request)
+        while (status := await self._read_head()) < 200:  # skip interim responses, such as 103 Early Hints
+            pass
+        return status
+
+    async def _read_head(self) -> int:
         try:
             head = await self._reader.readuntil(b"\r\n\r\n")
         except asyncio.LimitOverrunError:
@@ -188,13 +210,19 @@ class _Connection:
         self.headers = {name.strip().lower(): value.strip() for name, _, value in pairs}
         return int(rest[:3])
 
+    async def answer(self, status: int) -> Answer:
+        """Read the rest of the response."""
+        answer = _AnswerWithHeaders(status, await self.body())
+        answer.headers = self.headers
+        return answer
+
     async def body(self) -> bytes:
         return b"".join([chunk async for chunk in self.pieces()])
 
     async def pieces(self) -> AsyncIterator[bytes]:
         """Yield the response body in chunks."""
         if self.headers.get("transfer-encoding") == "chunked":
-            while size := int(await self._reader.readline() or b"0", 16):
+            while size := await self._read_chunk_size():
                 yield await self._reader.readexactly(size)
                 await self._reader.readexactly(2)
             await self._reader.readexactly(2)
@@ -203,6 +231,12 @@ class _Connection:
         else:
             yield await self._reader.read()
         self.is_free = not self._will_close
+
+    async def _read_chunk_size(self) -> int:
+        try:
+            return int((await self._reader.readline()).partition(b";")[0] or b"0", 16)
+        except ValueError:
+            raise BadAnswer("the server's response is not valid HTTP/1.1") from None
 
     @property
     def _will_close(self) -> bool:

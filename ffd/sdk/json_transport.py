@@ -100,6 +100,8 @@ class JsonTransport:
         body = None if text is None else text.encode()
         try:
             response = await within(timeout_s, self._http.ask(method, path, body))
+            if response.status < 300:
+                return response._json()
         except asyncio.TimeoutError:
             self._disconnect()
             raise self._target.left("did not answer in time", code="deadline") from None
@@ -107,9 +109,7 @@ class JsonTransport:
             self._disconnect()
             reason = "the server closed the connection" if isinstance(error, EOFError) else error
             raise self._target.left(f"cannot be reached: {reason}") from None
-        if response.status >= 300:
-            raise self._handle_error_response(response)
-        return json.loads(response.body) if response.body else None
+        raise self._handle_error_response(response)
 
     def _handle_error_response(self, response: Answer) -> FfdError:
         error = error_of(self._target, read_problem(response), response.status < 500)
@@ -125,7 +125,7 @@ class JsonTransport:
 
 def read_problem(answer: Answer) -> Mapping[str, Any]:
     """Parse the RFC 9457 problem details of an error response, using generic defaults for missing fields."""
-    return parse_problem(answer.status, answer.body)
+    return parse_problem(answer.status, answer.body, answer._retry_after)
 
 
 def _encode_json(value: Any) -> str:

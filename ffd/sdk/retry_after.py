@@ -1,4 +1,4 @@
-"""Honor the delay that the daemon asks for when a client exceeds a rate limit."""
+"""Honor the delay that the daemon or a proxy asks for when a client exceeds a rate limit."""
 
 from __future__ import annotations
 
@@ -24,6 +24,5 @@ def rate_limit_error(problem: Mapping[str, Any]) -> RateLimited | None:
 
 def delay_after(error: BaseException, backoff_s: float) -> float:
     """Return how long to wait before a retry. The jitter keeps rejected requests from returning all at once."""
-    return max(
-        backoff_s, error.retry_after_ms / 1000 * random.uniform(1, 1.25) if isinstance(error, RateLimited) else 0
-    )
+    asked_ms = error.retry_after_ms if isinstance(error, Unavailable) else 0
+    return max(backoff_s, asked_ms / 1000 * random.uniform(1, 1.25))

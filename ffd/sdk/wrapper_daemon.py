@@ -69,4 +69,5 @@ class DaemonLink:
                 return json.loads(response.body or b"{}")
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
-        raise error_of(target, parse_problem(response.status, response.body), response.status < 500)
+        problem = parse_problem(response.status, response.body, response.retry_after)
+        raise error_of(target, problem, response.status < 500)

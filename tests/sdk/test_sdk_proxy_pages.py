@@ -1,0 +1,120 @@
+"""Test that each of the SDK's HTTP clients handles a proxy's responses in the same way."""
+
+from __future__ import annotations
+
+import asyncio
+import socketserver
+import threading
+import time
+from email.utils import formatdate
+
+import pytest
+
+from ffd.errors import Refusal
+from ffd.sdk import link
+from ffd.sdk._problems import parse_problem
+from ffd.sdk.blob_client import BlobClient
+from ffd.sdk.calls import Calls
+from ffd.sdk.context import read_env
+from ffd.sdk.json_transport import JsonTransport
+from ffd.sdk.retry import SystemClock
+from ffd.sdk.wrapper_daemon import DaemonLink
+
+
+def page(status, body="<html>Sorry</html>", headers="Content-Type: text/html\r\n"):
+    return f"HTTP/1.1 {status} X\r\n{headers}Connection: close\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+
+
+SUCCESS = page(200, '{"stop_reason": ""}', "Content-Type: application/json\r\n")
+
+
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        head = b"".join(iter(self.rfile.readline, b"\r\n")).lower()
+        self.rfile.read(int(head.partition(b"content-length:")[2].partition(b"\r")[0] or 0))
+        self.server.times_s.append(time.monotonic())
+        self.wfile.write(self.server.pages.pop() if self.server.pages else SUCCESS)
+
+
+@pytest.fixture
+def proxy(monkeypatch):
+    """Serve the responses in `pages`, and then successes."""
+    with socketserver.TCPServer(("127.0.0.1", 0), Handler) as server:
+        server.pages, server.times_s = [], []
+        monkeypatch.setenv("FFD_ADDRESS", f"grpc://127.0.0.1:{server.server_address[1]}")
+        for name in ("FFD_TOKEN", "FFD_TASK", "FFD_PROJECT"):
+            monkeypatch.setenv(name, "t")
+        monkeypatch.setattr(link, "kind_of_wire", lambda: JsonTransport)
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield server
+        server.shutdown()
+
+
+def task_call():
+    async def call():
+        connection = link.Link(read_env(), SystemClock(), None, 60)
+        await connection.call(lambda wire, timeout_s: wire.heartbeat(timeout_s), time.monotonic() + 60)
+        await connection.close()
+
+    asyncio.run(call())
+
+
+def wrapper_call():
+    DaemonLink().post("heartbeat", {})
+
+
+def blob_call():
+    BlobClient.for_task().fetch("/api/v1/blobs/x", {})
+
+
+def user_call():
+    async def call():
+        calls = Calls(read_env().address, "t", "default")
+        calls._reached = True
+        await calls.ask("GET", "/api/v1/workflows")
+
+    asyncio.run(call())
+
+
+each_client = pytest.mark.parametrize("call", [task_call, wrapper_call, blob_call, user_call])
+RETRIED = {
+    "no route": page(404),
+    "bad gateway": page(502),
+    "maintenance page": page(200),
+    "numeric code": page(429, '{"code": 429, "message": "slow down"}'),
+    "foreign code": page(429, '{"code": "too_many_requests"}'),
+    "null hint": page(503, '{"hint": null}'),
+    "cut short": SUCCESS[:-3],
+    "bad chunk": b"HTTP/1.1 502 X\r\nTransfer-Encoding: chunked\r\n\r\n<html>\r\n",
+    "early hints": b"HTTP/1.1 103 Early Hints\r\n\r\n" + page(502),
+}
+
+
+@each_client
+@pytest.mark.parametrize("name", RETRIED)
+def test_temporary_failure_is_retried(proxy, call, name):
+    proxy.pages.append(RETRIED[name])
+    call()
+    assert len(proxy.times_s) == 2
+
+
+@each_client
+@pytest.mark.parametrize(("status", "code"), [(401, "unauthenticated"), (403, "forbidden"), (413, "limit")])
+def test_rejection_is_not_retried(proxy, call, status, code):
+    proxy.pages.append(page(status))
+    with pytest.raises(Refusal, match=f"HTTP status {status}") as raised:
+        call()
+    assert (raised.value.code, len(proxy.times_s)) == (code, 1)
+
+
+@each_client
+def test_retry_after_is_honored(proxy, call):
+    proxy.pages.append(page(503, headers="Retry-After: 1\r\n"))
+    call()
+    assert proxy.times_s[1] - proxy.times_s[0] >= 1
+
+
+def test_retry_after_is_parsed_and_capped():
+    values = {"2": 2000, "9" * 400: 10_000, formatdate(time.time() + 3600, usegmt=True): 10_000}
+    values |= dict.fromkeys(["", "-1", "nan", "soon", formatdate(0, usegmt=True)], 0)
+    assert {value: parse_problem(429, b"", value)["proxy_delay_ms"] for value in values} == values
