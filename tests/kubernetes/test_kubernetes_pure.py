@@ -349,10 +349,13 @@ def test_gang_pods_have_node_affinity_gates_and_rendezvous_variables() -> None:
         ({"argv": ()}, "the task has no command to run"),
         ({"files": {"../x": ""}}, "must be a file path inside the working directory"),
         ({"env": {"X": "y" * 200_000}}, "variable 'X' must not .* exceed 128 KiB"),
+        ({"files": {"a": "y" * ((128 << 10) - len("FFD_FILE_0="))}}, "'FFD_FILE_0' must not .* exceed 128 KiB"),
+        ({"files": {"a": "é" * 70_000}}, "'FFD_FILE_0' must not .* exceed 128 KiB"),
+        ({"argv": (), "script": "é" * 70_000}, "the script exceeds Linux's 128 KiB limit"),
         ({"env": {f"FFD_ARTIFACT_a{k}": "/data/a" for k in range(40)}}, "too many artifacts for a pod"),
         ({"argv": (), "script": "y" * 200_000}, "the script exceeds Linux's 128 KiB limit"),
     ],
-    ids=str,
+    ids=lambda value: ascii(value)[:60],
 )
 def test_unsupported_launch_requests_are_rejected_with_reason(fields: dict[str, Any], message: str) -> None:
     with pytest.raises(Unstartable, match=message):

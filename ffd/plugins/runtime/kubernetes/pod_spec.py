@@ -322,7 +322,7 @@ def _command(settings: KubernetesSettings, launch: Launch, link_script: str = ""
         argv = ("python3", "-Sc", SDK_BY_PYTHON, *argv)
     elif PYTHON.fullmatch(argv[0]):
         argv = (argv[0], "-Sc", SDK_BY_PYTHON, *argv)
-    if max(map(len, argv)) > MAX_ARG_BYTES:
+    if any(map(_is_too_long_for_linux, argv)):
         raise Unstartable("the script exceeds Linux's 128 KiB limit for an argument; put the script in the image")
     return [_escape(arg) for arg in argv]
 
@@ -500,9 +500,14 @@ def _env(settings: KubernetesSettings, launch: Launch, rank: int, credentials: d
     if launch.is_gang:
         env |= _rendezvous(settings, launch, rank)
     for name, value in env.items():
-        if "\0" in value or len(value) > MAX_ARG_BYTES:
+        if "\0" in value or _is_too_long_for_linux(f"{name}={value}"):
             raise Unstartable(f"the environment variable {name!r} must not contain a NUL character or exceed 128 KiB")
     return [{"name": name, "value": _escape(value)} for name, value in env.items()] + _secrets(launch)
+
+
+def _is_too_long_for_linux(text: str) -> bool:
+    """Return whether `execve` would reject an argument or a `NAME=value` pair. Its limit includes the final NUL."""
+    return len(text.encode(errors="replace")) >= MAX_ARG_BYTES
 
 
 def _with_default_env(defaults: dict[str, str], launch: Launch) -> Launch:
