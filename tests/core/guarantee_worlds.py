@@ -303,7 +303,8 @@ class Reference:
 
     def _try(self, job: Job, model: str, order: list[Job], *, is_checked: bool = True) -> bool:
         stopped = []
-        for other in order:
+        # Holds end before any job is preempted, because that alone may bring their tenant within its quota.
+        for other in sorted(order, key=lambda other: not isinstance(other, _RecoveringJob)):
             if not is_checked or self.outranks(job, model, other, other.usage()):
                 self._add(other, -1)
                 stopped.append(other)
