@@ -75,7 +75,7 @@ async def test_output_with_a_secret_is_discarded(world: LocalWorld) -> None:
     exited = await run(world, launch_of(A, script='printf "n=x%s\nok=1" "$KEY" > "$FFD_OUTPUT"', secrets=SECRETS))
     task = Task("a", "run", outputs={"n": "string", "ok": "int"}, secrets=SECRETS)
     outputs, errors = read_outputs(task, exited.outputs, {}, Limits(), is_text=True)
-    assert (outputs, str(errors["n"])) == ({"ok": 1}, "output n was discarded because it contains a secret")
+    assert outputs == {"ok": 1} and str(errors["n"]).startswith("output n was discarded because it contains a secret;")
 
 
 @pytest.mark.parametrize("gpus", [0, 1])
