@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ffd._task_fields import merge_fields
 from ffd.sdk._call_targets import target_of, warn_of_unsent_modules
 from ffd.sdk._returned_files import hand_over
+from ffd.sdk._string_watch import watching_strings
 from ffd.sdk.placeholders import (
     KINDS,
     AuthoringError,
@@ -356,7 +357,8 @@ class Workflow:
         params, values = _params_of(function)
         token, formatted_token = _draft.set(draft), formatted.set({})
         try:
-            function(**values)
+            with watching_strings(formatted.get()):
+                function(**values)
         finally:
             _draft.reset(token)
             formatted.reset(formatted_token)

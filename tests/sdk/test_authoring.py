@@ -191,6 +191,25 @@ ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
         build("maybe.step(f'{n}'.rstrip('0'))")
 
 
+@pytest.mark.parametrize(
+    ("expression", "operation"),
+    [
+        ("f'eval-{n}'.replace('/', '_')", "replace"),
+        ("('a' + str(n)).removesuffix('.pt')", "removesuffix"),
+        ("os.path.basename(f'data/{n}.pt')", "os.path.basename"),
+        ("'a' if os.path.exists(f'{n}/last.pt') else 'b'", "os.path.exists"),
+        ("hashlib.md5(f'{n}-{lr}'.encode()).hexdigest()", "encode"),
+        ("os.path.join(f'{n}/a', f'b{lr}')", ""),
+        ("textwrap.dedent(f'  train {shlex.quote(f\"a{n}\")} && eval\\n').strip()", ""),
+        ("json.dumps({'a': f'a{n}'}) + 'A/B'.lower()", ""),
+    ],
+)
+def test_an_operation_on_a_longer_f_string_warns_if_the_value_matters(build, recwarn, expression, operation):
+    build(f"import hashlib, json, os, shlex, textwrap\nmaybe.step({expression})")
+    warned = {(str(each.message).partition("()")[0], each.lineno) for each in recwarn.list}
+    assert warned == ({(operation, FIRST_LINE + 1)} if operation else set()) and sys.getprofile() is None
+
+
 def test_none_in_options_removes_a_key_but_is_a_valid_argument(build):
     body = """first = maybe.options(env={'A': '1', 'B': '2'}, retry=2, with_={'text': 'a'})
 first.options(env={'A': None}, retry=None).step(None)"""

@@ -1,0 +1,79 @@
+"""Warn when a workflow function works on a string that contains a placeholder, as if it contained the value.
+
+    out = f"eval-{model}".replace("/", "_")    the text is `eval-${{ params.model }}`, so the value keeps its slash
+
+Python makes a plain `str` of an f-string, so its methods cannot be overridden. A profile function sees their calls.
+Some of these calls are right, such as a `replace` that concerns only the constant part, so they are not refused.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import warnings
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
+
+from ffd.sdk.placeholders import Value
+
+METHODS = frozenset({
+    "capitalize", "casefold", "count", "encode", "endswith", "find", "index", "lower", "lstrip", "partition",
+    "removeprefix", "removesuffix", "replace", "rfind", "rindex", "rpartition", "rsplit", "rstrip", "split",
+    "startswith", "strip", "title", "upper", "zfill",
+})  # fmt: skip
+# These methods are right unless a placeholder is at the given end of the string.
+AT_START, AT_END = ("lstrip", "removeprefix", "startswith", "strip"), ("endswith", "removesuffix", "rstrip", "strip")
+PATH_FUNCTIONS = frozenset({
+    "abspath", "basename", "dirname", "exists", "expanduser", "getsize", "isabs", "isdir", "isfile", "realpath",
+    "relpath", "split", "splitext",
+})  # fmt: skip
+PATH_MODULES = ("genericpath", "posixpath")
+# The files of the standard library and of installed packages. Only the calls in the user's own code are reported.
+_LIBRARY = re.compile(rf"<frozen |{re.escape(os.path.dirname(os.__file__))}/|.*/(site|dist)-packages/")
+
+
+@contextmanager
+def watching_strings(formatted: Mapping[str, Value]) -> Iterator[None]:
+    """Warn of the operations in this block on strings that contain one of the `formatted` placeholders."""
+
+    def watch(frame: FrameType, event: str, function: Any) -> None:
+        if event == "c_call" and getattr(function, "__name__", "") in METHODS:
+            check(frame, function.__name__, getattr(function, "__self__", None))
+        elif event == "call" and frame.f_code.co_name in PATH_FUNCTIONS and _module(frame) in PATH_MODULES:
+            check(frame.f_back, f"os.path.{frame.f_code.co_name}", frame.f_locals[frame.f_code.co_varnames[0]])
+
+    def check(caller: FrameType | None, operation: str, text: object) -> None:
+        if type(text) is not str or "${{" not in text or caller is None:
+            return
+        if _module(caller) == "ffd" or _LIBRARY.match(caller.f_code.co_filename):
+            return
+        value = next((value for template, value in formatted.items() if _matters(operation, text, template)), None)
+        if value is not None:
+            message = (
+                f"{operation}() sees the text of the placeholder `{value.source}` and not its value; "
+                "pass the string to a task, and work with it there"
+            )
+            warnings.warn_explicit(message, UserWarning, caller.f_code.co_filename, caller.f_lineno)
+
+    if sys.getprofile() is not None:  # The program is being profiled.
+        yield
+        return
+    sys.setprofile(watch)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+
+
+def _matters(operation: str, text: str, template: str) -> bool:
+    """Return whether the value of the placeholder `template` could change the result of an operation on `text`."""
+    if operation not in (*AT_START, *AT_END):
+        return template in text
+    return (operation in AT_START and text.startswith(template)) or (operation in AT_END and text.endswith(template))
+
+
+def _module(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
