@@ -23,6 +23,7 @@ PREAMBLE = 'lock-version = "1.0"\ncreated-by = "ffd"\n'
 _TABLE = "[[packages]]\n"
 _STRING = r"""("(?:[^"\\\n]|\\.)*"|'[^'\n]*')"""
 _LOCATION = re.compile(rf"(?<=[{{,] )(url|path) = {_STRING}")
+_URL = re.compile(rf"((?<=[{{,] )url = |^index = ){_STRING}", re.MULTILINE)
 _FILE = re.compile(r'\{ (?:[^{}"]|"[^"\n]*")*hashes = \{([^{}]*)\} \}')
 _WHEELS = re.compile(r"^wheels = \[(?:.*|\n(?: .*\n)*)\]\n", re.MULTILINE)
 _SDIST = re.compile(r"^sdist = .*\n", re.MULTILINE)
@@ -51,6 +52,11 @@ class Package(NamedTuple):
             return f"{'url' if '://' in location else 'path'} = {json.dumps(location, ensure_ascii=False)}"
 
         return Package(_LOCATION.sub(replace, self.text))
+
+    def with_urls(self, change: Callable[[str], str]) -> Package:
+        """Return the package with `change` applied to the URLs of its files and of its index."""
+        text = _URL.sub(lambda url: url[1] + json.dumps(change(_decoded(url[2])), ensure_ascii=False), self.text)
+        return Package(text)
 
     def with_index(self, url: str) -> Package:
         name, _, rest = self.text.partition("\n")

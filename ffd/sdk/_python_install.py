@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from ffd.sdk import _pylock
+from ffd.sdk._lock_secrets import expanded
 from ffd.sdk._pylock import Package
 from ffd.sdk.requirements_files import logical_lines, split_option
 from ffd.sdk.uv_runner import Uv
@@ -40,15 +42,13 @@ exit 127
 
 def install(uv: Uv, header: Mapping[str, Any], lock: str, root: str, python: str, arguments: Sequence[str]) -> None:
     """Install a `pylock.toml` for the interpreter `python`. `root` is the unpacked snapshot."""
-
-    def expanded(text: str) -> str:
-        return re.sub(r"\$\{(\w+)\}", lambda match: uv.env.get(match[1], match[0]), text)
+    expand = partial(expanded, env=uv.env)
 
     def absolute(location: str) -> str:
-        location = expanded(location)
+        location = expand(location)
         return location if "://" in location else os.path.join(root, location)
 
-    packages = [package.moved(absolute) for package in _pylock.parse(lock)]
+    packages = [package.with_urls(expand).moved(absolute) for package in _pylock.parse(lock)]
     if not packages:
         return
     options = header.get("options", ())
@@ -66,7 +66,7 @@ def install(uv: Uv, header: Mapping[str, Any], lock: str, root: str, python: str
             uv.env[variable] = absolute(value)
     default_index = without_login(mirror[-1]) if mirror else PYPI_URL
     if "mirror" in header or mirror:
-        outdated = {PYPI_URL, header.get("mirror", PYPI_URL)} - {default_index}
+        outdated = {PYPI_URL, expand(header.get("mirror", PYPI_URL))} - {default_index}
         packages = _from_default_index(uv, packages, outdated, ["--python", python, *mirror])
     path = Path(uv.scratch, "pylock.toml")
     path.write_text(_pylock.render(packages), encoding="utf-8")

@@ -19,6 +19,7 @@ _STRING = re.compile(r""""([^"\n]*)"|'([^'\n]*)'""")
 _COMMENT = re.compile(rf"({_STRING.pattern})|#.*")
 _VALUE = r"""["']?\s*=\s*(\[[^]]*\]|"[^"\n]*"|'[^'\n]*')"""
 _LOCATION = re.compile(rf"\b(?:path|url|find-links){_VALUE}")
+_ABSOLUTE_SOURCE = re.compile(r"""\bpath["']?\s*=\s*["']/|@\s*file:///(?!\$)""")
 _MEMBERS = re.compile(rf"\bmembers{_VALUE}")
 _OWN_INDEX = re.compile(r"\b(?:default|no-index)\s*=\s*true|(?<![\w-])index-url\s*=")
 _DIRECT_PATH = re.compile(r"""@\s*(?:(?:file:/*)?(?:\$\{PROJECT_ROOT\}|\{root:uri\})/|file:(?!/)|(?=\.))([^\s"';#]+)""")
@@ -32,6 +33,7 @@ class UvSettings:
         configures_pip: Whether a setting, such as an index or a constraint, may change what `uv pip` installs.
         has_default_index: Whether the settings replace PyPI.
         locations: The paths and URLs of sources and indexes.
+        has_absolute_source: Whether a package comes from an absolute path.
         members: The glob patterns of the workspace's members.
         workspace_sources: The dependencies that come from the workspace.
     """
@@ -44,6 +46,7 @@ class UvSettings:
         self.configures_pip = any(not key or key[0] not in PROJECT_KEYS for key, _ in own)
         self.has_default_index = _OWN_INDEX.search(whole) is not None
         self.locations = [location for value in _LOCATION.findall(whole) for location in _strings(value)]
+        self.has_absolute_source = _ABSOLUTE_SOURCE.search(whole) is not None
         self.members = [pattern for value in _MEMBERS.findall(whole) for pattern in _strings(value)]
         self.workspace_sources: list[str] = []
         for key, entry in own:

@@ -13,8 +13,8 @@ snapshot's root. Its first line has the rest of what decides the environment:
     mirror      the operator's mirror at the time; its packages are looked up again if it has changed
     system      the packages that the interpreter already has; only for `python.system_packages`
 
-The lock has `${NAME}` in place of a secret. Version 0.2 wrote a requirements file below the first line, in which
-`project` is the directory that paths are relative to. Such locks are stored, so `build` accepts them too.
+The lock has `${NAME}` in place of a secret (see `_lock_secrets`). Version 0.2 wrote a requirements file below the first
+line, in which `project` is the directory that paths are relative to. Such locks are stored, so `build` accepts them.
 """
 
 from __future__ import annotations
@@ -24,12 +24,14 @@ import json
 import os
 import re
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
 from ffd.errors import Refusal
 from ffd.sdk import _pylock
+from ffd.sdk._lock_secrets import concealed
 from ffd.sdk._pylock import Package
 from ffd.sdk._python_install import add_pip_commands, install, install_requirements, without_login
 from ffd.sdk.lines import notice
@@ -76,17 +78,18 @@ def resolve(uv: Uv, request: Mapping[str, Any], root: str) -> str:
     # The project's own code comes from each task's snapshot, and that copy is temporary.
     packages = [package for package in packages if package.locations() != ["."]]
     header["local"] = _local_checksums(packages, root, sources, checksums)
+    conceal = partial(concealed, env=uv.env, variables=sources.variables)
     optional = {
-        "options": sources.options,
+        "options": [" ".join(map(conceal, option.split(" "))) for option in sources.options],
         "settings": sources.settings,
         "own_index": sources.has_default_index,
-        "mirror": without_login(mirror[-1]) if mirror and "project" not in request else "",
+        "mirror": conceal(without_login(mirror[-1])) if mirror and "project" not in request else "",
     }
     header.update((key, value) for key, value in optional.items() if value)
     if request.get("system_packages"):
         header["system"] = {name: python.packages[name]["version"] for name in provided}
-    lock = f"{HEADER}{json.dumps(header, sort_keys=True)}\n{_pylock.render(packages)}"
-    return _without_secrets(lock, uv.env, sources.variables)
+    packages = [package.with_urls(conceal) for package in packages]
+    return f"{HEADER}{json.dumps(header, sort_keys=True)}\n{_pylock.render(packages)}"
 
 
 def build(uv: Uv, lock: str, root: str, venv: str, *, is_reused: bool) -> None:
@@ -243,10 +246,22 @@ def _export(
         packages = export()
     except Refusal as error:
         raise Refusal(error.message, hint="if uv.lock is outdated, run `uv lock` and submit again") from None
+    if "\nsupported-markers = " in Path(root, sources.lock_dir, "uv.lock").read_text("utf-8", "replace"):
+        _check_platform(uv, project, python)
     released = (package for package in packages if package.has("wheels") or package.has("sdist"))
     pins = [f"{package.field('name')}=={package.field('version')}" for package in released]
     provided = _provided(pins, python, ignores_build=True) if request.get("system_packages") else []
     return (export(*(f"--prune={name}" for name in provided)) if provided else packages), provided
+
+
+def _check_platform(uv: Uv, project: str, python: Interpreter) -> None:
+    """Refuse a platform that `tool.uv.environments` excludes. The exported lock would install nothing there."""
+    try:
+        uv.run("sync", "--frozen", "--dry-run", "--offline", "--python", python.path, cwd=project, is_quiet=True)
+    except Refusal as error:
+        if "supported environments" in error.message:  # Other errors may concern packages that the image provides.
+            hint = "add this platform to `tool.uv.environments`, run `uv lock` and submit again"
+            raise Refusal(error.message, hint=hint) from None
 
 
 def _located(lock: str, base: str, root: str) -> list[Package]:
@@ -273,8 +288,9 @@ def _local_checksums(
         for path in (location for location in package.locations() if "://" not in location):
             if os.path.isabs(path):
                 if package.has("directory"):
-                    notice(f"{path} is outside the code snapshot; submit with --no-cache after you edit it")
                     local[path] = _checksum(Path(path), skips_generated=True)
+                    if not sources.has_outside_package:
+                        notice(f"{path} is outside the code snapshot; submit with --no-cache after you edit it")
             elif any(each == "." or f"{path}/".startswith(f"{each}/") for each in sources.files):
                 local[path] = checksums.get(path) or _checksum(Path(root, path), skips_generated=True)
             else:
@@ -327,16 +343,3 @@ def _checksum(path: Path, *, skips_generated: bool = False) -> str:
         name = os.fsencode(file.relative_to(path)) + (b"\0x" if file.stat().st_mode & 0o100 else b"\0-")
         digest.update(name + hashlib.sha256(file.read_bytes()).digest())
     return digest.hexdigest()
-
-
-def _without_secrets(lock: str, env: Mapping[str, str], variables: Sequence[str]) -> str:
-    """Replace each secret in a URL with a reference to its variable, which is expanded again for the installation.
-
-    A secret is looked for in the credentials. One of the `variables` of the requirements may also be in the path.
-    """
-    for name in filter(env.get, env.get("FFD_SECRET_NAMES", "").split(",")):
-        value, reference = re.escape(env[name]), rf"\1${{{name}}}"
-        lock = re.sub(rf"(://(?:[^\s/@]*:)?){value}(?=[:@])", reference, lock)
-        if name in variables:
-            lock = re.sub(rf'((?:url|index) = "(?:[^"]*?[/=])?){value}(?=[/&"])', reference, lock)
-    return lock

@@ -38,6 +38,10 @@ _OPTION = re.compile(r"(-[a-z]|--[a-z-]+)[\s=]*(.*)")
 _NAMED = re.compile(r"[\w.-]+\s*(\[[^]]*\])?\s*@\s*")
 _ARCHIVE = re.compile(r".*\.(whl|zip|tar\.\w+|tgz)")
 _LOCKED_PATH = re.compile(r'^source = \{ (?:editable|directory|path|registry) = "([^"]+)"', re.MULTILINE)
+_ABSOLUTE = r"[ \t=]*(?:file:(?://)?)?/(?!/|\$\{PROJECT_ROOT)"
+_ABSOLUTE_LINE = re.compile(rf"(?:-e|--editable|{_NAMED.pattern})?{_ABSOLUTE}")  # in a requirements file
+_ABSOLUTE_DEPENDENCY = re.compile(rf"@{_ABSOLUTE}")  # in a project's metadata
+_ABSOLUTE_SOURCE = re.compile(r'^source = \{ (?:editable|directory|path) = "/', re.MULTILINE)  # in uv.lock
 _HASH = re.compile(r"--hash[\s=]+\w+:(\w+)")
 _COMPUTED_PATH = re.compile(r"file://|as_uri\(")  # in a setup.py
 _DYNAMIC_FILE = re.compile(r"""[\w./-]+\.(?:txt|in)\b""")
@@ -100,6 +104,7 @@ class RequirementSources:
         variables: The variables that the requirements refer to as `${NAME}`.
         settings: The directory in which uv starts its search for the project's settings, or "" if there are none.
         has_default_index: Whether the settings replace PyPI.
+        has_outside_package: Whether a package comes from an absolute path, whose content the snapshot cannot show.
         lock_dir: The directory of `uv.lock`; only for `python.project`.
     """
 
@@ -116,7 +121,7 @@ class RequirementSources:
         self.hashes: set[str] | None = None
         self.variables: list[str] = []
         self.settings = self.lock_dir = ""
-        self.has_default_index = False
+        self.has_default_index = self.has_outside_package = False
         self._read, self._exists, self._list_files = read, exists, list_files
         self._projects: list[str] = []  # the directories whose dependencies uv reads
         self._settings: dict[str, UvSettings] = {}  # by path
@@ -169,6 +174,7 @@ class RequirementSources:
         for line in logical_lines(text):
             option, value = split_option(line)
             beside = _joined(directory, value)
+            self.has_outside_package |= _ABSOLUTE_LINE.match(line) is not None
             self.variables += re.findall(r"\$\{(\w+)\}", line)
             if option == "--require-hashes" or _HASH.search(line):
                 self.hashes = self.hashes or set()
@@ -227,12 +233,14 @@ class RequirementSources:
             text = self._text(path)
             others = filter(self._exists, (_joined(directory, name) for name in _DYNAMIC_FILE.findall(text)))
             for each in (text, *map(self._text, others)):
+                self.has_outside_package |= _ABSOLUTE_DEPENDENCY.search(each) is not None
                 for base in (directory, "."):
                     self._add_locations(base, direct_paths(each))
             if path.endswith("setup.py") and _COMPUTED_PATH.search(text):
                 self._add(".", path)
         own = self._settings_in(directory)
         self._add_locations(directory, own.locations)
+        self.has_outside_package |= own.has_absolute_source
         workspace = next((each for each in _upwards(directory) if self._settings_in(each).members), None)
         if workspace is None:
             return
@@ -241,6 +249,7 @@ class RequirementSources:
         if names or shared.locations:
             self._add(_joined(workspace, "pyproject.toml"), "python")
         self._add_locations(workspace, shared.locations)
+        self.has_outside_package |= shared.has_absolute_source
         patterns = [_joined(workspace, f"{pattern}/pyproject.toml") for pattern in (".", *shared.members)]
         for path in sorted(self._list_files()) if names else ():
             if any(fnmatchcase(path, pattern) for pattern in patterns):
@@ -259,7 +268,9 @@ class RequirementSources:
         self.has_default_index = any(
             self._settings_in(self.lock_dir, name).has_default_index for name in ("uv.toml", "pyproject.toml")
         )
-        for path in _LOCKED_PATH.findall(self._text(lock)):
+        text = self._text(lock)
+        self.has_outside_package = _ABSOLUTE_SOURCE.search(text) is not None
+        for path in _LOCKED_PATH.findall(text):
             if _is_relative(path) and (path != "." or self.lock_dir not in (project, ".")):
                 self._add_package(_joined(self.lock_dir, path), lock)
 

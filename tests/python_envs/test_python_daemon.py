@@ -86,6 +86,7 @@ async def scenario(home: Path) -> None:
         project = Project(client, home)
         await check_reuse(project, home)
         await check_mistakes(project)
+        await check_outside_inputs(project, home)
         await check_launchers(project)
 
 
@@ -127,6 +128,22 @@ async def check_mistakes(project: Project) -> None:
         await project.client.submit(b"tasks: {a: {run: a, python: {requirements: a.txt}}}")
     listed = b"name: w\ntasks: {a: {run: python -c 'import ffd; import low', python: {requirements: [low<2]}}}"
     assert (await project.run(Submission(source=listed)))["a"].state == "succeeded"
+
+
+async def check_outside_inputs(project: Project, home: Path) -> None:
+    """Follow a variable of the requirements and a package at an absolute path, which are not in the snapshot."""
+    project.write({"base.txt": f"--extra-index-url file://{home}/builds/${{LOW}}\nlow"})
+    for version in ("0.1", "0.2"):
+        publish(home / "builds" / version, "low", version)
+        done = await project.run(await project.submission(tasks={"a": {**REPORT, "env": {"LOW": version}}}))
+        assert done["a"].outputs["seen"][0] == version
+    with pytest.raises(Refusal, match=r"use \$\{LOW\}, which needs one value"):
+        await project.run(await project.submission(tasks={"a": {**REPORT, "env": {"LOW": "1.0"}}, "b": REPORT}))
+
+    for edition in "12":
+        project.write({"base.txt": str(wheel(home / "outside", "own", "1.0", main=f"return {edition}"))})
+        task = {"run": f"python -c 'import own; assert own.main() == {edition}'"}
+        assert (await project.run(await project.submission(tasks={"a": task})))["a"].state == "succeeded"
 
 
 async def check_launchers(project: Project) -> None:

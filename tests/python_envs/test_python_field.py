@@ -182,3 +182,10 @@ def test_only_pods_with_an_environment_mount_their_projects_directory_on_the_nod
 
     assert host_mounts(settings, "a") == [("/var/envs", "default")]
     assert host_mounts(settings, "b") == host_mounts(KubernetesSettings(image="python"), "a") == []
+
+
+def test_tasks_whose_index_urls_are_different_secrets_do_not_share_a_lock() -> None:
+    tasks = ", ".join(f"{name}: {{run: a, secrets: {{UV_INDEX: index/{name}}}}}" for name in "ab")
+    resolvers = [task for task in from_yaml(f"name: w\n{DEFAULTS}tasks: {{{tasks}}}").tasks if task.resolves_python]
+    assert [task.secrets for task in resolvers] == [{"UV_INDEX": "index/a"}, {"UV_INDEX": "index/b"}]
+    assert resolvers[0].cache != resolvers[1].cache

@@ -288,6 +288,10 @@ def test_an_outage_of_the_index_is_waited_out_and_a_secret_in_its_path_stays_out
     publish(machine.home / "private/t0ken", "low", "0.5")
     waits = []
     monkeypatch.setattr(uv_runner, "time", SimpleNamespace(sleep=waits.append))
+    impatient = machine.home / "uv"  # uv's own retries would take several seconds each time
+    impatient.write_text(f'#!/bin/sh\nUV_HTTP_RETRIES=0 exec "{uv.find_uv_bin()}" "$@"')
+    impatient.chmod(0o755)
+    monkeypatch.setattr(uv, "find_uv_bin", lambda: str(impatient))
 
     class Handler(SimpleHTTPRequestHandler):
         def send_head(self):
@@ -295,7 +299,7 @@ def test_an_outage_of_the_index_is_waited_out_and_a_secret_in_its_path_stays_out
 
     with ThreadingHTTPServer(("127.0.0.1", 0), partial(Handler, directory=machine.home / "private")) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        machine.env |= {"TOKEN": "t0ken", "FFD_SECRET_NAMES": "TOKEN", "UV_TEST_NO_HTTP_RETRY_DELAY": "1"}
+        machine.env |= {"TOKEN": "t0ken", "FFD_SECRET_NAMES": "TOKEN"}
         del machine.env["UV_OFFLINE"]
         try:
             lock = machine.resolve(requirements=[f"-i http://127.0.0.1:{server.server_port}/${{TOKEN}}", "low"])
@@ -303,6 +307,39 @@ def test_an_outage_of_the_index_is_waited_out_and_a_secret_in_its_path_stays_out
         finally:
             server.shutdown()
     assert waits == [2, 4] and "t0ken" not in lock and (venv / "bin/low").exists()
+
+
+@pytest.mark.parametrize(
+    ("variable", "secret", "line"),
+    [
+        ("A", "t0ken=a@b", "low @ http://ci:${A}@HOST/open/low/low-0.5-py3-none-any.whl"),
+        ("A", "sv=1&sig=t0ken", "low @ http://HOST/open/low/low-0.5-py3-none-any.whl?${A}"),
+        ("A", "http://ci:pw@HOST/t0ken/", "-i ${A}"),
+        ("UV_INDEX", "own=http://HOST/t0ken", "low"),
+    ],
+)
+def test_a_secret_stays_out_of_the_lock_in_any_form(machine: Machine, variable: str, secret: str, line: str) -> None:
+    for directory in ("open", "t0ken"):
+        publish(machine.home / "served" / directory, "low", "0.5")
+    handler = partial(SimpleHTTPRequestHandler, directory=machine.home / "served")
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        host = f"127.0.0.1:{server.server_port}"
+        machine.env |= {variable: secret.replace("HOST", host), "FFD_SECRET_NAMES": variable}
+        del machine.env["UV_OFFLINE"]
+        try:
+            lock = machine.resolve(requirements=[line.replace("HOST", host), "low"])
+            venv = machine.build(lock)
+        finally:
+            server.shutdown()
+    assert pins(lock) == ["low==0.5"] and "t0ken" not in lock and (venv / "bin/low").exists()
+
+
+def test_a_project_that_was_locked_for_another_platform_is_refused(machine: Machine) -> None:
+    (machine.root / "pyproject.toml").write_text(f"{PROJECT}[tool.uv]\nenvironments = [\"os_name == 'nt'\"]")
+    machine.uv().run("lock", "--default-index", machine.mirror, cwd=str(machine.root))
+    with pytest.raises(Refusal, match="not compatible with the lockfile's supported environments"):
+        machine.resolve(project=".")
 
 
 def test_pip_describes_the_environment_and_says_that_it_installs_elsewhere(machine: Machine) -> None:
@@ -374,6 +411,25 @@ def test_the_local_packages_of_a_project_are_found_in_any_spelling(text: str, fi
     exists = {*tree, *map(os.path.dirname, tree)}.__contains__
     found = RequirementSources({"requirements": "pyproject.toml"}, lambda path: tree[path].encode(), exists, tree.keys)
     assert found.files == ["pyproject.toml", *files]
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "is_outside"),
+    [
+        ("r.txt", "-e /libs/a", True),
+        ("r.txt", "a[gpu] @ file:///libs/a", True),
+        ("r.txt", "-f /wheels\n-i file:///index\na @ git+https://b/c@/d\na @ file:///${PROJECT_ROOT}/", False),
+        ("pyproject.toml", '[tool.uv.sources]\na = {path = "/libs/a"}', True),
+        ("pyproject.toml", '[project]\ndependencies = ["a @ file:///libs/a"]', True),
+        ("pyproject.toml", '[tool.data]\npath = "/data"\n[tool.uv]\nfind-links = ["/wheels"]', False),
+        ("uv.lock", 'source = { editable = "/libs/a" }', True),
+        ("uv.lock", 'source = { registry = "/wheels" }', False),
+    ],
+)
+def test_a_package_at_an_absolute_path_is_noticed(name: str, text: str, is_outside: bool) -> None:
+    tree = {"pyproject.toml": b"", name: text.encode()}
+    request = {"project": "."} if name == "uv.lock" else {"requirements": name}
+    assert RequirementSources(request, tree.__getitem__, tree.__contains__).has_outside_package == is_outside
 
 
 @pytest.mark.parametrize(

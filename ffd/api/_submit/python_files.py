@@ -5,12 +5,15 @@ The compiler cannot do this, because `requirements.txt` may name other files, an
 
 from __future__ import annotations
 
+import itertools
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
 
-from ffd.core.spec import PYTHON_REQUEST, Spec, Task
+from ffd.core.document.python_envs import _is_known_at_start
+from ffd.core.spec import PYTHON_REQUEST, Spec, Task, Template, Text
 from ffd.errors import Refusal
 from ffd.sdk.requirements_files import RequirementSources
 
@@ -18,10 +21,11 @@ if TYPE_CHECKING:
     from ffd.sdk.code_archive import Archive
 
 _WITH_SETTINGS = "uv settings"  # excludes the cached locks of version 0.2, which ignored the project's uv settings
+_THIS_RUN = Template(("run ", "run.id", ""))  # for a package outside the snapshot, which may have changed for any run
 
 
 def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
-    """Return `spec` with the `cache.files` of its resolver tasks, or `spec` itself if they need no file.
+    """Return `spec` with the files and variables that its resolver tasks need, or `spec` itself if they need none.
 
     Raise `Refusal` if the requirements refer to a file that the snapshot lacks.
     """
@@ -39,15 +43,36 @@ def with_python_files(spec: Spec, snapshot: Archive | None) -> Spec:
             raise Refusal(f"`python` expects a file at {path[:200]}, but it is a directory", hint=hint)
         return content
 
-    def completed(task: Task) -> Task:
+    def completed(task: Task, section: Sequence[Task]) -> Task:
         if task.cache is None or not task.resolves_python:
             return task
         request = msgspec.json.decode(str(task.env[PYTHON_REQUEST]))
         sources = RequirementSources(request, read, exists, lambda: snapshot.paths if snapshot else ())
-        key = (*task.cache.key, _WITH_SETTINGS) if sources.settings and "project" not in request else task.cache.key
-        return replace(task, cache=replace(task.cache, key=key, files=tuple(sources.files))) if sources.files else task
+        variables = _variables_of_users(task, section, sources.variables)
+        key: list[Text] = [*task.cache.key, *itertools.chain(*variables.items())]
+        key += [_WITH_SETTINGS] if sources.settings and "project" not in request else []
+        key += [_THIS_RUN] if sources.has_outside_package else []
+        cache = replace(task.cache, key=tuple(key), files=tuple(sources.files))
+        return replace(task, env={**task.env, **variables}, cache=cache)
 
-    tasks, finally_tasks = tuple(map(completed, spec.tasks)), tuple(map(completed, spec.finally_tasks))
+    tasks = tuple(completed(task, spec.tasks) for task in spec.tasks)
+    finally_tasks = tuple(completed(task, spec.finally_tasks) for task in spec.finally_tasks)
     if (tasks, finally_tasks) == (spec.tasks, spec.finally_tasks):
         return spec
     return replace(spec, tasks=tasks, finally_tasks=finally_tasks)
+
+
+def _variables_of_users(resolver: Task, section: Sequence[Task], names: Sequence[str]) -> dict[str, Text]:
+    """Return the values that the tasks of a resolver give in `env` to the variables `names` of their requirements."""
+    users = [task for task in section if any(need.task == resolver.name for need in task.needs)] if names else []
+    variables = {}
+    for name in sorted({*names} - {*resolver.env, *resolver.secrets}):
+        if (first := next((task for task in users if name in task.env), None)) is None:
+            continue
+        variables[name] = first.env[name]
+        if not _is_known_at_start(variables[name]) or any(task.env.get(name) != variables[name] for task in users):
+            raise Refusal(
+                f"the Python requirements of {first.name} use ${{{name}}}, which needs one value for all their tasks",
+                hint=f"set {name} in the `env` of `defaults`, with no expressions other than params",
+            )
+    return variables

@@ -47,6 +47,7 @@ REQUIREMENTS_COUNT, REQUIREMENT_CHARS = 200, 500  # for a list; longer requireme
 ARCHITECTURE_LABEL = "kubernetes.io/arch"
 # The variables of a task that affect which interpreter and packages uv finds.
 _UV_VARIABLE = re.compile(r"UV_\w+|PATH|LD_LIBRARY_PATH|NETRC|SSL_CERT_(FILE|DIR)|(?i:(https?|all|no)_proxy)")
+_INDEX_VARIABLES = ("UV_DEFAULT_INDEX", "UV_EXTRA_INDEX_URL", "UV_FIND_LINKS", "UV_INDEX", "UV_INDEX_URL")
 _VERSION = re.compile(r"3\.(9|[1-9]\d)(\.\d{1,3})?t?", re.ASCII)
 _EXTRA = re.compile(r"[A-Za-z0-9]([\w.-]{0,98}[A-Za-z0-9])?", re.ASCII)
 
@@ -130,7 +131,8 @@ def _with_resolvers(tasks: Sequence[Task], names: Iterator[str]) -> tuple[Task, 
     groups: dict[tuple[Any, ...], list[Task]] = {}
     for task in tasks:
         if PYTHON_REQUEST in task.env:
-            identity = (task.env[PYTHON_REQUEST], task.image, _architecture(task), *_uv_variables(task).items())
+            variables = (*_uv_variables(task).items(), *_secret_indexes(task))
+            identity = (task.env[PYTHON_REQUEST], task.image, _architecture(task), *variables)
             groups.setdefault(identity, []).append(task)
     resolvers, users = [], {}
     for name, group in zip(names, groups.values(), strict=False):
@@ -151,7 +153,7 @@ def _resolver(name: str, users: Sequence[Task]) -> Task:
     """
     first = users[0]
     request, variables, labels = first.env[PYTHON_REQUEST], _uv_variables(first), _architecture(first)
-    key = (request, first.image, *itertools.chain(*labels, *variables.items()))
+    key = (request, first.image, *itertools.chain(*labels, *variables.items()), *_secret_indexes(first))
     return Task(
         name,
         "command",
@@ -178,12 +180,17 @@ def _architecture(task: Task) -> tuple[tuple[str, str], ...]:
     return tuple(label for label in task.resources.node_labels if label[0] == ARCHITECTURE_LABEL)
 
 
+def _secret_indexes(task: Task) -> list[str]:
+    """Return which secrets have the URLs of the task's indexes. Another secret may stand for other packages."""
+    return [f"{name} from secret {task.secrets[name]}" for name in _INDEX_VARIABLES if name in task.secrets]
+
+
 def _uv_variables(task: Task) -> dict[str, Text]:
     """Return the task's variables that affect uv, except for those whose value is not known before any task runs."""
-
-    def is_known(text: Text) -> bool:
-        sources = () if isinstance(text, str) else text.expressions
-        return all(name.startswith("params.") for source in sources for name in references(source))
-
     names = sorted(filter(_UV_VARIABLE.fullmatch, task.env))
-    return {name: task.env[name] for name in names if is_known(task.env[name])}
+    return {name: task.env[name] for name in names if _is_known_at_start(task.env[name])}
+
+
+def _is_known_at_start(text: Text) -> bool:
+    sources = () if isinstance(text, str) else text.expressions
+    return all(name.startswith("params.") for source in sources for name in references(source))
