@@ -287,18 +287,26 @@ def read_changes(changes: tuple[str, ...]) -> dict[str, Any]:
                 f'"{change}": expected RESOURCE=AMOUNT or RESOURCE.FIELD=AMOUNT, e.g. gpus.borrow=16'
             )
         pairs.append((name, value))
-    parsed = _changes_of(pairs)
-    for name, value in pairs:
-        ((resource, own),) = _changes_of([(name, value)]).items()
-        final = parsed[resource]
+    finals = quota_changes(pairs, _comparable_amount)
+    for position, (name, value) in enumerate(pairs):
+        if value == "none" and name in dict(pairs[position + 1 :]):
+            continue  # `gpus=none gpus=4` removes a quota and then sets all its fields
+        ((resource, own),) = quota_changes([(name, value)], _comparable_amount).items()
+        final = finals[resource]
         stated = ["nominal"] if name == resource else list(own or ())  # `gpus=4` only implies its other two fields
         if own != final and (own is None or final is None or any(own[field] != final[field] for field in stated)):
             raise click.BadParameter(f'"{name}={value}" conflicts with a later argument for {resource}; remove one')
-    return parsed
-
-
-def _changes_of(pairs: list[tuple[str, str]]) -> dict[str, dict[str, Any] | None]:
     return quota_changes(pairs, lambda resource, field, value: _parse_amount(value))
+
+
+def _comparable_amount(resource: str, field: str, value: str) -> int | str:
+    """Return an amount in the daemon's unit, so that `1Gi` equals `1024Mi`. The daemon reports an invalid one."""
+    from ffd.core.resources import parse_amount
+
+    try:
+        return parse_amount(resource, value)
+    except Refusal:
+        return value
 
 
 def _parse_amount(value: str) -> int | str:

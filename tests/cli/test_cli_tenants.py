@@ -72,3 +72,8 @@ def test_removing_a_tenant_warns_of_what_its_project_keeps(ffd: Ffd, network: Ne
 def test_contradictory_quota_changes_are_a_usage_error(words: str) -> None:
     with pytest.raises(click.BadParameter, match="conflicts with a later argument"):
         read_changes(tuple(words.split()))
+
+
+@pytest.mark.parametrize("words", ["gpus=none gpus=4", "memory=1Gi memory=1024Mi", "gpus.nominal=4.0 gpus=4"])
+def test_quota_changes_that_agree_mean_the_last_one(words: str) -> None:
+    assert read_changes(tuple(words.split())) == read_changes((words.split()[-1],))
