@@ -181,8 +181,8 @@ class StoredProjectBlobs:
                     f"project {project} {usage}, and {size:,} more would exceed its quota of {quota:,}",
                     code="limit",
                     field="blobs.project_bytes",
-                    hint="see `ffd storage`; to free space within a few days, use `ffd cache drop` and give workflows "
-                    "a shorter ttl, or else ask the operator to raise blobs.project_bytes",
+                    hint="ask the operator to raise blobs.project_bytes or to shorten [retention]; a blob is freed "
+                    "only after its workflows have expired and `ffd cache drop` has dropped its cached results",
                 )
             self._incoming_bytes[project] += size
         try:

@@ -202,6 +202,13 @@ async def test_a_result_of_an_earlier_version_is_listed_by_its_stored_artifacts(
 
 
 @in_world
+async def test_a_result_of_an_earlier_version_without_stored_artifacts_is_listed_by_its_team(world, daemon):
+    leader_term(daemon).state.result_cache.keep("key", Result(Origin(1, "w.1", "t", -1, 1, 5), {"n": 1}), "lab")
+    assert await daemon.engine.cached_results("lab") == [("key", "w", "t", 5, False, 0)]
+    assert await daemon.engine.cached_results("lab/one") == await daemon.engine.cached_results("other") == []
+
+
+@in_world
 async def test_a_finished_workflow_is_read_once_unless_it_is_retried(world, daemon):
     digest = await put(daemon, b"x")
     for _ in range(30):

@@ -4,13 +4,14 @@ A result is stored with the `cache.ttl` of the task that produced it. After that
 stays in the cache, because a task with a longer `ttl` can still use it, and a hit checks that the blobs exist.
 
 A result from before storage format 6 never expires. Its project is known only from the URIs of its stored artifacts.
+Without any, it counts as a result of its team's top-level project, whose roles cover all projects of the team.
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from ffd.core.cache.result_cache import _decode_result, _decode_row
+from ffd.core.cache.result_cache import _decode_result, _decode_row, artifact_paths
 from ffd.core.spec import STORED_SCHEME
 
 MAX_ARTIFACT_BYTES = 1 << 44  # a `json` output can look like an artifact, and have any size
@@ -44,7 +45,9 @@ def entry_of(key: str, row: bytes, project: str, now_ms: int) -> CacheEntry | No
         and 0 <= value["size"] < MAX_ARTIFACT_BYTES
     ]
     if not stored.project and not sizes:
-        return None
+        is_elsewhere = any(path.startswith(STORED_SCHEME) for path in artifact_paths(result.outputs))
+        if is_elsewhere or stored.team != project:
+            return None
     origin, is_expired = result.origin, has_expired(row, now_ms)
     name = origin.handle.rpartition(".")[0]
     return CacheEntry(key, name, origin.task, origin.ended_at_ms, is_expired, 0 if is_expired else sum(sizes))
