@@ -112,3 +112,44 @@ async def test_long_script_is_deleted_when_its_replica_exits(world: LocalWorld) 
     await run(world, launch_of(A, script=f"wc -c < $0 # {'x' * 10_000}"))
     assert int(log_of(world)) > 10_000
     assert not list(world.state_dir.rglob("*.script"))
+
+
+SLOW_FILTER = "exec > >(sleep 0.2; cat) 2>&1\nseq 1000\nexit 3"
+
+
+@pytest.mark.parametrize("reader", ["supervisor", "supervisor with GPUs", "mask_secrets"])
+def test_filter_of_the_output_may_finish(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: str) -> None:
+    if reader == "mask_secrets":
+        monkeypatch.setattr(supervisor_client, "read_capacity", lambda root: 0)
+    world, resources = LocalWorld(tmp_path), Resources(gpu_count=int("GPUs" in reader))
+    exited = asyncio.run(run(world, launch_of(A, script=SLOW_FILTER, resources=resources)))
+    assert (exited.exit_code, log_of(world)) == (3, THOUSAND.encode())
+
+
+@in_loop
+async def test_filter_that_never_finishes_is_killed_and_delays_no_other_replica(world: LocalWorld) -> None:
+    other = attempt_of("b")
+    async with opened(world) as watched:
+        script = "exec > >(cat; echo $BASHPID; exec sleep 1000)\nsleep 0.1"
+        await watched.launch(launch_of(A, script=script, resources=Resources(gpu_count=1)))
+        await watched.launch(launch_of(other, script="sleep 0.2; exit 4"))
+        assert (await watched.exits(other))[0].exit_code == 4
+        assert (await watched.exits(A))[0].exit_code == 0
+    assert not os.path.exists(f"/proc/{int(log_of(world))}")
+
+
+def test_burst_of_non_blocking_writes_fits_in_the_pipe(tmp_path: Path) -> None:
+    pipes = _log_pipes.LogPipes(_log_pipes.Poller())
+    (log := tmp_path / "log").touch()
+    writer = pipes.open(str(log))
+    os.set_blocking(writer, False)
+    os.write(writer, bytes(1_000_000))
+    os.close(writer)
+    pipes.drain(str(log))
+    assert log.stat().st_size == 1_000_000
+
+
+def test_filter_that_has_not_moved_its_pipe_to_stdin_yet_may_finish(tmp_path: Path) -> None:
+    world = LocalWorld(tmp_path)
+    asyncio.run(run(world, launch_of(A, script="exec 5< <(echo late)\nexec 63<&5\n{ sleep 0.2; cat <&63; } &")))
+    assert log_of(world) == b"late\n"

@@ -5,15 +5,22 @@
 A program may reopen its output by name, as `echo text > /dev/stderr` does. That would truncate a file, but has no
 effect on a pipe. The supervisor outlives the daemon, so the copying continues while no daemon is running.
 
-The supervisor imports this module, which may therefore import only the standard library.
+After `exec > >(tee train.log)`, a script's output passes through a filter, which the script does not wait for. Killing
+the leftover processes at once would lose the last lines, so a filter first gets `FILTER_WAIT_S` to finish.
+
+The supervisor and `mask_secrets` import this module, which may therefore import only the standard library.
 """
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import os
 import resource
 import select
+import stat
+import time
+from collections.abc import Callable, Iterable, Iterator
 
 # A supervisor that supports pipes keeps this file locked. It holds the number of pipes that the supervisor can open.
 CAPACITY_FILE = "warden-1.pipes"
@@ -22,6 +29,11 @@ MAX_DESCRIPTORS_COUNT = 1 << 20
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # enough to empty the largest pipe, even if a leftover process keeps writing
 HAS_EPOLL = hasattr(select, "epoll")
+FILTER_WAIT_S = 2.0
+FILTER_DESCRIPTORS = (63, 62, 0)  # A filter that Bash has only just forked still has its pipe at one of the first two.
+# Writes to a full pipe fail once any process has made it non-blocking, as ssh does. Large pipes make that rare. Only a
+# few are large, because Linux shrinks all new pipes of a user whose pipes exceed 64 MiB.
+LARGE_PIPE_BYTES, LARGE_PIPES_COUNT = 1 << 20, 16
 
 
 class Poller:
@@ -42,6 +54,7 @@ class LogPipes:
         self.logs: dict[int, str] = {}  # the read end of each pipe -> the path of its log
         self._readers: dict[str, int] = {}
         self._lost_bytes: dict[int, int] = {}  # output that could not be written, and that no notice mentions yet
+        self._large: set[int] = set()
         self._poller = poller
 
     def open(self, log: str) -> int:
@@ -56,7 +69,15 @@ class LogPipes:
             os.close(writer)
             raise
         self.logs[reader], self._readers[log] = log, reader
+        if len(self._large) < LARGE_PIPES_COUNT and hasattr(fcntl, "F_SETPIPE_SZ"):
+            with contextlib.suppress(OSError):
+                fcntl.fcntl(reader, fcntl.F_SETPIPE_SZ, LARGE_PIPE_BYTES)
+                self._large.add(reader)
         return writer
+
+    def is_open(self, log: str) -> bool:
+        """Return whether a process may still print to `log`."""
+        return log in self._readers
 
     def copy(self, reader: int) -> bool:
         """Copy one piece of output from a pipe to its log. Return False if the pipe had none."""
@@ -71,6 +92,7 @@ class LogPipes:
             os.close(reader)
             self._readers.pop(self.logs.pop(reader), None)
             self._lost_bytes.pop(reader, None)
+            self._large.discard(reader)
         return bool(data)
 
     def drain(self, log: str) -> None:
@@ -94,6 +116,60 @@ class LogPipes:
                 os.close(log)
         except OSError:
             self._lost_bytes[reader] = self._lost_bytes.get(reader, 0) + len(data)
+
+
+class FilterWaits:
+    """The exited replicas whose output filters still run. They stay unreaped, so that their group IDs are not reused.
+
+    Attributes:
+        waiting: By PID, each replica's exit status, its log, and the monotonic time at which to stop waiting.
+    """
+
+    def __init__(self, pipes: LogPipes, children: Callable[[], list[int]]) -> None:
+        self.waiting: dict[int, tuple[os.waitid_result, str, float]] = {}
+        self._pipes = pipes
+        self._children = children
+
+    def begin(self, ended: os.waitid_result, log: str) -> bool:
+        """Start waiting if an exited replica has left a filter behind. Return whether it has."""
+        self._pipes.drain(log)
+        if self._pipes.is_open(log) and has_filter(ended.si_pid, self._children()):
+            self.waiting[ended.si_pid] = (ended, log, time.monotonic() + FILTER_WAIT_S)
+        return ended.si_pid in self.waiting
+
+    def pop_finished(self) -> os.waitid_result | None:
+        """Remove and return a replica whose filters have finished or run out of time, if there is one."""
+        for pid, (_, log, until_s) in self.waiting.items():
+            if until_s <= time.monotonic() or not self._pipes.is_open(log):
+                return self.waiting.pop(pid)[0]
+        return None
+
+    def exited_children(self, replicas: Iterable[int]) -> Iterator[os.waitid_result]:
+        """Yield this process's exited children that are not waiting. The caller must reap each one or make it wait."""
+        options = os.WEXITED | os.WNOHANG | os.WNOWAIT
+        while not self.waiting:
+            if (ended := os.waitid(os.P_ALL, 0, options)) is None:
+                return
+            yield ended
+        for pid in {*replicas, *self._children()}:  # P_ALL would return the same unreaped child forever.
+            if pid not in self.waiting and (ended := os.waitid(os.P_PID, pid, options)) is not None:
+                yield ended
+
+
+def has_filter(group: int, pids: Iterable[int]) -> bool:
+    """Return whether any of `pids` belongs to a process group and reads from a pipe. Background jobs read /dev/null."""
+    for pid in pids:
+        with contextlib.suppress(OSError):
+            if os.getpgid(pid) == group and any(_is_pipe(f"/proc/{pid}/fd/{fd}") for fd in FILTER_DESCRIPTORS):
+                return True
+    return False
+
+
+def _is_pipe(path: str) -> bool:
+    try:
+        return stat.S_ISFIFO(os.stat(path).st_mode)
+    except OSError:
+        return False
 
 
 def _descriptor_limits() -> tuple[int, int]:

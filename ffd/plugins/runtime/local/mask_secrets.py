@@ -7,7 +7,7 @@ reads the program's stdout and stderr from a pipe, so a secret never reaches the
 running. When the program exits, the script also masks $FFD_OUTPUT and then exits with the program's status.
 Without secrets, it only copies the output (see `SupervisorClient.encode_start`).
 
-This script may import only the standard library.
+This script may import only the standard library and `_log_pipes`.
 """
 
 from __future__ import annotations
@@ -20,8 +20,16 @@ import resource
 import select
 import signal
 import sys
+import time
 from collections.abc import Iterable
 from functools import cache, cached_property
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING or __package__:
+    from ffd.plugins.runtime.local import _log_pipes
+else:  # As a script, this file has no package.
+    sys.path.append(os.path.dirname(os.path.abspath(__file__)))
+    import _log_pipes
 
 MIN_SECRET_CHARS = 6  # Shorter values occur in ordinary text too often to be masked.
 LOG_MASK = b"***"
@@ -162,7 +170,10 @@ def main(program: str, *argv: str) -> None:
     for number in GROUP_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
     # Some fields, such as a project's name, are legitimate in an output, so they are masked only in the log.
-    code = _copy_until_exit(pid, pipe, wakeup, Masker([*values, *fields]))
+    masker = Masker([*values, *fields])
+    code = _copy_until_exit(pid, pipe, wakeup, masker)
+    os.close(program_end)
+    _copy_rest(pipe, masker)
     if values:
         _mask_file(os.environ["FFD_OUTPUT"], values)
     if code < 0:
@@ -185,11 +196,22 @@ def _copy_until_exit(pid: int, pipe: int, wakeup: int, masker: Masker) -> int:
             # The main process of a GPU task also adopts the program's orphans, and must reap them.
             while code is None and (child := os.waitpid(-1, os.WNOHANG))[0]:
                 code = os.waitstatus_to_exitcode(child[1]) if child[0] == pid else None
+    return code
+
+
+def _copy_rest(pipe: int, masker: Masker) -> None:
+    """Copy what is in the pipe when the program has exited, and what an output filter still passes on."""
+    data = None  # empty once no process can write any more
     with contextlib.suppress(BlockingIOError):
         for _ in range(DRAIN_READS_COUNT):
-            _log(masker.feed(os.read(pipe, READ_BYTES)))
+            _log(masker.feed(data := os.read(pipe, READ_BYTES)))
+    if data != b"" and os.path.isdir("/proc"):
+        pids = (int(name) for name in os.listdir("/proc") if name.isdecimal())
+        wait_s = _log_pipes.FILTER_WAIT_S if _log_pipes.has_filter(os.getpgrp(), pids) else 0
+        until_s = time.monotonic() + wait_s
+        while data != b"" and (left_s := until_s - time.monotonic()) > 0 and select.select((pipe,), (), (), left_s)[0]:
+            _log(masker.feed(data := os.read(pipe, READ_BYTES)))
     _log(masker.finish())
-    return code
 
 
 def _log(data: bytes) -> None:

@@ -142,6 +142,7 @@ class Supervisor:
         self.poll = _log_pipes.Poller()
         self._pipes = _log_pipes.LogPipes(self.poll)
         self._logs: dict[str, str] = {}  # Log paths of the replicas whose exit is not reported yet, by record name.
+        self._filters = _log_pipes.FilterWaits(self._pipes, self.children)
         self.wakeup, write_end = os.pipe()
         for fd in (self.wakeup, write_end):
             os.set_blocking(fd, False)
@@ -179,6 +180,9 @@ class Supervisor:
                     self.reap_children()
                 elif fd in self.connections:
                     self.serve(self.connections[fd])
+            while self._filters.waiting and (ended := self._filters.pop_finished()):
+                self.ended(ended)
+                self.reap_children()
             self.send_all()
 
     def accept(self) -> None:
@@ -201,12 +205,14 @@ class Supervisor:
     def poll_timeout_ms(self) -> int | None:
         """Return how long the event loop may sleep, or None if it has no scheduled work.
 
-        The loop must wake up to send queued messages and to refill the pool of empty files.
+        The loop wakes up to send queued messages, to refill the pool of empty files and to stop waiting for filters.
         """
         due_s = self.refill_at_s if self.file_pool.needs_refill() else math.inf
         for connection in self.connections.values():
             if connection.send_buffer and not connection.is_full and connection.due_s < due_s:
                 due_s = connection.due_s
+        for _, _, until_s in self._filters.waiting.values():
+            due_s = min(due_s, until_s)
         return max(0, math.ceil((due_s - time.monotonic()) * 1000)) if due_s < math.inf else None
 
     def delay_refill(self, few_ms: int) -> None:
@@ -378,11 +384,11 @@ class Supervisor:
         except BlockingIOError:
             pass
         try:
-            while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
-                if ended.si_pid in self.names:
-                    self.ended(ended)
-                else:
+            for ended in self._filters.exited_children(self.names):
+                if ended.si_pid not in self.names:
                     os.waitpid(ended.si_pid, 0)  # Reap an adopted orphan.
+                elif not self._filters.begin(ended, self._logs[self.names[ended.si_pid]]):
+                    self.ended(ended)
         except ChildProcessError:
             pass  # No children remain.
         self.kill_orphans()
@@ -449,6 +455,8 @@ class Supervisor:
 
         Return False if the process may belong to a replica that is still running.
         """
+        if self._filters.waiting and group_of(pid) in self._filters.waiting:
+            return False
         if not self.marks:
             return True
         try:
