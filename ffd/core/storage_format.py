@@ -14,6 +14,9 @@ Format versions:
    sub-workflow copies and which params a user set. Rows in format 3 need no migration.
 5. Adds records (rows named `~…`, see `plugins.records`) and commits without events. Workflows can have a code snapshot,
    Python environments, inputs, stored artifacts and resources per item. Rows in format 4 need no migration.
+6. Adds the events `ProgressMade`, `RecoveryStarted`, `RecoveryEnded` and `ResultsDropped`. Items record their progress,
+   recovery hold and time totals, usage rows have goodput totals, and cached results have a project and an expiry time.
+   A large definition stores each repeated value once (`workflow._spec_rows`). Rows in format 5 need no migration.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -30,4 +33,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 5
+FORMAT = 6

@@ -286,3 +286,23 @@ def test_format_5_stores_records_snapshots_and_requests_per_item(tmp_path: Path)
 
     asyncio.run(job())
     assert format_of(tmp_path) == 5
+
+
+def test_format_6_stores_recovery_holds_goodput_and_compact_definitions(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, 6)) as store:
+            assert await check(store) == []
+            state = State.load((await store.load(None)).rows)
+            item = state.workflows[3].tasks["fit"].items[0]
+            assert item.recovery.nodes == ("node-0000", "node-0001")
+            assert item.times.failures == {"preempted": 1}
+            ((_, row),) = state.result_cache
+            *_, project, expires_at_ms = msgspec.msgpack.decode(row)
+            assert project == "default" and expires_at_ms > state.workflows[3].row.accepted_at_ms
+            rows = await store.read_workflow(2)
+            assert sum(map(len, rows.specs.values())) < 30_000
+            tasks = State.load(rows).workflows[2].dag.tasks
+            assert [task.script for task in tasks.values()] == ["true " + "x" * 9_000] * 32
+
+    asyncio.run(job())
+    assert format_of(tmp_path) == 6
