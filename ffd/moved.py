@@ -411,6 +411,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.cli.events": {
         "PLACE": "POSITION_PATTERN",
         "is_of_cluster": "is_cluster_event",
+        "os": "ffd._atomic_file:os",
     },
     "ffd.cli.exit_codes": {
         "lines_of": "format_error",
@@ -1007,6 +1008,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.core.state.persistence": {
         "PersistentState.let_go": "unload_workflow",
         "Recorded": "PersistentState",
+        "Spec": "ffd.core.spec:Spec",
     },
     "ffd.core.state.reload": {
         "PIECE_COUNT": "BATCH_SIZE",
@@ -1397,6 +1399,7 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.plugins.runtime.kubernetes.previous_namespaces": {
         "RIGHTS_S": "PERMISSION_RETRY_S",
         "Tell": "PodCallback",
+        "os": "ffd._atomic_file:os",
     },
     "ffd.plugins.runtime.kubernetes._client.reflector": {
         "Fault": "WatchError",
@@ -1406,7 +1409,9 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.plugins.runtime.kubernetes.runtime": {
         "ANSWER_S": "SYNC_TIMEOUT_S",
+        "FINALIZER": "ffd.plugins.runtime.kubernetes.pod_spec:FINALIZER",
         "OTHERS_S": "FOREIGN_PODS_TIMEOUT_S",
+        "PodOutcome": "ffd.plugins.runtime.kubernetes.pod_status:PodOutcome",
         "RETRY_S": "ffd.plugins.runtime.kubernetes.logs:RETRY_S",
         "Replica.fate": "outcome",
         "Replica.is_asked": "is_delete_requested",
@@ -1414,6 +1419,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "Replica.is_start_told": "is_start_reported",
         "Replica.told": "final_report",
         "TOO_LARGE": "ffd.plugins.runtime.kubernetes.pod_status:TOO_LARGE",
+        "cast": "typing:cast",
     },
     "ffd.plugins.runtime.kubernetes.settings": {
         "LINUX_RIGHT": "LINUX_CAPABILITY",
@@ -1454,10 +1460,14 @@ RENAMED: dict[str, dict[str, str]] = {
         "Records.settle": "archive",
         "Sight": "RecordSnapshot",
     },
+    "ffd.plugins.runtime.local.replica": {
+        "os": "ffd._atomic_file:os",
+    },
     "ffd.plugins.runtime.local.runtime": {
         "ANSWER_S": "SUPERVISOR_TIMEOUT_S",
         "LOOK_AGAIN_S": "GPU_RETRY_INTERVAL_S",
         "TURN_COUNT": "BATCH_SIZE",
+        "start_request": "ffd.plugins.runtime.local.supervisor_client:start_request",
     },
     "ffd.plugins.runtime.local.supervisor": {
         "BLANKS": "POOL_DIR",
@@ -1519,6 +1529,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "Audit.stray": "report_orphan_entry",
         "FAULTS_COUNT": "MAX_REPORTED_PROBLEMS",
         "REPLACED": "ffd.compat.removed:SELF_REPLACING_EVENTS",
+        "Spec": "ffd.core.spec:Spec",
         "follow": "previous_digest",
         "is_same": "is_already_committed",
         "story_entry": "decode_entry",
@@ -1826,6 +1837,7 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.tui.screens.why": {
         "said": "explanation_lines",
+        "terminal": "ffd.compat.removed:terminal",
     },
     "ffd.tui.screens.workflow": {
         "OfWorkflow": "WorkflowScreen",

@@ -157,6 +157,7 @@ def test_the_product_uses_its_own_functions() -> None:
     product = [path for path in sources(FFD) if path not in legacy]
     users = (*product, *sources(ROOT / "bench", ROOT / "docs"))
     used = {name for path in users for name in references(parsed(path))}
+    used.add("retry_page")  # its adapter in OLD_CALLS would load `compat.removed` whenever the core is imported
     used.add("is_audited")  # states the rule that the permission tests check for every operation
     unused = [
         f"{where(path, node)} {node.name}"

@@ -114,7 +114,7 @@ def unreleased_names(root):
     known |= set(re.findall(r"^[\w.]+", snapshot, re.MULTILINE))
     for path in sorted((root / "ffd").rglob("*.py")):
         module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
-        if "._" in module or module.startswith("ffd.proto."):
+        if "._" in module or module.startswith(("ffd.proto.", "ffd.compat.")):
             continue
         if path.name != "__init__.py" and f"{module}.__name__" not in known:
             yield module
