@@ -34,6 +34,7 @@ BENCHES = (
     "failover",  # Takeover time of a standby with Postgres, and the CPU use of an idle pair of daemons.
     "kubernetes",  # Pod throughput and latency on a real control plane with 1,000 fake nodes.
     "kubernetes_logs",  # 5,000 pods that each log a line per second. `kubernetes_logs 1000` runs fewer.
+    "restart",  # Time from a failure to the next attempt's start on real kubelets. `restart 1` repeats once.
     "inventory",  # Time and bytes written to update one of 10,000 nodes.
     "spawn",  # Process launch overhead of the local runtime.
     "edit",  # Time from an edit in a 1,000-file project to its first log line on a team daemon.
