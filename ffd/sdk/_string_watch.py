@@ -14,6 +14,7 @@ import sys
 import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from pathlib import PurePath
 from types import FrameType
 from typing import Any
 
@@ -27,10 +28,10 @@ METHODS = frozenset({
 # These methods are right unless a placeholder is at the given end of the string.
 AT_START, AT_END = ("lstrip", "removeprefix", "startswith", "strip"), ("endswith", "removesuffix", "rstrip", "strip")
 PATH_FUNCTIONS = frozenset({
-    "abspath", "basename", "dirname", "exists", "expanduser", "getsize", "isabs", "isdir", "isfile", "realpath",
-    "relpath", "split", "splitext",
+    "abspath", "absolute", "basename", "dirname", "exists", "expanduser", "getsize", "glob", "is_dir", "is_file",
+    "isabs", "isdir", "isfile", "realpath", "relpath", "resolve", "rglob", "split", "splitext",
 })  # fmt: skip
-PATH_MODULES = ("genericpath", "posixpath")
+PATH_MODULES = {"genericpath": "os.path", "pathlib": "Path", "posixpath": "os.path"}  # with their names in messages
 # The files of the standard library and of installed packages. Only the calls in the user's own code are reported.
 _LIBRARY = re.compile(rf"<frozen |{re.escape(os.path.dirname(os.__file__))}/|.*/(site|dist)-packages/")
 
@@ -43,12 +44,15 @@ def watching_strings(formatted: Mapping[str, Value]) -> Iterator[None]:
         if event == "c_call" and getattr(function, "__name__", "") in METHODS:
             check(frame, function.__name__, getattr(function, "__self__", None))
         elif event == "call" and frame.f_code.co_name in PATH_FUNCTIONS and _module(frame) in PATH_MODULES:
-            check(frame.f_back, f"os.path.{frame.f_code.co_name}", frame.f_locals[frame.f_code.co_varnames[0]])
+            operation = f"{PATH_MODULES[_module(frame)]}.{frame.f_code.co_name}"
+            check(frame.f_back, operation, frame.f_locals.get(frame.f_code.co_varnames[0]))
 
-    def check(caller: FrameType | None, operation: str, text: object) -> None:
-        if type(text) is not str or "${{" not in text or caller is None:
+    def check(caller: FrameType | None, operation: str, subject: object) -> None:
+        if caller is None or _module(caller) == "ffd" or _LIBRARY.match(caller.f_code.co_filename):
             return
-        if _module(caller) == "ffd" or _LIBRARY.match(caller.f_code.co_filename):
+        # `str.__str__` gives a plain string also for `f"{x}"`, which refuses to be searched.
+        text = str.__str__(os.fspath(subject)) if isinstance(subject, (str, PurePath)) else ""
+        if "${{" not in text:
             return
         value = next((value for template, value in formatted.items() if _matters(operation, text, template)), None)
         if value is not None:

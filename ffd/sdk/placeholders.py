@@ -150,6 +150,11 @@ class _Formatted(str):
     def __bool__(self) -> bool:
         return True
 
+    def __hash__(self) -> int:
+        message = f"a dict or set sees the text of the placeholder {self.value._describe()} and not its value"
+        warnings.warn(f"{message}; pass it to a task, and look it up there", stacklevel=2)
+        return super().__hash__()
+
 
 # The methods of `_Formatted` whose result is wrong for most values are refused. The others get a warning.
 _REFUSED_METHODS = (

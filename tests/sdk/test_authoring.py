@@ -174,6 +174,7 @@ def test_a_validation_error_has_the_line_of_the_statement(build):
         ("f'{split.step(1)}'.endswith('.json')", "string operation endswith"),
     ],
 )
+@pytest.mark.filterwarnings("ignore:os.path.basename")
 def test_what_cannot_be_a_workflow_is_refused_with_a_hint(build, body, message):
     with pytest.raises(AuthoringError, match=message):
         build(body)
@@ -189,6 +190,8 @@ ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
     assert string.with_ == build("maybe.step(f'{n}' + \"${{ '' }}\")").spec.tasks[0].with_
     with pytest.warns(UserWarning, match=r"rstrip\(\) has no effect"):
         build("maybe.step(f'{n}'.rstrip('0'))")
+    with pytest.warns(UserWarning, match="a dict or set sees the text"):
+        build("maybe.step({'3': 'a'}.get(f'{n}', 'b'))")
 
 
 @pytest.mark.parametrize(
@@ -199,13 +202,16 @@ ffd.step('a', run='x', gang=f'{n}', env={'A': shlex.quote(f'{lr}')})"""
         ("os.path.basename(f'data/{n}.pt')", "os.path.basename"),
         ("'a' if os.path.exists(f'{n}/last.pt') else 'b'", "os.path.exists"),
         ("hashlib.md5(f'{n}-{lr}'.encode()).hexdigest()", "encode"),
+        ("hashlib.md5(f'{n}'.encode()).hexdigest()", "encode"),
+        ("str(pathlib.Path(f'runs/{n}').exists())", "Path.exists"),
+        ("str(pathlib.Path(f'runs/{n}') / 'a')", ""),
         ("os.path.join(f'{n}/a', f'b{lr}')", ""),
         ("textwrap.dedent(f'  train {shlex.quote(f\"a{n}\")} && eval\\n').strip()", ""),
         ("json.dumps({'a': f'a{n}'}) + 'A/B'.lower()", ""),
     ],
 )
 def test_an_operation_on_a_longer_f_string_warns_if_the_value_matters(build, recwarn, expression, operation):
-    build(f"import hashlib, json, os, shlex, textwrap\nmaybe.step({expression})")
+    build(f"import hashlib, json, os, pathlib, shlex, textwrap\nmaybe.step({expression})")
     warned = {(str(each.message).partition("()")[0], each.lineno) for each in recwarn.list}
     assert warned == ({(operation, FIRST_LINE + 1)} if operation else set()) and sys.getprofile() is None
 
