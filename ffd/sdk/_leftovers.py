@@ -85,7 +85,8 @@ def _record_path(setup: Setup, path: str) -> str:
         records = "" if setup.directory and is_inside(real, setup.directory) else setup.plan.get("records", "")
     else:
         volume = max((each for each in volumes if is_inside(real, each)), key=len, default="")
-        records = volume and f"{volume}/.ffd/checksums"
+        is_checkpoint = volume == setup.env.get("FFD_CHECKPOINT_DIR")  # The program must find only its own files there.
+        records = "" if is_checkpoint else volume and f"{volume}/.ffd/checksums"
     is_outside = records and not is_inside(records, real)  # Otherwise the record would become part of the artifact.
     return f"{records}/{hashlib.sha256(os.fsencode(real)).hexdigest()}.stored.open" if is_outside else ""
 

@@ -6,11 +6,13 @@ import contextlib
 import os
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from ffd._checkpoint_dir import CheckpointLink, can_link
 from ffd.errors import Refusal
+from ffd.sdk._leftovers import Leftovers
 from ffd.sdk.s3_copy import _files_in
 
 FILES = {"a": "1", "b/c": "2", "b/d": "3", "inner": "2", "outer/e": "4"}
@@ -92,7 +94,8 @@ def test_link_in_the_snapshot_leads_to_the_checkpoint_directory(tmp_path: Path) 
 def test_copy_to_s3_includes_the_checkpoint_directory(tmp_path: Path) -> None:
     link = new_attempt(tmp_path, "1")
     link.create(link.recover(), "1")
-    assert _files_in(f"{tmp_path}/1", link.directory) == ["data/e", *(f"out/{name}" for name in FILES)]
+    names = _files_in(f"{tmp_path}/1", link.directory, skipped=[])
+    assert sorted(names) == ["data/e", *(f"out/{name}" for name in FILES)]
 
 
 @pytest.mark.parametrize(
@@ -108,3 +111,11 @@ def test_copy_to_s3_includes_the_checkpoint_directory(tmp_path: Path) -> None:
 )
 def test_only_a_path_beside_or_below_the_working_directory_is_linked(path: str, workdir: str, expected: bool) -> None:
     assert can_link(path, workdir) == expected
+
+
+def test_pod_keeps_no_records_in_its_checkpoint_directory(tmp_path: Path) -> None:
+    link = new_attempt(tmp_path, "1")
+    link.create(link.recover(), "1")
+    env = {"FFD_RANK": "0", "FFD_CHECKPOINT_DIR": link.directory}
+    Leftovers(SimpleNamespace(env=env, plan={"ranks": 1, "shared": [link.directory]}), f"{link.path}/b")
+    assert contents(link) == FILES
