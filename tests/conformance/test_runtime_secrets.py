@@ -16,6 +16,7 @@ from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 from ffd.core.limits import Limits
 from ffd.core.spec import Resources, Task
 from ffd.core.workflow.outputs import SECRET_MASK, read_outputs
+from ffd.plugins.runtime.local import mask_secrets
 from ffd.plugins.runtime.local.mask_secrets import Masker, mask_outputs
 from ffd.plugins.runtime.local.secret_files import read_secret, secret_warning
 from ffd.sdk.masking import hide_secrets, restore_secrets
@@ -212,3 +213,17 @@ def test_secret_from_a_url_is_masked_in_the_log(tmp_path: Path, secret: str, pri
     store_secret(world, secret)
     asyncio.run(run(world, launch_of(A, argv=("echo", f"p={printed}"), secrets=SECRETS)))
     assert log_of(world) == "p=***\n"
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_skipping_the_secrets_that_a_chunk_cannot_contain_masks_no_less(seed: int) -> None:
+    """Use text in which escapes are ambiguous, and compare with a search for every form."""
+    rng, alphabet = Random(seed), "%%25ab+ \\xö"
+    for _ in range(20):
+        values = [f"{rng.choice('a2%')}{''.join(rng.choices(alphabet, k=6))}b" for _ in range(2)]
+        masker = Masker(values)
+        everything = mask_secrets._url_pattern(tuple(masker._forms))
+        for _ in range(20):
+            secret = b"".join(rng.choice(mask_secrets._url_spellings(byte)) for byte in rng.choice(masker._forms))
+            data = b"%41" + "".join(rng.choices(alphabet, k=3)).encode() + secret + rng.choice((b"", b"5", b"\xff\\"))
+            assert masker.finish(data) == everything.sub(b"***", data) != data

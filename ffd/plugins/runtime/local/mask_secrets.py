@@ -22,12 +22,12 @@ import signal
 import sys
 import time
 from collections.abc import Iterable
-from functools import cache, cached_property
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING or __package__:
     from ffd.plugins.runtime.local import _log_pipes
-else:  # As a script, this file has no package.
+elif __name__ == "__main__":  # A script has no package. The stack probe has no file either, and needs only `Masker`.
     sys.path.append(os.path.dirname(os.path.abspath(__file__)))
     import _log_pipes
 
@@ -38,7 +38,7 @@ OUTPUT_MASK = b"***SECRET***"  # The core discards an output with this text. Mus
 # output it counts unless it is part of a path or a longer name. In JSON, it can follow an escaped line break or tab.
 ORDINARY_WORD = r"[A-Za-z][a-z]{,9}"
 WHOLE_WORD = r"(?:(?<![\w/.-])|(?<=\\[nt]))%s(?![\w/-]|\.\w)"
-_URL_ESCAPE = re.compile(rb"%[0-9A-Fa-f]{2}")
+_URL_ESCAPE_START = re.compile(rb"%(?=[0-9A-Fa-f]{2})")
 _URL_PASSWORD = re.compile(r"://[^\s/:]*:([^\s/]+)@")
 READ_BYTES = 1 << 16
 DRAIN_READS_COUNT = 17  # Enough reads to empty the largest pipe, even if a leftover process keeps writing.
@@ -71,8 +71,7 @@ def json_strings(value: str) -> list[str]:
         json.loads(value, object_pairs_hook=collect)
     strings = [string.encode(errors="replace").decode() for string in strings]  # JSON allows unpaired surrogates
     for password in [password for text in (value, *strings) for password in _URL_PASSWORD.findall(text)]:
-        decoded = _URL_ESCAPE.sub(lambda match: bytes([int(match[0][1:], 16)]), os.fsencode(password))
-        strings += (password, decoded.decode(errors="replace"))
+        strings += (password, _url_decode(os.fsencode(password)).decode(errors="replace"))
     return strings
 
 
@@ -111,14 +110,22 @@ class Masker:
         return self._pattern_for(data).sub(self._mask, data)
 
     def _pattern_for(self, data: bytes) -> re.Pattern[bytes]:
-        """Choose the literal pattern unless `data` may be URL-encoded, because the other one is slow to compile."""
-        may_be_encoded = _URL_ESCAPE.search(data) or (self._has_spaces and b"+" in data)
-        return self._url_pattern if self._forms and may_be_encoded else self._pattern
+        """Return a pattern that finds every secret in `data`.
+
+        A pattern for URL encodings is slow to compile and to run, so it covers only the forms that `data` may contain.
+        """
+        if not self._forms or not (_URL_ESCAPE_START.search(data) or (self._has_spaces and b"+" in data)):
+            return self._pattern
+        decoded = _url_decode(data).replace(b"+", b" ")
+        return _url_pattern(tuple(form for form, anchor in self._anchors if anchor in decoded))
 
     @cached_property
-    def _url_pattern(self) -> re.Pattern[bytes]:
-        choices = [b"(?:%s)" % b"|".join(map(re.escape, _url_spellings(byte))) for byte in range(256)]
-        return re.compile(b"|".join(b"".join(choices[byte] for byte in form) for form in self._forms))
+    def _anchors(self) -> list[tuple[bytes, bytes]]:
+        """Pair each form with a part of it that remains when any of its encodings is decoded, with `+` as a space.
+
+        Decoding can consume a literal `%` and the next two bytes. That `%` may also be just before the form.
+        """
+        return [(form, max(form.replace(b"+", b" ").split(b"%"), key=len)[2:]) for form in self._forms]
 
     def _partial_match(self, data: bytes, start: int) -> int:
         """Return the first index at or after `start` from which the rest of `data` is an incomplete secret."""
@@ -132,7 +139,27 @@ class Masker:
         return first
 
 
-@cache
+def _url_decode(data: bytes) -> bytes:
+    """Decode each `%XX`. Rewriting it as a Python escape is several times faster than `urllib.parse`."""
+    escaped = data.replace(b"\\", b"\\\\")
+    with contextlib.suppress(UnicodeDecodeError):  # raised for a `%` that starts no escape
+        return escaped.replace(b"%", b"\\x").decode("unicode_escape").encode("latin-1")
+    return b"\\x".join(_URL_ESCAPE_START.split(escaped)).decode("unicode_escape").encode("latin-1")
+
+
+@lru_cache(maxsize=64)
+def _url_pattern(forms: tuple[bytes, ...]) -> re.Pattern[bytes]:
+    """Compile a pattern for every URL encoding of `forms`. Each branch starts with a literal, which `re` finds fast."""
+    choices = [b"(?:%s)" % b"|".join(map(re.escape, _url_spellings(byte))) for byte in range(256)]
+    branches = (
+        re.escape(start) + b"".join(choices[byte] for byte in form[1:])
+        for form in forms
+        for start in _url_spellings(form[0])
+    )
+    return re.compile(b"|".join(branches) or rb"\A(?!)")
+
+
+@lru_cache(maxsize=256)
 def _url_spellings(byte: int) -> tuple[bytes, ...]:
     """Return the ways to write a byte in a URL, longest first."""
     plus = [b"+"] if byte == ord(" ") else []
