@@ -1,4 +1,4 @@
-"""Decode the error responses of the daemon, and of a proxy in front of it, for all of the SDK's clients."""
+"""Decode the responses of the daemon, and of a proxy in front of it, for all of the SDK's clients."""
 
 from __future__ import annotations
 
@@ -36,6 +36,20 @@ def parse_problem(status: int, body: bytes, retry_after: str = "") -> dict[str, 
         "field": "",
         "proxy_delay_ms": int(1000 * min(_delay_s(retry_after), MAX_DELAY_S)),
     }
+
+
+def parse_success(status: int, body: bytes, fields: tuple[str, ...] = ()) -> Any:
+    """Decode a successful response of the daemon: a JSON object that has `fields`, or None for the status 204.
+
+    Raises:
+        ValueError: If the response is anything else, such as a proxy's maintenance page or empty 200.
+    """
+    if status == 204 and not fields:
+        return None
+    with suppress(ValueError):
+        if isinstance(value := json.loads(body), dict) and all(name in value for name in fields):
+            return value
+    raise ValueError(f"the response with HTTP status {status} is not the daemon's; {PROXY_HINT}")
 
 
 def _delay_s(retry_after: str) -> float:

@@ -138,6 +138,8 @@ class BlobClient:
             raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
         if response.status < 300 and response.content_type.startswith("text/html"):
             raise target.left("cannot be reached: the server responded with a web page")
+        if response.status == 200 and (method == "PUT" or not (response.body or response.content_type)):
+            raise target.left(f"cannot be reached: the response is not the daemon's; {PROXY_HINT}")
         self._retries.has_connected = True
         is_rejected = response.status == 401 or (response.status == 429 and b'"unauthenticated"' in response.body)
         if is_rejected and may_renew and self._tokens.renew(token):

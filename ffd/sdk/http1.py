@@ -7,11 +7,11 @@ event loop. Callers are responsible for interpreting error responses and for ret
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
+from ffd.sdk._problems import parse_success
 from ffd.sdk._tls import client_context
 from ffd.sdk.retry import within
 
@@ -36,12 +36,12 @@ class Answer(NamedTuple):
         """Return the Retry-After header, or "". It is not a field, because callers may unpack the tuple."""
         return str(getattr(self, "headers", {}).get("retry-after", ""))
 
-    def _json(self) -> Any:
-        """Decode the body of a successful response, or return None if it is empty."""
+    def _json(self, fields: tuple[str, ...] = ()) -> Any:
+        """Decode a successful response as `parse_success` does, or raise `BadAnswer`."""
         try:
-            return json.loads(self.body) if self.body else None
-        except ValueError:  # such as a proxy's maintenance page
-            raise BadAnswer("the server's response is not JSON") from None
+            return parse_success(self.status, self.body, fields)
+        except ValueError as error:
+            raise BadAnswer(str(error)) from None
 
 
 class _AnswerWithHeaders(Answer):

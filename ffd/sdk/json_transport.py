@@ -41,7 +41,8 @@ class JsonTransport:
             self._http.token = token
 
     async def inputs(self, timeout_s: float) -> Inputs:
-        response = await self._request("GET", f"{TASK}/inputs", None, timeout_s)
+        fields = ("workflow", "handle", "project", "params", "outputs", "checkpoint")
+        response = await self._request("GET", f"{TASK}/inputs", None, timeout_s, *fields)
         return Inputs(
             workflow=response["workflow"],
             handle=response["handle"],
@@ -58,9 +59,8 @@ class JsonTransport:
         await self._request("PUT", f"{TASK}/checkpoint", f'{{"value":{text}}}', timeout_s)
 
     async def checkpoint(self, restart: int, timeout_s: float) -> str:
-        return _encode_json(
-            (await self._request("GET", f"{TASK}/checkpoint?restart={restart}", None, timeout_s))["value"]
-        )
+        response = await self._request("GET", f"{TASK}/checkpoint?restart={restart}", None, timeout_s, "value")
+        return _encode_json(response["value"])
 
     async def progress(self, report: Progress, timeout_s: float, points: str = "") -> None:
         body = {"rank": self._rank, "step": report.step, "total": report.total, "metrics": report.metrics}
@@ -75,13 +75,14 @@ class JsonTransport:
         await self._request("POST", "/v1/metrics", text, timeout_s)
 
     async def heartbeat(self, timeout_s: float) -> str:
-        response = await self._request("POST", f"{TASK}/heartbeat", json.dumps({"rank": self._rank}), timeout_s)
+        body = json.dumps({"rank": self._rank})
+        response = await self._request("POST", f"{TASK}/heartbeat", body, timeout_s, "stop_reason")
         return str(response["stop_reason"])
 
     async def barrier(self, name: str, timeout_s: float) -> None:
         body = json.dumps({"rank": self._rank, "name": name})
         try:
-            response = await self._request("POST", f"{TASK}/barrier", body, timeout_s)
+            response = await self._request("POST", f"{TASK}/barrier", body, timeout_s, "released")
         except Unavailable as error:
             if error.code == "deadline":
                 raise NotYet from None
@@ -93,15 +94,15 @@ class JsonTransport:
         self._disconnect()
         await asyncio.sleep(0)  # asyncio closes the sockets in the next loop iteration
 
-    async def _request(self, method: str, path: str, text: str | None, timeout_s: float) -> Any:
-        """Send a request once and return the decoded response. Translate failures into `ffd.errors` exceptions."""
+    async def _request(self, method: str, path: str, text: str | None, timeout_s: float, *fields: str) -> Any:
+        """Send a request once and return its response, which has `fields`. Raise an `FfdError` for any failure."""
         if self._http is None:
             self._http = Http(self._target.address, self._token)
         body = None if text is None else text.encode()
         try:
             response = await within(timeout_s, self._http.ask(method, path, body))
             if response.status < 300:
-                return response._json()
+                return response._json(fields)
         except asyncio.TimeoutError:
             self._disconnect()
             raise self._target.left("did not answer in time", code="deadline") from None

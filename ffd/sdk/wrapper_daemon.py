@@ -12,7 +12,7 @@ from typing import Any
 from ffd.errors import FfdError, why_unreachable
 from ffd.sdk import _blocking_retries
 from ffd.sdk._blocking_retries import BlockingRetries
-from ffd.sdk._problems import error_of, parse_problem
+from ffd.sdk._problems import error_of, parse_problem, parse_success
 from ffd.sdk.blob_client import BlobClient, exchange
 from ffd.sdk.context import content_of, read_env
 from ffd.sdk.target import Target
@@ -20,6 +20,7 @@ from ffd.sdk.target import Target
 FIRST_POLL_S, MAX_POLL_S = 0.02, 0.5
 OUTAGE_NOTICE_S = _blocking_retries.OUTAGE_NOTICE_S  # compat: 0.2.0 defined it here
 PHASE_CHARS = 120
+_RESPONSE_FIELDS = {"phase": ("proceed", "parts"), "uv": ("digest",)}  # by route
 
 
 class DaemonLink:
@@ -66,7 +67,7 @@ class DaemonLink:
         try:
             response = exchange(target.address, "POST", f"/api/v1/task/{route}", data, token, "application/json")
             if response.status < 300:
-                return json.loads(response.body or b"{}")
+                return parse_success(response.status, response.body, _RESPONSE_FIELDS.get(route, ())) or {}
         except (OSError, ValueError, http.client.HTTPException) as error:
             raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
         problem = parse_problem(response.status, response.body, response.retry_after)

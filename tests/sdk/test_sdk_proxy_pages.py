@@ -81,6 +81,7 @@ RETRIED = {
     "no route": page(404),
     "bad gateway": page(502),
     "maintenance page": page(200),
+    "empty success": page(200, "", ""),
     "numeric code": page(429, '{"code": 429, "message": "slow down"}'),
     "foreign code": page(429, '{"code": "too_many_requests"}'),
     "null hint": page(503, '{"hint": null}'),
@@ -118,3 +119,45 @@ def test_retry_after_is_parsed_and_capped():
     values = {"2": 2000, "9" * 400: 10_000, formatdate(time.time() + 3600, usegmt=True): 10_000}
     values |= dict.fromkeys(["", "-1", "nan", "soon", formatdate(0, usegmt=True)], 0)
     assert {value: parse_problem(429, b"", value)["proxy_delay_ms"] for value in values} == values
+
+
+def wire_call(method, *arguments):
+    async def call():
+        connection = link.Link(read_env(), SystemClock(), None, 60)
+        await connection.call(lambda wire, left_s: getattr(wire, method)(*arguments, left_s), time.monotonic() + 60)
+        await connection.close()
+
+    return lambda: asyncio.run(call())
+
+
+INPUTS = '{"workflow": 1, "handle": "w.1", "project": "t", "params": {}, "outputs": {}, "checkpoint": null}'
+READS = {  # each call, and the daemon's response
+    "inputs": (wire_call("inputs"), INPUTS),
+    "checkpoint": (wire_call("checkpoint", 0), '{"value": null}'),
+    "barrier": (wire_call("barrier", "b"), '{"released": true}'),
+    "heartbeat": (task_call, '{"stop_reason": ""}'),
+    "gang": (lambda: DaemonLink().wait_for_gang("ready"), '{"proceed": true, "parts": []}'),
+    "uv": (lambda: DaemonLink().post("uv", {})["digest"], '{"digest": "0"}'),
+}
+WRITES = {
+    "output": wire_call("set_output", "n", "1"),
+    "checkpoint": wire_call("save_checkpoint", "{}"),
+    "wrapper's outputs": lambda: DaemonLink().post("outputs", {}),
+    "blob": lambda: BlobClient.for_task().put(b"x", is_manifest=True),
+}
+
+
+@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("foreign", [page(200, ""), page(204, ""), page(200, "null"), page(200, '{"ok": true}')])
+def test_success_without_the_result_is_retried(proxy, name, foreign):
+    call, result = READS[name]
+    proxy.pages += [page(200, result), foreign]
+    call()
+    assert len(proxy.times_s) == 2
+
+
+@pytest.mark.parametrize("name", WRITES)
+def test_empty_200_does_not_confirm_a_write(proxy, name):
+    proxy.pages += [page(204, "", ""), page(200, "", "Content-Type: text/plain\r\n")]
+    WRITES[name]()
+    assert len(proxy.times_s) == 2
