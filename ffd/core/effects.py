@@ -45,15 +45,7 @@ class Artifact(msgspec.Struct, frozen=True, gc=False):
     may_be_missing: bool = False  # as an input, it is verified only if it still exists
     is_literal: bool = False  # the task names the path literally, so it is verified only if it is a regular file
     changed_by: str = ""  # the upstream task that last changed it, and that `size` and `sha256` come from
-
-
-class RunDirExchange(msgspec.Struct, frozen=True, gc=False):
-    """Files to bring into one run directory before a task starts. Names are shell patterns."""
-
-    subdir: str  # the directory, like `Launch.run_subdir`
-    collects: tuple[str, ...] = ()  # link the files of the subdirectories NAME and NAME_<number>
-    inherits: tuple[str, ...] = ()  # copy these entries of the parent directory
-    written: tuple[str, ...] = ()  # leave out these entries, because the directory's own tasks write them
+    is_enclosing: bool = False  # the task names only a path inside it, so other tasks may write there at the same time
 
 
 class Staging(msgspec.Struct, frozen=True, gc=False):
@@ -127,7 +119,9 @@ class Launch(Effect, frozen=True, gc=False):
     watches_inputs: bool = False  # later tasks may read `inputs`, so the runtime reports those that the program changes
     rewritten_artifacts: tuple[Artifact, ...] = ()  # the content that upstream tasks left in the inputs they changed
     sharing_group: str = ""  # the workflow's attempts with this value may fill an artifact directory together
-    run_dir_exchanges: tuple[RunDirExchange, ...] = ()
+    # The other run directories of the task's dependencies, as shell patterns that are relative like `run_subdir`, each
+    # with the names to skip inside it. The runtime warns if they have files, which the task may expect in its own.
+    upstream_run_dirs: dict[str, tuple[str, ...]] = {}
 
     def confidential_secrets(self) -> list[str]:
         """Return the variables in `secrets` whose values must be kept out of logs and outputs."""

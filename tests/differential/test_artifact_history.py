@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import time
 from pathlib import Path
 from typing import Any
 
@@ -43,13 +44,15 @@ def here(runner: Runner, tmp_path: Path) -> Directory:
 
 LEAVING_FILES = {
     "appends": 'for i in 1 2 3; do echo $i >> out; [ "$FFD_ATTEMPT$i" != 12 ]; done',
+    "edits": "[ $FFD_ATTEMPT != 1 ] || { echo 12 > out; exit 1; }; printf 3 1<> out",
+    "overwrites one": "mkdir -p out; echo x > out/a; [ $FFD_ATTEMPT != 1 ] || { echo x > out/$FFD_RUN; exit 1; }",
     "skips": "[ -e out ] || { echo half > out; exit 1; }",
     "adds": 'mkdir -p out; echo x > "out/$FFD_RUN.$FFD_ATTEMPT.$FFD_RANK"; [ $FFD_ATTEMPT != 1 ]',
 }
 
 
 @pytest.mark.parametrize("store", [False, pytest.param(True, marks=pytest.mark.server)])
-@pytest.mark.parametrize(("kind", "replicas"), [("appends", 1), ("skips", 1), ("adds", 1), ("adds", 2)])
+@pytest.mark.parametrize(("kind", "replicas"), [*((kind, 1) for kind in LEAVING_FILES), ("adds", 2)])
 def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str, replicas: int, store: bool) -> None:
     artifacts = {"out": {"path": "out", "store": store}}
     make = {"run": LEAVING_FILES[kind], "retry": RETRY, "cache": True, "gang": replicas, "artifacts": artifacts}
@@ -60,12 +63,14 @@ def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str
 
 
 @pytest.mark.parametrize("store", [False, pytest.param(True, marks=pytest.mark.server)])
-@pytest.mark.parametrize("remedy", ["deletes", "checkpoint", "writes nothing"])
+@pytest.mark.parametrize("remedy", ["deletes", "overwrites", "empties", "checkpoint", "writes nothing"])
 def test_retry_without_doubtful_leftovers_is_cached(here: Directory, remedy: str, store: bool) -> None:
     (here.path / "out").mkdir()
     (here.path / "out/mine").write_text("there before")
     script = {
         "deletes": "rm -f out/rows; echo 1 >> out/rows; sleep 0.02; [ $FFD_ATTEMPT != 1 ]",
+        "overwrites": "seq $FFD_ATTEMPT > out/rows; echo same > 'out/a b'; : > out/log; [ $FFD_ATTEMPT != 1 ]",
+        "empties": "[ $FFD_ATTEMPT != 1 ] || { echo 1 > out/rows; exit 1; }; : > out/rows",
         "checkpoint": "echo 1 >> out/rows; [ $FFD_ATTEMPT != 1 ]",
         "writes nothing": "[ $FFD_ATTEMPT != 1 ]; echo 1 >> out/rows",
     }[remedy]
@@ -137,6 +142,38 @@ def test_change_by_a_task_that_is_not_upstream_fails_the_reader(here: Directory,
     assert "has changed" in here.resume(workflow, "read").causes["read"]
 
 
+def test_reader_of_one_file_does_not_keep_other_runs_out_of_the_directory(here: Directory, runner: Runner) -> None:
+    for name in ("started", "go"):
+        os.mkfifo(here.path / name)
+    read = {"needs": ["make"], "run": ": > started; cat go ck/model"}
+    first = here.submit(make=MAKE, read=read, last={"needs": ["read"], "run": "true"})
+    (here.path / "started").read_text()
+    second = here.run(make=MAKE | {"run": "echo w > ck/other"})
+    (here.path / "go").write_text("")
+    assert (runner.results(first).state, second.state) == ("succeeded", "succeeded"), second.causes
+
+
+@pytest.mark.parametrize(
+    ("form", "script"),
+    [
+        ("command", "kill -KILL $$"),
+        ("command", "kill -SEGV $$"),
+        ("command", "exit 147"),
+        ("command", "trap 'exit 3' TERM; kill -TERM 0; sleep 1"),
+        ("command", "trap : USR1 HUP TERM; kill -USR1 0; kill -HUP 0; kill -TERM 0"),
+        ("run", "sh -c 'kill -KILL $$'; true"),
+        ("run", "kill -TERM 0"),
+    ],
+)
+def test_reader_ends_the_same_way_with_and_without_dependents(here: Directory, form: str, script: str) -> None:
+    read = {form: script if form == "run" else ["sh", "-c", script], "env": {"IN": DIR}}
+    workflow = here.submit(make=MAKE, plain=read, watched=read, last={"needs": ["watched"], "run": "true"})
+    here.runner.results(workflow)
+    pages = here.runner.portal.call(here.runner.client.tasks, workflow)
+    ends = {page.name: (page.state, page.cause and (page.cause.exit_code, page.cause.signal)) for page in pages}
+    assert ends["watched"] == ends["plain"]
+
+
 # ----------------------------------------------------------------------------------------- items share one directory
 
 SHARD = {"foreach": ["a", "b", "c"], "artifacts": {"out": {"path": "out"}}}
@@ -153,7 +190,8 @@ def test_items_fill_one_directory_in_any_order(here: Directory, seed: int) -> No
     make = SHARD | {"foreach": items, "run": script, "max_parallel": min(seed + 1, 3), "cache": True}
     for _ in range(2):
         results, warning = run(here, "make", make=make, read=printing(f'cat "{FIRST}"/*'))
-        assert (results.tasks["read"], warning) == (("succeeded", {"v": "out/a out/b out/c"}), ""), results.causes
+        assert results.tasks["read"] == ("succeeded", {"v": "out/a out/b out/c"}), results.causes
+        assert not warning or (seed and warning.startswith("items wrote to "))
 
 
 def test_shared_directory_is_verified_as_the_last_item_left_it(here: Directory) -> None:
@@ -174,6 +212,23 @@ def test_shared_directory_is_verified_as_the_last_item_left_it(here: Directory) 
 def test_items_that_overwrite_each_other_fail(here: Directory, script: str, max_parallel: int) -> None:
     make = SHARD | {"run": f"mkdir -p out; sleep 0.02; {script}", "max_parallel": max_parallel, "retry": RETRY}
     assert "overwrite each other's files, such as " in here.run(make=make).causes["make"]
+
+
+def test_overwrites_by_items_that_run_at_once_are_never_silent(here: Directory) -> None:
+    script = "mkdir -p out; echo ${{ item }} | tee out/model > out/${{ item }}"
+    make = SHARD | {"run": f"{script}; until [ -e out/a -a -e out/b -a -e out/c ]; do sleep 0.02; done"}
+    results, warning = run(here, "make", make=make)
+    assert "cannot tell whether they overwrote" in warning or "overwrite each other's" in results.causes["make"]
+
+
+@pytest.mark.parametrize("path", ["out", "out-${{ item }}"])
+def test_an_item_that_runs_again_may_overwrite_its_own_files(here: Directory, path: str) -> None:
+    """The first attempt of each item registers its directory, and then fails because its other artifact is missing."""
+    script = f"sleep 0.02; mkdir -p {path}; echo $FFD_ATTEMPT > {path}/$FFD_ITEM"
+    artifacts = {"out": {"path": path}, "rest": {"path": "${{ item }}.bin"}}
+    make = {"run": f'{script}; [ $FFD_ATTEMPT = 1 ] || : > "$FFD_ARTIFACT_rest"', "artifacts": artifacts}
+    results = here.run(make=make | {"foreach": ["a", "b"], "retry": RETRY, "max_parallel": 1})
+    assert results.state == "succeeded", results.causes
 
 
 def test_items_that_wrote_one_file_at_once_are_not_cached(here: Directory) -> None:
@@ -197,30 +252,53 @@ def sweep(script: str, **fields: Any) -> dict[str, Any]:
     return {"use": inner, "foreach": [1, 2], "with": {"seed": "${{ item }}"}, **fields}
 
 
+SCORE = 'echo ${{ params.seed }} > "$FFD_RUN_DIR/score-${{ params.seed }}"'
+APART = "is not directly in this task's $FFD_RUN_DIR"
+
+
 @pytest.mark.parametrize(
-    "command",
+    ("program", "found", "is_warned"),
     [
-        """find "$FFD_RUN_DIR" -maxdepth 1 -type f -name 'score-*' -exec cat {} +""",
-        """find "$FFD_RUN_DIR" -name 'score-*' -exec cat {} +""",
-        'cat "$FFD_RUN_DIR"/score-*',
-        'cat "$FFD_RUN_DIR"/*/score-*',
-        'cat "$FFD_RUN_DIR"/trial_0/model "$FFD_RUN_DIR"/trial_1/model',
-        'cat "$FFD_RUN_DIR"/scores/*; [ ! -e "$FFD_RUN_DIR/model" ]',
+        ("sh flat.sh", "", True),
+        ("sh recursive.sh", "1 2", True),
+        ('ls "$FFD_RUN_DIR"/trial_*.json || :', "", True),
+        ('cat "$FFD_RUN_DIR"/trial_*/score-*', "1 2", False),
+        ('cat "$FFD_RUN_DIR/trial_0/score-1"', "1", False),
     ],
 )
-def test_parent_finds_each_file_of_its_sub_workflows_once(here: Directory, command: str) -> None:
-    script = 'n=${{ params.seed }}; cd "$FFD_RUN_DIR"; mkdir -p scores; echo $n | tee score-$n scores/$n > model'
-    results = here.run(trial=sweep(script), report=printing(f"({command}) | sort", needs=["trial"]))
-    assert results.tasks["report"] == ("succeeded", {"v": "1 2"}), results.causes
+def test_parent_finds_each_file_once_or_is_warned(here: Directory, program: str, found: str, is_warned: bool) -> None:
+    (here.path / "flat.sh").write_text('find "$FFD_RUN_DIR" -maxdepth 1 -type f -exec cat {} +')
+    (here.path / "recursive.sh").write_text('find "$FFD_RUN_DIR" -type f -exec cat {} +')
+    results, warning = run(here, "report", trial=sweep(SCORE), report=printing(f"({program}) | sort", needs=["trial"]))
+    assert results.tasks["report"] == ("succeeded", {"v": found}), results.causes
+    assert (f"trial_0/score-1 {APART}" in warning) == is_warned
 
 
-def test_copies_read_the_parents_files_and_cannot_change_them(here: Directory) -> None:
-    prepare = {"run": 'echo d > "$FFD_RUN_DIR/data.csv"; echo p > "$FFD_RUN_DIR/log"; mkdir "$FFD_RUN_DIR/out"'}
-    script = """n=${{ params.seed }}; echo $n >> "$FFD_RUN_DIR/log"; f="$FFD_RUN_DIR/data.csv"; echo $n >> $f
-        cat "$FFD_RUN_DIR/data.csv" "$FFD_RUN_DIR/log" > "$FFD_RUN_DIR/out/$n" """
-    report = printing('cd "$FFD_RUN_DIR"; cat data.csv log out/*', needs=["trial"])
-    results = here.run(prepare=prepare, trial=sweep(script, needs=["prepare"]), report=report)
-    assert results.tasks["report"] == ("succeeded", {"v": "d p d 1 1 d 2 2"}), results.causes
+@pytest.mark.parametrize(
+    ("prepare", "fit", "warned"),
+    [
+        ("true", "true", []),
+        ("true", SCORE, ["report"]),
+        ('mkdir "$FFD_RUN_DIR/d"; : > "$FFD_RUN_DIR/d/x"', '[ ! -e "$FFD_RUN_DIR/d" ]', ["trial_0__fit"]),
+        (': > "$FFD_RUN_DIR/x"', 'cat "$FFD_RUN_DIR/../x"', []),
+    ],
+)
+def test_only_files_in_another_run_directory_cause_the_warning(
+    here: Directory, prepare: str, fit: str, warned: list[str]
+) -> None:
+    report = {"command": ["true"], "needs": ["trial"]}
+    workflow = here.submit(prepare={"run": prepare}, trial=sweep(fit, needs=["prepare"]), report=report)
+    assert here.runner.results(workflow).state == "succeeded"
+    pages = here.runner.portal.call(here.runner.client.tasks, workflow)
+    assert [page.name for page in pages if APART in page.warning] == warned
+
+
+def test_warning_covers_nested_sweeps(here: Directory) -> None:
+    inner = {"tasks": {"fold": sweep(SCORE), "mean": {"needs": ["fold"], "run": "true"}}}
+    workflow = here.submit(trial={"use": inner, "foreach": [1, 2]}, report={"run": "true", "needs": ["trial"]})
+    here.runner.results(workflow)
+    assert f"trial_0/fold_0/score-1 {APART}" in warnings_of(here, workflow, "trial_0__mean")
+    assert f"trial_0/fold_0/score-1 {APART}" in warnings_of(here, workflow, "report")
 
 
 # ------------------------------------------------------------------------------------------------------------- others
@@ -234,5 +312,9 @@ def test_task_waits_for_a_path_whose_writer_is_being_cancelled(here: Directory, 
     (here.path / "started").read_text()
     runner.portal.call(runner.client.cancel, old)
     new = here.submit(make={"run": "echo new > m", "artifacts": {"out": {"path": "m"}}}, read=printing(f'cat "{DIR}"'))
+    while (page := runner.portal.call(runner.client.why, new)).answer.state in ("waiting", "ready", "admitted"):
+        time.sleep(0.02)
+    awaited = f"waiting for {here.path}/m, which w.1/make[0] uses until it has stopped"
+    assert awaited in page.headline and awaited in " ".join((page.answer.summary, *page.answer.details))
     (here.path / "go").write_text("")
     assert runner.results(new).tasks["read"] == ("succeeded", {"v": "new"})

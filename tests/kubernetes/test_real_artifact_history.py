@@ -20,7 +20,7 @@ def in_run_dir(script: str, path: str, **fields: object) -> dict[str, object]:
     return {"run": f'cd "$FFD_RUN_DIR"; {script}', "artifacts": {"out": {"path": f"$FFD_RUN_DIR/{path}"}}, **fields}
 
 
-FIT = {"run": 'cat "$FFD_RUN_DIR/data" > "$FFD_RUN_DIR/score-${{ params.seed }}"'}
+FIT = {"run": 'cat "$FFD_RUN_DIR/../data" > "$FFD_RUN_DIR/score-${{ params.seed }}"'}
 TASKS = {
     "left": in_run_dir("echo x >> rows; [ $FFD_ATTEMPT != 1 ]", "rows", retry={"max": 1, "backoff": "1ms"}),
     "train": in_run_dir("mkdir ck; echo w > ck/model; echo o > ck/optimizer; echo d > data", "ck"),
@@ -35,7 +35,7 @@ TASKS = {
         "foreach": [1, 2],
         "with": {"seed": "${{ item }}"},
     },
-    "report": {"needs": ["trial"], "run": 'test "$(cat "$FFD_RUN_DIR"/score-* | xargs)" = "d d"'},
+    "report": {"needs": ["trial"], "run": 'test "$(cat $(find "$FFD_RUN_DIR" -name "score-*") | xargs)" = "d d"'},
 }
 
 
@@ -73,7 +73,8 @@ async def run_tasks(daemon: RealDaemon) -> None:
     failed = {name: page.cause for name, page in tasks.items() if page.state != "succeeded"}
     assert list(failed) == ["clash"] and failed["clash"].kind == "output", failed
     assert "left[0]#1, which did not succeed" in tasks["left"].warning, tasks["left"]
-    assert "changed while this task ran" in tasks["slim"].warning and not tasks["shard"].warning, tasks
+    assert "changed while this task ran" in tasks["slim"].warning, tasks
+    assert "trial_0/score-1 is not directly in" in tasks["report"].warning, tasks["report"]
 
 
 if __name__ == "__main__":

@@ -234,6 +234,12 @@ def active_answer(state: State, live: LiveWorkflow, task: str, number: int, now_
         when = "It should end in a moment."
         if item.state == "running" and item.live is not None:
             when = _running_time(state, attempt, now_ms - item.live.running_at_ms, now_ms)
+        elif word == "launching" and (awaited := state.path_claims._awaited(attempt)):
+            predicates = (f"is {awaited}", "is waiting for a path that a cancelled task still uses")
+            when = "It starts when that task has stopped."
+            answer = _answer(ref, predicates, when, ("nothing: it starts by itself",))
+            answer = answer if awaited in answer.summary else with_details(answer, f"it is {awaited}")
+            return replace(answer, task=task, item=number, state=item.state)
         elif word == "launching":
             when = "It starts as soon as the runtime has prepared it."
         actions = (f"follow its log: ffd logs -f {shell_ref(ref)}",)

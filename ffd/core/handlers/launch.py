@@ -24,7 +24,7 @@ from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
 from ffd.core.workflow._artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
-from ffd.core.workflow._run_dir_exchange import run_dir_exchange
+from ffd.core.workflow._upstream_run_dirs import upstream_run_dirs
 from ffd.core.workflow.dag import has_queue_timer
 from ffd.core.workflow.expr_context import ExprContext
 from ffd.core.workflow.input_artifacts import input_artifacts, upstream_artifact_names
@@ -184,8 +184,9 @@ def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launc
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
         queue_until_ms=queue_until_ms(task, running),
         sharing_group=sharing_group(live, live_task) if task.outputs and env else "",
-        run_dir_exchanges=run_dir_exchange(live, attempt.task),
     )
+    if live.dag.spec.subworkflows:
+        request = replace(request, upstream_run_dirs=upstream_run_dirs(live.dag, request))
     if needs_staging(live, live_task):
         request = stage(live, live_task, request)
     if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):

@@ -43,11 +43,12 @@ def literal_inputs(live: LiveWorkflow, task: LiveTask, launch: Launch) -> tuple[
         return ()
     words = _WORD.findall("\n".join((launch.script, *launch.argv, *launch.env.values())))
     paths = {posixpath.normpath(posixpath.join(launch.base_dir, launch.workdir, word)) for word in words}
+    named = set(paths)
     if task.vertex.children:
         paths |= {path[:index] for path in paths for index, character in enumerate(path) if character == "/"}
     paths -= {artifact.path for artifact in launch.inputs}
     return tuple(
-        replace(artifact, is_literal=True)
+        replace(artifact, is_literal=True, is_enclosing=artifact.path not in named)
         for producer in producers
         for item in producer.items
         for artifact in file_artifacts(producer.vertex.spec, item.outputs or {})

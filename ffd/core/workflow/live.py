@@ -195,7 +195,6 @@ class LiveWorkflow:
         "lanes",
         "main_left",
         "row",
-        "run_dirs",
         "series",
         "slot_holders",
         "tasks",
@@ -225,7 +224,6 @@ class LiveWorkflow:
         self.artifact_checks: dict[tuple[str, int], Any] = {}
         self.upstream_artifacts: dict[str, Any] = {}  # task name -> `UpstreamArtifacts`, for fan-outs
         self.changing_items: dict[tuple[str, int], None] | None = None  # see `_artifact_changes`; built on first use
-        self.run_dirs: tuple[Dag, dict[str, Any]] | None = None  # see `_run_dir_exchange`; built on first use
 
     def summary(self) -> Summary:
         """Return the workflow's description, its number of tasks, and the number of task instances in each state."""

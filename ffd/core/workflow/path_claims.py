@@ -87,6 +87,17 @@ class PathClaims:
                         return _conflict_message(claim, other)
         return ""
 
+    def _awaited(self, attempt: AttemptId) -> str:
+        """Say what a waiting attempt waits for, or return ""."""
+        request = self.waiting.get(attempt)
+        for location, claim in claims_of(request).items() if request else ():
+            for each in (location, f"{location}/", *_parents(location)) if self.conflict({location: claim}) else ():
+                for other in self._holders_of(each, ()):
+                    if each == location or other.workflow != claim.workflow:
+                        holder = other.label if other.project == claim.project else "a task of another project"
+                        return f"waiting for {claim.path}, which {holder} uses until it has stopped"
+        return ""
+
     def _holders_of(self, location: str, ignored: Container[AttemptId]) -> Iterator[Claim]:
         """Yield one claim on the location for each workflow and use."""
         for group in self._holders.get(location, {}).values():
@@ -128,7 +139,7 @@ def _conflict_message(claim: Claim, other: Claim) -> str:
 def claims_of(launch: Launch) -> dict[str, Claim]:
     """Return an attempt's claims, keyed by a location that is equal for all attempts that use the same file."""
     holder = f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", launch.attempt.workflow, launch.project
-    claims = [Claim(*holder, artifact.path, "reads") for artifact in launch.inputs]
+    claims = [Claim(*holder, artifact.path, "reads") for artifact in launch.inputs if not artifact.is_enclosing]
     for name, content in launch.files.items():
         path = _absolute(launch, name)
         if volume_of(launch, path) is not None:  # elsewhere, a pod's files are private and local attempts take turns

@@ -53,6 +53,12 @@ async def complete(
     headline = page.headline
     if live := term.state.workflows.get(workflow):
         answer = await _with_activity(term, logs, answer, live, list(_running(live, task, item)), now_ms)
+    claims = term.state.path_claims
+    for attempt in claims.waiting:
+        is_subject = attempt.workflow == workflow and task in ("", attempt.task) and item in (-1, attempt.item)
+        if is_subject and (awaited := claims._awaited(attempt)):
+            headline += f"; {attempt.task} is {awaited}"
+            break
     for attempt, reason in term.obstacles(workflow).items():
         live = term.state.workflows.get(workflow)
         if live is None or task not in ("", attempt.task) or item not in (-1, attempt.item):

@@ -35,6 +35,9 @@ report_changes() (
 # the checkpoint directory are left behind on purpose. A gang's record lists no files, because other ranks may already
 # be writing, and they create it with `join_in` in case rank 0 never starts. Items that may share the path also keep a
 # record each, so that they do not suspect each other.
+#
+# `watch_leftovers` starts `ffd.sdk._truncations`, if the runtime has it. `finish` then ignores the files that the
+# program has emptied, as with `>`.
 LEFTOVERS = r"""
 files_of() {
   [ ! -e "$1" ] || (export TZ=UTC0; each "$1" stat -L -c '%i %w %n|%s %z' || each "$1" ls -iL) | LC_ALL=C sort
@@ -68,10 +71,23 @@ begin() {
   [ -z "$3" ] || { list=; [ "${owner-}" != "$label" ] || left=; }
   if [ -n "$left" ]; then printf '%s\n' "$owner" "$left"; else save "$record.open" "$label" "$1"; fi
   [ -z "$group" ] || [ -r "$me.open" ] || { mkdir -p "$group"; save "$me.open" "$label" "$1"; }
+  [ -z "$group" ] || note_start
 } 2>/dev/null
+watch_leftovers() {
+  [ -z "$3" ] || is_checkpoint "$2" || printf '%s\n' "$3" | sed 1d | truncations "$2" "$FFD_OUTPUT.$1"
+} 2>/dev/null
+not_emptied() {
+  ticks=0
+  while [ ! -e "$2" ] && [ "$ticks" -lt 200 ] && [ -n "$1" ] && kill -USR1 "$1"; do
+    sleep 0.05; ticks=$((ticks + 1))
+  done
+  if [ -s "$2" ]; then grep -av -f "$2"; else cat; fi
+  rm -f "$2"
+}
 finish() {
   find_record "$2"; owner=${3%%"$newline"*}; left=${3#*"$newline"}
   if [ -n "$3" ] && ! is_checkpoint "$2"; then
+    left=$(printf '%s\n' "$left" | not_emptied "$5" "$FFD_OUTPUT.$1")
     now=$(files_of "$2"); untouched=$(common "$now" "$left")
     [ -z "$(common "$(identities "$now")" "$(identities "$left")")" ] || tell "$1" +left "$owner" "$2"
     list=$(without "$now" "$untouched")
@@ -92,6 +108,9 @@ finish() {
 # * a file has changed that was complete, because no other item was running when its item ended,
 # * none of the files of the item that ended last has survived, or
 # * the directory has fewer files than there are items that wrote any.
+#
+# That misses some overwrites by items that run at the same time, so those get a warning. An
+# item that runs again may overwrite its own files: `note_start` deletes what its earlier attempt recorded.
 SHARING = r"""
 count() { if [ -e "$1" ]; then echo $#; else echo 0; fi; }
 unless_age() {
@@ -99,13 +118,19 @@ unless_age() {
     [ -z "$line" ] || [ "$2/${line#*  }" "$4" "$3" ] || printf '%s\n' "$line"
   done
 }
+note_start() {
+  rm -f "$me.done" "$me.wrote" "$me.alone"
+  [ ! -e "$group/last.by" ] || [ "$(cat "$group/last.by")" != "$me" ] || rm -f "$group/last"
+  echo >"$me.began"
+  [ "$(count "$group"/*.began)" -le $(($(count "$group"/*.done) + 1)) ] || true >"$group/overlap"
+}
 compare_items() {
   lost=$(without "$complete" "$(common "$complete" "$list")"); kept=$(common "$last" "$list")
   [ -n "$lost" ] || [ -n "$(unless_age "$kept" "$2" "$group/last" -nt)" ] || lost=$(without "$last" "$kept")
-  wrote=$(unless_age "$list" "$2" "$me.open" -ot)
+  wrote=$(unless_age "$list" "$2" "$me.began" -ot)
   if [ -n "$wrote" ]; then
-    printf '%s\n' "$wrote" >"$me.last"; mv -f "$me.last" "$group/last"
-    if [ "$(count "$group"/*.open)" -le "$ticket" ]; then
+    printf '%s\n' "$wrote" >"$me.last"; mv -f "$me.last" "$group/last"; printf '%s\n' "$me" >"$group/last.by"
+    if [ "$(count "$group"/*.open)" -le "$ended" ]; then
       printf '%s\n' "$wrote" >"$me.new"; mv -f "$me.new" "$me.alone"
       [ "$(count "$group"/*.wrote)" -le $(printf '%s\n' "$list" | wc -l) ] || lost=$wrote
     fi
@@ -117,14 +142,15 @@ register_shared() {
   [ ! -f "$2" ] || [ -z "$group" ] || [ "$(count "$group"/*.open)" -le 1 ] || tell "$1" +clash - "$2"
   [ -d "$2" ] && [ -n "$group" ] && [ -w "$group" ] || { register "$@"; return; }
   { complete=$(cat "$group"/*.alone | LC_ALL=C sort -u); last=$(cat "$group/last"); } 2>/dev/null
-  [ -z "$(find -L "$2" -type f -newer "$me.open" 2>/dev/null | head -n 1)" ] || true >"$me.wrote"
-  true >"$me.$FFD_ATTEMPT.ended"
-  ticket=$(count "$group"/*.ended); started=$(count "$group"/*.open); lost=
+  [ -z "$(find -L "$2" -type f -newer "$me.began" 2>/dev/null | head -n 1)" ] || true >"$me.wrote"
+  true >"$me.$FFD_ATTEMPT.ended"; true >"$me.done"
+  ticket=$(count "$group"/*.ended); ended=$(count "$group"/*.done); started=$(count "$group"/*.open); lost=
   lenient=1
   [ "$started" = 1 ] || set -- "$1" "$2" ''
   register "$@"; lenient=
-  [ "$sum" != - ] || [ "$sha" = 'echo -' ] || [ "$(count "$group"/*.open)" -gt "$ticket" ] || tell "$1" unsummed - "$2"
+  [ "$sum" != - ] || [ "$sha" = 'echo -' ] || [ "$(count "$group"/*.open)" -gt "$ended" ] || tell "$1" unsummed - "$2"
   [ "$(count "$group"/*.open)" = 1 ] || tell "$1" +shared "$ticket" -
+  [ ! -e "$group/overlap" ] || tell "$1" +together - "$2"
   [ "$sum" = - ] || compare_items "$1" "$2"
   [ -z "$lost" ] || tell "$1" overwritten - "$2/${lost#*  ./}"
 }

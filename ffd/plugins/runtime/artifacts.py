@@ -25,6 +25,7 @@ from ffd.core.effects import Artifact, Launch, split_variables
 from ffd.core.spec import ARTIFACT, SCHEME
 from ffd.core.workflow._artifact_changes import DOUBTED, SHARED, change_warning, may_be_directory
 from ffd.plugins.runtime._artifact_history import CHANGES, LEFTOVERS, SHARING
+from ffd.plugins.runtime._run_dir_check import RUN_DIR_WARNING
 from ffd.plugins.runtime.artifact_shell import FINGERPRINT_BY_STAT, SHELL
 
 MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the artifact lines at the end of an output file.
@@ -64,11 +65,17 @@ _WARNINGS = {
         "program delete {path} first, or put it in `checkpoint.path` if the program resumes from it",
     ),
     "+clash": (DOUBTED, "another item also writes the file {path}, so this result is not cached"),
+    "+together": (
+        "shared artifact ",
+        "items wrote to {path} at the same time, so ffd cannot tell whether they overwrote each other's files; "
+        "make sure that their file names differ, or give each item its own directory",
+    ),
     "+skipped": (
         "incomplete artifact ",
         "artifact {name} was copied without {detail} of its entries, such as {path}, "
         "because they are special files, or links that are broken or leave the directory",
     ),
+    "+apart": ("", RUN_DIR_WARNING),
     "+others": (
         "destination of artifact ",
         "the destination of artifact {name} also has objects that this task did not write, such as {path}",
@@ -86,6 +93,18 @@ INPUT_ERROR_MESSAGES = {
 _FAILURE_LINE = re.compile(rb"^FFD_FAILURE=(error|input|output) (.+)\n?", re.MULTILINE)
 _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encode(), re.MULTILINE)
 
+# Runs the program, and goes on only if it succeeds. Otherwise the shell ends as the program did, as if it had used
+# `exec`. It outlasts the signals that go to the whole process group, because the program may handle them. A shell sees
+# the signal N as the exit code 128 + N, and raises it again unless that is more likely to be a script's own exit code.
+_RUN_AND_GO_ON = """
+trap ffd_passes=1 HUP INT QUIT TERM USR1 USR2 ALRM
+"$@"
+ffd_code=$?
+trap - HUP INT QUIT TERM USR1 USR2 ALRM
+case $ffd_passes.$ffd_code in 1.129 | 1.13? | 1.14[0-3] | 1.15[239]) ulimit -c 0; kill -$((ffd_code - 128)) $$ ;; esac
+[ "$ffd_code" = 0 ] || exit "$ffd_code"
+"""
+
 
 class WrapperOptions(msgspec.Struct, frozen=True):
     """The parts of the wrapper that depend on the runtime and the gang.
@@ -99,6 +118,9 @@ class WrapperOptions(msgspec.Struct, frozen=True):
         watches_inputs: Whether to report the inputs that change while the program runs.
         sharing_group: See `Launch.sharing_group`.
         items_dir: A directory in which the workflow's items keep their records. If empty, it is among the `records`.
+        truncations: The shell command that runs `ffd.sdk._truncations`, or ":" if there is none.
+        is_script: Whether the program is itself a shell, whose exit code 128 + N is about one of its commands.
+        run_dir_check: Shell commands to run after the program has succeeded (see `_run_dir_check`).
     """
 
     inputs: Sequence[Artifact] = ()
@@ -109,6 +131,9 @@ class WrapperOptions(msgspec.Struct, frozen=True):
     watches_inputs: bool = False
     sharing_group: str = ""
     items_dir: str = ""
+    truncations: str = ":"
+    is_script: bool = False
+    run_dir_check: str = ""
 
 
 class ParsedArtifacts(msgspec.Struct, frozen=True):
@@ -169,9 +194,9 @@ def wrap_with_artifacts(
     """
     options = options or WrapperOptions()
     inputs = options.inputs[:MAX_CHECKED_INPUTS]
-    if not places and not inputs:
+    if not places and not inputs and not options.run_dir_check:
         return tuple(command)
-    lines = _definitions(idle_ms, kept, options)
+    lines = _definitions(idle_ms, kept, options) if places or inputs else []
     checks: list[str] = []
     watches = options.watches_inputs and bool(inputs)
     lines += [CHANGES.strip(), "ffd_inputs="] if watches else []
@@ -189,9 +214,15 @@ def wrap_with_artifacts(
         f"ffd: the input artifact {each.path} is as {each.changed_by} left it" for each in inputs if each.changed_by
     ]
     lines += [f"printf '%s\\n' {shlex.quote(note)}" for note in notes[:_MAX_NOTES]]
-    lines += _run_and_register(places, options) if places else ['"$@" || exit' if watches else 'exec "$@"']
+    if places:
+        lines += _run_and_register(places, options)
+    elif watches or options.run_dir_check:
+        lines += [f"ffd_passes={'' if options.is_script else 1}", _RUN_AND_GO_ON.strip()]
+    else:
+        lines.append('exec "$@"')
     if watches:
         lines.append(" ".join(["report_changes", *(f'"${ARTIFACT}{name}"' for name in places), "|| :"]))
+    lines += [options.run_dir_check] if options.run_dir_check else []
     return ("/bin/sh", "-c", "\n".join(lines), "sh", *checks, *command)
 
 
@@ -245,7 +276,7 @@ def _records_command(records: str, volumes: Sequence[str]) -> str:
 def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOptions) -> list[str]:
     lines = [line for name, value in places.items() for line in _export_lines(name, value)]
     files = [name for name, place in places.items() if not (isinstance(place, str) and SCHEME.match(place))]
-    lines += [LEFTOVERS.strip()] if files else []
+    lines += [LEFTOVERS.strip(), f'truncations() {{ {options.truncations} "$@"; }}'] if files else []
     lines += [f'[ "$FFD_RANK" = 0 ] || join_in "${ARTIFACT}{name}"' for name in files if options.ranks > 1]
     waits, gang_dir = options.ranks > 1 and options.gang_dir, shlex.quote(options.gang_dir)
     if waits:
@@ -261,13 +292,16 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     lines += [SHARING.strip(), f"ffd_items={shlex.quote(options.items_dir)}"] if shared else []
     for name in files:
         lines.append(f"""ffd_left_{name}=$(begin "${ARTIFACT}{name}" {group if name in shared else "''"} {is_gang})""")
+        lines.append(f'ffd_watcher_{name}=$(watch_leftovers {name} "${ARTIFACT}{name}" "$ffd_left_{name}")')
     lines.append('"$@" || exit')
     if waits:
         lines.append(f'[ -z "$ffd_w" ] || await_ranks {gang_dir} {options.ranks}')
     for name in places:
         arguments = f'{name} "${ARTIFACT}{name}" "$ffd_old_{name}"'
         lines.append(f"register_shared {arguments} {group}" if name in shared else f"register {arguments}")
-    return lines + [f'finish {name} "${ARTIFACT}{name}" "$ffd_left_{name}" {is_gang} || :' for name in files]
+    for name in files:
+        lines.append(f'finish {name} "${ARTIFACT}{name}" "$ffd_left_{name}" {is_gang} "$ffd_watcher_{name}" || :')
+    return lines
 
 
 def _export_lines(name: str, value: str | list[str]) -> list[str]:

@@ -39,7 +39,7 @@ from ffd.errors import Refusal
 from ffd.plugins import tenant_policy
 from ffd.plugins.ports import TASK_AUDIENCE
 from ffd.plugins.python_envs import PythonSettings, pod_host
-from ffd.plugins.runtime._run_dir_links import exchange_script
+from ffd.plugins.runtime._run_dir_check import run_dir_check
 from ffd.plugins.runtime.artifacts import (
     RECORDS_DIR,
     WrapperOptions,
@@ -313,7 +313,8 @@ def _command(settings: KubernetesSettings, launch: Launch, link_script: str = ""
     shared_dirs = _persistent_dirs(settings, launch)
     setup = _setup_script(launch, shared_dirs) + link_script
     has_shell = bool(setup or declared_places(launch) or argv[0] in SHELLS)
-    setup += exchange_script(launch) if has_shell and settings.run_claim else ""
+    if has_shell and settings.run_claim and not _has_stop_hook(launch):
+        setup += run_dir_check(launch, is_reported=False)
     options = _wrapper_options(settings, launch, has_shell)
     argv = wrap_with_artifacts(argv, declared_places(launch), launch.idle_ms, shared_dirs, options)
     if setup or argv[0] in SHELLS:
@@ -397,6 +398,8 @@ def _wrapper_options(settings: KubernetesSettings, launch: Launch, has_shell: bo
         gang_dir=gang_dir,
         watches_inputs=launch.watches_inputs and _has_stop_hook(launch),  # The shell then outlives the program.
         sharing_group=launch.sharing_group,
+        is_script=bool(launch.script),
+        run_dir_check=run_dir_check(launch, is_reported=True) if settings.run_claim and _has_stop_hook(launch) else "",
     )
 
 

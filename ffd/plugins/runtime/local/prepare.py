@@ -34,7 +34,7 @@ from ffd.core.spec import SCHEME, WHOLE_MILLIS
 from ffd.errors import Refusal
 from ffd.plugins import checksums, tenant_policy
 from ffd.plugins.python_envs import ENVS_BYTES, PythonSettings, local_host
-from ffd.plugins.runtime._run_dir_links import exchange_script
+from ffd.plugins.runtime._run_dir_check import run_dir_check
 from ffd.plugins.runtime.artifacts import (
     WrapperOptions,
     declared_places,
@@ -65,6 +65,7 @@ STOP = ".stop"  # Suffix of the file that announces a stop. Its path is also the
 PACKAGE = str(Path(__file__).parents[3])  # The directory of the `ffd` package.
 CHECKSUMS_DIR = "checksums"  # The directory of the records that `checksums` describes.
 FINGERPRINT = f'{shlex.join((sys.executable, "-I", "-S", checksums.__file__))} "$1"'
+_TRUNCATIONS = shlex.join((sys.executable, "-I", "-S", f"{PACKAGE}/sdk/_truncations.py"))
 SDK_FOLDER = "sdk"  # The directory of the symlink that `link_sdk` maintains.
 
 
@@ -173,10 +174,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if order.launcher == "torchrun" and order.script and not order.staging:
         _find_program("torchrun", cwd, variables)
     places = declared_places(order)
-    if exchange := exchange_script(order):
-        command = ("/bin/sh", "-c", f'{exchange}exec "$@"', "sh", program, *command[1:])
-        program = command[0]
-    if places or order.inputs or order.upstream_artifacts:
+    if places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
         options = _wrapper_options(pool.root, order)
         variables |= sdk_check_env(order, None, options)
         command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
@@ -300,6 +298,9 @@ def _wrapper_options(root: str, launch: Launch) -> WrapperOptions:
         watches_inputs=launch.watches_inputs,
         sharing_group=launch.sharing_group,
         items_dir=f"{root}/{launch.attempt.workflow}/items",
+        truncations=_TRUNCATIONS,
+        is_script=bool(launch.script),
+        run_dir_check=run_dir_check(launch, is_reported=True),
     )
 
 
