@@ -28,6 +28,7 @@ import msgspec
 from ffd.core.cache._entries import has_expired
 from ffd.core.model import Listing, Rows
 from ffd.core.state.apply import State
+from ffd.daemon._cache_eviction import CacheEviction
 from ffd.daemon._write_path.commits import Commits
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.project_blobs import CONTENT, MANIFESTS, PREFIX, UNUSED_RECORDS, BlobId, StoredProjectBlobs
@@ -81,13 +82,20 @@ class BlobCollector:
     """The background job that deletes unused blobs during one leader term."""
 
     def __init__(
-        self, parts: Dependencies, state: State, commits: Commits, records: Records, blobs: StoredProjectBlobs
+        self,
+        parts: Dependencies,
+        state: State,
+        commits: Commits,
+        records: Records,
+        blobs: StoredProjectBlobs,
+        eviction: CacheEviction | None = None,
     ) -> None:
         self._deps = parts
         self._state = state
         self._commits = commits
         self._records = records
         self._blobs = blobs
+        self._eviction = eviction
         self._marks: set[bytes] | None = None  # set while marking
         # The end time and the concatenated marks of each finished workflow, so that its rows are read once per term.
         self._finished: dict[int, tuple[int, bytes]] = {}
@@ -160,8 +168,7 @@ class BlobCollector:
         try:
             await self._require_durable()
             await self._commits.wait_readable()
-            now_ms, results = self._deps.clock.wall_ms(), [row for _, row in self._state.result_cache]
-            marks |= await self._marks_of(b"" if has_expired(row, now_ms) else row for row in results)
+            now_ms, results = self._deps.clock.wall_ms(), dict(iter(self._state.result_cache))
             for prefix in RECORD_ROOTS:
                 marks |= await self._marks_of([value async for _, value in self._scan(prefix)])
             finished, before = {}, 0
@@ -174,6 +181,10 @@ class BlobCollector:
                 before = listings[-1].workflow
                 await self._deps.clock.sleep_ms(PAUSE_MS)
             self._finished = finished
+            if self._eviction is not None:
+                for key in await self._eviction.evict(results, lambda digest: _mark_of(digest) in marks):
+                    results.pop(key, None)
+            marks |= await self._marks_of(b"" if has_expired(row, now_ms) else row for row in results.values())
             await self._require_durable()
             return marks
         finally:

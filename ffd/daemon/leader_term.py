@@ -20,6 +20,7 @@ from ffd.core.decision import Decision
 from ffd.core.model import AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.state.apply import State
+from ffd.daemon._cache_eviction import CacheEviction
 from ffd.daemon._execution.artifact_checks import ArtifactChecker
 from ffd.daemon._execution.demand import Demand
 from ffd.daemon._execution.edited_files import EditedFilesCheck
@@ -243,7 +244,8 @@ class LeaderTerm:
         self.names = RefResolver(state, self.history)
         self.reads = Reads(state, self.commits, self.history, limits)
         self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
-        self.blob_collector = BlobCollector(parts, state, self.commits, self.records, self.blobs)
+        eviction = CacheEviction(parts, self.records, self.inbox)
+        self.blob_collector = BlobCollector(parts, state, self.commits, self.records, self.blobs, eviction)
         series_count = parts.settings.telemetry.task_series_count
         self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count, self.started_at_ms)
         self.trends = Trends(state, self.ready_count, parts.clock, parts.past_trends)

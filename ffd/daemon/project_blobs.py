@@ -32,6 +32,7 @@ from ffd.protocol.shapes import StoragePage
 PREFIX = "projects/"
 CONTENT, MANIFESTS = "_sha256", "_manifests"  # no project name has a segment that starts with an underscore
 UNUSED_RECORDS = "blob-unused/"  # PROJECT/DIGEST -> when the collector first found no reference to the blob
+_REFUSAL_RECORDS = "blob-refused/"  # PROJECT -> a `_QuotaRefusal`
 MAX_BLOB_BYTES = 64 << 20
 PIECE_BYTES = 2 << 20  # read from the blob store at once
 CHECKS_COUNT = 32  # chunks of a manifest that are looked up at once
@@ -56,6 +57,14 @@ class _Manifest(msgspec.Struct):
     """The part of a manifest that the daemon reads. `ffd.sdk.blob_manifest` defines the format."""
 
     chunks: list[tuple[str, int]]
+
+
+class _QuotaRefusal(msgspec.Struct, frozen=True, array_like=True):
+    """An upload that a project's quota refused, for which `_cache_eviction` may free space."""
+
+    quota_bytes: int
+    lacking_bytes: int
+    evicted_at_ms: int = 0
 
 
 class StoredProjectBlobs:
@@ -175,14 +184,17 @@ class StoredProjectBlobs:
                 stored = sum([info.size async for info in self._store.list(f"{PREFIX}{project}/{CONTENT}/")])
                 self._stored_bytes[project] = stored, now_ms
             incoming = self._incoming_bytes[project]
-            if stored + incoming + size > quota:
+            if (lacking := stored + incoming + size - quota) > 0:
+                if size <= quota and await self._records.get(record := _REFUSAL_RECORDS + project) is None:
+                    await self._records.write({record: msgspec.msgpack.encode(_QuotaRefusal(quota, lacking))})
                 usage = f"stores {stored:,} bytes" + (f" and is uploading {incoming:,}" if incoming else "")
                 raise Refusal(
                     f"project {project} {usage}, and {size:,} more would exceed its quota of {quota:,}",
                     code="limit",
                     field="blobs.project_bytes",
                     hint="ask the operator to raise blobs.project_bytes or to shorten [retention]; a blob is freed "
-                    "only after its workflows have expired and `ffd cache drop` has dropped its cached results",
+                    "only after its workflows have expired and its cached results are gone, which `ffd cache drop` "
+                    "hastens",
                 )
             self._incoming_bytes[project] += size
         try:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from hashlib import sha256
 from random import Random
 
@@ -18,6 +19,7 @@ from ffd.daemon.blob_collector import EVERY_MS, RECORD_ROOTS, marks_in
 from ffd.daemon.project_blobs import UNUSED_RECORDS, BlobId
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.blobs.memory import MemoryBlobStore
+from ffd.plugins.blobs.settings import BlobSettings
 from ffd.plugins.store.memory import MemoryStore
 from ffd.sdk.blob_manifest import Chunk, Entry, Manifest
 from ffd.testing.simloop import simulate
@@ -309,5 +311,84 @@ def test_the_job_runs_by_itself_unless_another_database_uses_the_blob_store(monk
             await world.blobs.delete(f"{blob_collector.STORES}other")
             await anyio.sleep(40)
             assert not await world.has(digest)
+
+    simulate(main())
+
+
+def limited(world, owner="one", **limits):
+    deps = world.deps(owner=owner)
+    settings = msgspec.structs.replace(deps.settings, plugins={"blobs": BlobSettings(**limits)})
+    return world.daemon(msgspec.structs.replace(deps, settings=settings))
+
+
+async def cache_artifacts(world, daemon, contents, held=""):
+    """Run a cached task for each letter, which stores 100 copies of it. Only the letters in `held` keep a workflow."""
+    for number, letter in enumerate(contents):
+        artifact = {"uri": f"ffd://{PROJECT}/{await put(daemon, letter.encode() * 100)}", "size": 100}
+        env = {"VIRTUAL_OUTPUTS": msgspec.json.encode({"model": artifact}).decode()}
+        cached = task(f"{letter}{number}", env=env, outputs={"model": "json"}, cache=Cache())
+        await ended(daemon, (await submit(daemon, cached)).workflow)
+    await anyio.sleep(1)
+    assert len(await world.store.sweep(world.clock.wall_ms(), 1, 1, 100)) == len(contents)
+    for letter in held:
+        await ended(daemon, (await submit(daemon, params={"model": await put(daemon, letter.encode() * 100)})).workflow)
+
+
+async def cached_letters(daemon):
+    return "".join(entry.task[0] for entry in await daemon.engine.cached_results(PROJECT))
+
+
+@pytest.mark.parametrize(
+    ("limits", "contents", "held", "left"),
+    [
+        ({}, "abcd", "", "abcd"),
+        ({"project_bytes": 400}, "abcd", "", "abcd"),  # full, but nothing was refused
+        ({"cached_bytes": 400}, "abcd", "", "abcd"),
+        ({"cached_bytes": 250}, "abcd", "", "cd"),
+        ({"cached_bytes": 250}, "abcd", "a", "acd"),
+        ({"cached_bytes": 200}, "dabcd", "", "dcd"),
+    ],
+)
+def test_the_oldest_results_beyond_the_limit_release_their_blobs(limits, contents, held, left):
+    async def main():
+        world = BlobWorld()
+        async with limited(world, **limits) as daemon:
+            await cache_artifacts(world, daemon, contents, held)
+            await world.collect(daemon, 3)
+            assert (await daemon.engine.blob_usage(PROJECT)).blob_bytes == 100 * len(set(left))
+        async with limited(world, "two") as daemon:
+            assert await cached_letters(daemon) == left
+
+    simulate(main())
+
+
+@pytest.mark.parametrize(
+    ("size", "held", "later_quota", "left"),
+    [
+        (50, "", 400, "cd"),
+        (300, "", 400, "d"),
+        (50, "ab", 400, "abd"),
+        (200, "abc", 400, "abcd"),  # the cache is not what blocks the upload
+        (401, "", 400, "abcd"),
+        (50, "", 500, "abcd"),
+        (50, "", 0, "abcd"),
+    ],
+)
+def test_results_that_block_an_upload_are_evicted_once(size, held, later_quota, left):
+    async def main():
+        world = BlobWorld()
+        async with limited(world, project_bytes=400) as daemon:
+            await cache_artifacts(world, daemon, "abcd", held)
+            with pytest.raises(Refusal, match="quota"):
+                await put(daemon, bytes(size))
+        async with limited(world, "two", project_bytes=later_quota) as daemon:
+            for _ in range(3):
+                await world.collect(daemon)
+                with suppress(Refusal):
+                    await put(daemon, bytes(size))
+            assert await world.has(sha256(bytes(size)).hexdigest()) == (left != "abcd" or later_quota != 400)
+            await world.collect(daemon, 6)
+            assert await cached_letters(daemon) == left
+            assert await leader_term(daemon).records.get(f"blob-refused/{PROJECT}") is None
 
     simulate(main())

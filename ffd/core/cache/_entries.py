@@ -9,7 +9,8 @@ Without any, it counts as a result of its team's top-level project, whose roles 
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 from ffd.core.cache.result_cache import _decode_result, _decode_row, artifact_paths
 from ffd.core.spec import STORED_SCHEME
@@ -30,20 +31,28 @@ def has_expired(row: bytes, now_ms: int) -> bool:
     return 0 < _decode_row(row).expires_at_ms < now_ms
 
 
+def kept_blobs(row: bytes) -> list[tuple[str, str, int]]:
+    """Return the project, digest and size of each stored artifact that a result keeps in its own project."""
+    stored = _decode_row(row)
+    outputs = _decode_result(stored.result).outputs if STORED_SCHEME.encode() in row else {}
+    return [blob for blob in _stored_artifacts(outputs) if stored.project in ("", blob[0])]
+
+
+def _stored_artifacts(outputs: dict[str, Any]) -> Iterator[tuple[str, str, int]]:
+    for value in outputs.values():
+        if isinstance(value, dict) and (uri := str(value.get("uri"))).startswith(STORED_SCHEME):
+            project, _, digest = uri.removeprefix(STORED_SCHEME).rpartition("/")
+            if isinstance(size := value.get("size"), int) and 0 <= size < MAX_ARTIFACT_BYTES:
+                yield project, digest, size
+
+
 def entry_of(key: str, row: bytes, project: str, now_ms: int) -> CacheEntry | None:
     """Describe a row of the result cache, or return None if it does not belong to `project`."""
     stored = _decode_row(row)
     if stored.project not in ("", project):
         return None
     result = _decode_result(stored.result)
-    sizes = [
-        value["size"]
-        for value in result.outputs.values()
-        if isinstance(value, dict)
-        and str(value.get("uri")).rpartition("/")[0] == f"{STORED_SCHEME}{project}"
-        and isinstance(value.get("size"), int)
-        and 0 <= value["size"] < MAX_ARTIFACT_BYTES
-    ]
+    sizes = [size for owner, _, size in _stored_artifacts(result.outputs) if owner == project]
     if not stored.project and not sizes:
         is_elsewhere = any(path.startswith(STORED_SCHEME) for path in artifact_paths(result.outputs))
         if is_elsewhere or stored.team != project:

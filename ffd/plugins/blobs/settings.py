@@ -21,6 +21,7 @@ class BlobSettings(msgspec.Struct, frozen=True, kw_only=True):
     access_key_id: str = ""  # "" = use the AWS_* variables or the machine's role
     secret_access_key: Annotated[str, msgspec.Meta(extra={"secret": True})] = ""
     project_bytes: int = 0  # the quota of each project; 0 = unlimited
+    cached_bytes: int = 0  # the blobs that only a project's cached results keep; 0 = unlimited
 
     def __post_init__(self) -> None:
         errors = []  # these do not quote the values, which may contain a password
