@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+from collections.abc import Callable
 from contextlib import suppress
 
 from ffd._checkpoint_dir import is_inside
@@ -28,6 +29,7 @@ class Leftovers:
         self._checkpoint_dir = env.get("FFD_CHECKPOINT_DIR", "")
         self._record = _record_path(setup, path) if env["FFD_RANK"] == "0" else ""
         self._left: dict[str, tuple[list[int], bytes]] = {}  # path -> its signature and birth time
+        self._emptied: Callable[[], set[str]] = set  # returns the leftovers that the program has emptied
         run = env.get("FFD_RUN", "")
         item = f"{run}/{env.get('FFD_TASK')}[{env.get('FFD_ITEM')}]#"
         self._owner = f"{item}{env.get('FFD_ATTEMPT')}"
@@ -41,16 +43,22 @@ class Leftovers:
             self._owner = owner if self._left else self._owner
         if not self._left:
             self._save({} if self._is_gang else files)
+        elif not self._is_checkpoint():
+            with suppress(ImportError):  # An image's Python may lack ctypes.
+                from ffd.sdk._truncations import Truncations  # slow to import, and rarely needed
+
+                self._emptied = Truncations(self._left).finish
 
     def finish(self) -> str:
         """Return the attempt whose files are part of the finished artifact, or ""."""
         if not self._record:
             return ""
         files = self._files() if self._left and not self._is_checkpoint() else {}
+        emptied = self._emptied()
         remaining = [
             name
             for name, (signature, birth) in self._left.items()
-            if name in files and (files[name][0], _birth(name)) == (signature[0], birth)
+            if name in files and name not in emptied and (files[name][0], _birth(name)) == (signature[0], birth)
         ]
         untouched = {name for name in remaining if files[name] == self._left[name][0]}
         if untouched and not self._is_gang:
@@ -92,10 +100,11 @@ def _record_path(setup: Setup, path: str) -> str:
 
 
 def _birth(path: str) -> bytes:
-    """Return a file's birth time, which tells it from a deleted file with the same inode. It is zero if unknown."""
-    import ctypes  # slow to import, and rarely needed
+    """Return a file's birth time, which tells it from a deleted file with its inode. It is constant if unknown."""
+    with suppress(AttributeError, ImportError, OSError):
+        import ctypes  # slow to import, and rarely needed
 
-    status = ctypes.create_string_buffer(STATX_BYTES)
-    with suppress(AttributeError, OSError):
+        status = ctypes.create_string_buffer(STATX_BYTES)
         ctypes.CDLL(None).statx(AT_FDCWD, os.fsencode(path), AT_SYMLINK_NOFOLLOW, STATX_BTIME, status)
-    return status.raw[BTIME_BYTES]
+        return status.raw[BTIME_BYTES]
+    return b""
