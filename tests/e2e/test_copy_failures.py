@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -89,6 +90,34 @@ def test_a_pod_moves_an_artifact_that_it_cannot_copy_to_a_volume(tmp_path: Path)
     setup = Setup({"directory": "", "shared": ["/proc/no-volume", f"{tmp_path}/volume"]}, env, None)
     place = wrapper_store._rescue(setup, wrapper_store.Artifact("out", f"{tmp_path}/pod/out", "", {}))
     assert Path(place.removeprefix("out is at "), "model").read_text() == "w" and f"{tmp_path}/volume/" in place
+
+
+# Stores `out` as the wrapper does in a pod without volumes, where the program that copies to S3 fails.
+AS_IN_A_POD = """
+import os
+from ffd.sdk.wrapper_daemon import DaemonLink
+from ffd.sdk.wrapper_setup import Setup, StagingError
+from ffd.sdk.wrapper_store import Artifact, store_artifacts
+
+keys = {"AWS_ACCESS_KEY_ID": "k", "AWS_SECRET_ACCESS_KEY": "s", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
+setup = Setup({"directory": "", "shared": [], "ranks": 1, "idle_s": 0}, os.environ | keys, DaemonLink())
+setup.s3_python = "false"
+try:
+    store_artifacts(setup, [Artifact("out", os.path.abspath("out"), "s3://models/out", {})])
+except StagingError as error:
+    with open(os.environ["FFD_OUTPUT"], "w") as output:
+        print(f"FFD_FAILURE={error.cause} {error}", file=output)
+    raise SystemExit(1)
+"""
+
+
+def test_a_pod_stores_an_artifact_that_it_cannot_copy_to_s3(daemon: RealDaemon, tmp_path: Path) -> None:
+    script = f"echo >> {tmp_path}/runs; mkdir out; echo w > out/model; {sys.executable} pod.py"
+    make = {"run": script, "files": {"pod.py": AS_IN_A_POD}, "retry": RETRY}
+    kind, message = causes(daemon, submit(daemon, {"make": make}, code=".").wait(120))["make"]
+    assert (kind, Path("runs").read_text()) == ("output", "\n"), message
+    uri = re.search(r"the program had finished, and out is at (ffd://\S+)", message)[1]
+    assert succeed(daemon, {"read": reading("cat in/model", uri)})["read"].outputs == {"v": "w"}
 
 
 @pytest.mark.parametrize("form", ["run", "call"])
