@@ -9,6 +9,9 @@ path. The path is then replaced by a symlink to the directory that all attempts 
 
 The move takes two steps, so that an attempt can be killed at any moment. The files are collected in `.ffd-incoming.N`,
 which a later attempt deletes. Renaming that to `.ffd-complete` commits them, and a later attempt finishes the move.
+
+A program can replace the link by a directory, as in `rm -rf out; mv out.new out`. If it then fails or is stopped, that
+directory is moved in the same way, with one more step: it is named `.ffd-replacing` while the older files are deleted.
 """
 
 from __future__ import annotations
@@ -19,11 +22,13 @@ import posixpath
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import islice
 from typing import NamedTuple
 
 from ffd.errors import Refusal
 
-INCOMING, COMPLETE = ".ffd-incoming.", ".ffd-complete"
+INCOMING, REPLACING, COMPLETE = ".ffd-incoming.", ".ffd-replacing", ".ffd-complete"
+MAX_DIRECTORIES_COUNT = 10_000  # directories that are searched for a link that the program has moved or copied
 
 
 def is_inside(path: str, directory: str) -> bool:
@@ -60,6 +65,12 @@ class CheckpointLink(NamedTuple):
         """Return whether the link exists. A program can delete it, as in `rm -rf out`."""
         return os.path.islink(self.path) and os.readlink(self.path) == self.directory
 
+    def others(self, root: str) -> list[CheckpointLink]:
+        """Return the other links to the shared directory below `root`, which `mv out x` and `cp -r out x` create."""
+        tree = islice(os.walk(root), MAX_DIRECTORIES_COUNT)
+        links = (self._replace(path=os.path.join(parent, name)) for parent, names, _ in tree for name in sorted(names))
+        return [link for link in links if link != self and link.is_intact()]
+
     def resolve(self, path: str) -> str:
         """Return the real path that `path` would have if the link were an ordinary directory."""
         real = os.path.realpath(path)
@@ -87,15 +98,25 @@ class CheckpointLink(NamedTuple):
             hint = "set it to a directory, such as the one that contains this file"
             raise Refusal(f"`checkpoint.path` is the file {self.path}", hint=hint)
         if fills and os.path.isdir(self.path) and os.listdir(self.path):
-            incoming = os.path.join(self.directory, INCOMING + attempt)
-            self._collect(self.path, incoming)
-            confirm()
-            os.rename(incoming, os.path.join(self.directory, COMPLETE))
-            self._publish()
+            self._move_in(attempt, confirm, COMPLETE)
         with suppress(FileNotFoundError):
             shutil.rmtree(self.path)
         os.makedirs(os.path.dirname(self.path), exist_ok=True)
         os.symlink(self.directory, self.path)
+
+    def save_replacement(self, attempt: str, confirm: Callable[[], object]) -> bool:
+        """Replace the shared directory's files by those of a directory at the path. Return whether there are any."""
+        if os.path.islink(self.path) or not os.path.isdir(self.path) or not os.listdir(self.path):
+            return False
+        self._move_in(attempt, confirm, REPLACING)
+        return True
+
+    def _move_in(self, attempt: str, confirm: Callable[[], object], committed_name: str) -> None:
+        incoming = os.path.join(self.directory, INCOMING + attempt)
+        self._collect(self.path, incoming)
+        confirm()
+        os.rename(incoming, os.path.join(self.directory, committed_name))
+        self._publish()
 
     def _collect(self, source: str, target: str) -> None:
         """Copy a tree durably. A link that leaves it becomes a copy, because its target belongs to one attempt."""
@@ -115,7 +136,14 @@ class CheckpointLink(NamedTuple):
                 os.fsync(file.fileno())
 
     def _publish(self) -> None:
-        complete = os.path.join(self.directory, COMPLETE)
+        replacing, complete = os.path.join(self.directory, REPLACING), os.path.join(self.directory, COMPLETE)
+        if os.path.isdir(replacing):
+            for entry in list(os.scandir(self.directory)):
+                if not entry.is_dir(follow_symlinks=False):
+                    os.unlink(entry)
+                elif entry.name != REPLACING:
+                    shutil.rmtree(entry)
+            os.rename(replacing, complete)
         if os.path.isdir(complete):
             for name in os.listdir(complete):
                 if not os.path.lexists(os.path.join(self.directory, name)):

@@ -1,10 +1,12 @@
 """Warn when a program keeps its progress in the private directory, which its next attempt does not get.
 
-There is a warning only if the attempt has written nothing to its checkpoint directory, and has written:
+There is a warning only if the attempt has written nothing to its checkpoint directory or has replaced the link to it,
+and has written:
 
     a file that is named like a checkpoint (`SAVED_STATE`)    checked while it runs, and if it fails or is stopped
     any file except a log, if the task has `checkpoint`       checked if it fails or is stopped
     without a working `path`
+    any file in a directory that has replaced the link        checked while it runs, and if that cannot be saved
 
 Only rank 0 looks, so the cost does not grow with the size of a gang.
 """
@@ -41,6 +43,7 @@ class ProgressWatch:
         self._checkpoints = setup.env.get("FFD_CHECKPOINT_DIR", "")
         is_private = bool(setup.directory) and is_inside(self._cwd, setup.directory)
         self._is_done = not is_private or setup.env["FFD_RANK"] != "0" or "://" in self._checkpoints
+        self._has_saved = False
         self._before = {} if self._is_done else {**self._private_files(), **self._checkpoint_files()}
 
     @contextmanager
@@ -65,19 +68,22 @@ class ProgressWatch:
         link = self._setup.checkpoint
         if link and not link.is_intact():
             hint = f"it replaced {self._setup.plan['checkpoint']} itself; set `checkpoint.path` to the parent directory"
-        elif self._new(self._checkpoint_files()):
-            self._is_done = True
+        elif self._has_saved or self._new(self._checkpoint_files()):
+            self._has_saved = True  # The program may still replace the link later.
             return
         else:
             hint = "set `checkpoint: {path: DIR}` to the subdirectory in which the program saves its checkpoints"
         names = [os.path.relpath(path, self._cwd) for path in self._new(self._private_files())]
         lost = [name for name in names if SAVED_STATE.search(name)]
+        if link and not link.is_intact():
+            lost += [name for name in names if is_inside(os.path.normpath(f"{self._cwd}/{name}"), link.path)]
         if has_ended and self._setup.plan.get("keeps_checkpoint") and not (link and link.is_intact()):
             lost += [name for name in names if not NOT_PROGRESS.search(name)]
         if lost:
             self._is_done = True
             name = lost[0].encode(errors="replace").decode()[-NAME_CHARS:]
-            text = f"the program wrote {name}, which the next attempt does not get; {hint}"
+            verb = "may not get" if link and not link.is_intact() and not has_ended else "does not get"
+            text = f"the program wrote {name}, which the next attempt {verb}; {hint}"
             notice(text)
             self._setup.daemon._warn_of_lost_progress(text[:WARNING_CHARS])
 

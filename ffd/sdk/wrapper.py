@@ -23,6 +23,7 @@ from typing import NoReturn
 from ffd.errors import FfdError
 from ffd.sdk._leftovers import Leftovers
 from ffd.sdk._progress_watch import ProgressWatch
+from ffd.sdk._replaced_link import follow_moved_link, save_replacement
 from ffd.sdk.lines import notice
 from ffd.sdk.wrapper_daemon import DaemonLink
 from ffd.sdk.wrapper_setup import STEPS, Plan, Setup, StagingError, failing_as
@@ -83,7 +84,9 @@ def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
     setup.daemon.wait_for_gang("ready")
     with progress.watching():
         code, was_stopped = _run(program, command, env, plan.get("forwards_stop", False))
-    if code or was_stopped:
+    if not (code or was_stopped):
+        follow_moved_link(setup)
+    elif not save_replacement(setup):
         progress.check(has_ended=True)
     with failing_as("cannot pass on $FFD_OUTPUT"):
         content = _read_end(env["FFD_OUTPUT"])

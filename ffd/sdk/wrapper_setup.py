@@ -39,6 +39,7 @@ class Plan(TypedDict, total=False):
     records: str  # the directory of the records about artifact paths, unless each of `shared` has its own
     stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
     workdir: str  # the task's `workdir`
+    is_gang: bool  # the attempt has several replicas
     ranks: int  # the number of replicas that must finish before rank 0 stores the artifacts
     idle_s: float  # the task's idle timeout, or 0
     directory: str  # the replica's private directory, or "" if it has none

@@ -35,12 +35,35 @@ def test_every_pair_of_equal_and_nested_paths(daemon: RealDaemon, tmp_path: Path
     check_checkpoint_paths(ffd.connect(daemon.address), tmp_path / "project", pairwise_cases())
 
 
+def test_program_may_replace_or_move_the_directory_itself(daemon: RealDaemon, tmp_path: Path) -> None:
+    swap = """
+        step=$(cat out/step); mkdir new; echo $((step + 10)) >new/step; touch new/$FFD_ATTEMPT
+        rm -rf out; mv new out; test $FFD_ATTEMPT = 3
+    """
+    move = "echo >out/$FFD_RANK; mkdir r; mv out r/model"
+    stored = {path: {"m": {"path": path, "store": True}} for path in ("out", "r")}
+    tasks = {
+        "swap": {"run": swap, "artifacts": stored["out"], "retry": {"max": 2, "backoff": "1ms"}},
+        "move": {"run": move, "artifacts": stored["r"]},
+        "gang": {"run": move, "artifacts": stored["r"], "gang": 2},
+    }
+    tasks = {name: {"checkpoint": {"path": "out"}, **task} for name, task in tasks.items()}
+    tasks["check"] = {
+        "inputs": {name: f"${{{{ tasks.{name}.artifacts.m.uri }}}}" for name in tasks},
+        "run": 'test "$(cat swap/step)" = 130; ls move/model/0 move/model/step gang/model/0 gang/model/1',
+    }
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/step").write_text("100")
+    (tmp_path / "flow.json").write_text(json.dumps({"code": ".", "tasks": tasks}))
+    ffd.connect(daemon.address).submit(tmp_path / "flow.json").wait(WAIT_S, check=True)
+
+
 def test_restart_that_loses_progress_has_a_warning(daemon: RealDaemon, tmp_path: Path) -> None:
     cases = {  # name -> `checkpoint`, what the first attempt does, and part of the warning
         "no_path": (True, "echo >state.json", "wrote state.json, which the next attempt does not get; set"),
         "undeclared": (False, "mkdir out; echo >out/ckpt.pt", "wrote out/ckpt.pt"),
         "wrong_path": ({"path": "other"}, "mkdir checkpoint-5; echo >checkpoint-5/a", "wrote checkpoint-5/a"),
-        "replaced": ({"path": "out"}, "rm -r out; mkdir out; echo >out/a", "it replaced out itself"),
+        "replaced": ({"path": "out"}, "mv out old; mkdir out; echo >out/a", "it replaced out itself"),
         "saved": ({"path": "out"}, "echo >out/a; echo >best.pt", ""),
         "by_variable": (True, "echo >$FFD_CHECKPOINT_DIR/a; echo >b", ""),
         "only_logs": (True, "echo >train.log", ""),

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from ffd._checkpoint_dir import CheckpointLink
 from ffd.sdk import _progress_watch
 
 
@@ -26,3 +27,24 @@ def test_running_program_gets_one_warning_about_its_checkpoint(tmp_path: Path, m
         assert warnings.get(timeout=60).startswith("the program wrote last.ckpt,")
     watch.check(has_ended=True)
     assert warnings.empty()
+
+
+def test_link_that_is_replaced_after_a_save_gets_a_warning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    work, shared, warnings = tmp_path.resolve() / "work", tmp_path.resolve() / "shared", []
+    work.mkdir()
+    shared.mkdir()
+    monkeypatch.chdir(work)
+    link = CheckpointLink.at("out", str(shared))
+    link.create(False, "1")
+    plan, env = {"checkpoint": "out"}, {"FFD_RANK": "0", "FFD_CHECKPOINT_DIR": str(shared)}
+    daemon = SimpleNamespace(_warn_of_lost_progress=warnings.append)
+    setup = SimpleNamespace(plan=plan, env=env, directory=str(work), checkpoint=link, daemon=daemon)
+    watch = _progress_watch.ProgressWatch(setup)
+    (work / "out/state").touch()
+    watch.check(has_ended=False)
+    assert not warnings
+    (work / "out").unlink()
+    (work / "out").mkdir()
+    (work / "out/state").touch()
+    watch.check(has_ended=False)
+    assert "wrote out/state, which the next attempt may not get; it replaced out itself" in warnings[0]

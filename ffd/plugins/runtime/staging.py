@@ -44,6 +44,7 @@ def wrap(
         "checksums": staging.checksums,
         "stored": stored,
         "workdir": launch.workdir,
+        "is_gang": len(launch.places) > 1,
         "ranks": writing_ranks(launch),
         "idle_s": launch.idle_ms / 1000,
         "keeps_checkpoint": launch.keeps_checkpoint,
