@@ -92,6 +92,13 @@ def test_exit_code_0_is_a_success_only_without_an_interruption(
     assert classify_pod(msgspec.convert(pod, Pod), is_asked).kind == kind
 
 
+@pytest.mark.parametrize(("status", "kind"), [(SHUTDOWN, "evicted"), (DRAINED, "evicted"), ({}, "oom")])
+def test_running_out_of_memory_does_not_hide_an_interruption(status: dict[str, Any], kind: str) -> None:
+    containers = [{"name": "task", "state": {"terminated": {"exitCode": 137, "reason": "OOMKilled"}}}]
+    pod = {"metadata": {}, "status": {"phase": "Failed", "containerStatuses": containers, **status}}
+    assert classify_pod(msgspec.convert(pod, Pod), False).kind == kind
+
+
 # ------------------------------------------------------------------------------------------------- who stopped a rank
 
 

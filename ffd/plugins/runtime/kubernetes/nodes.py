@@ -135,7 +135,8 @@ def _health_problems(node: KubeNode, settings: KubernetesSettings) -> dict[str, 
         text = f"{condition.type}={condition.status}"
         if text in settings.unhealthy_conditions or text.removesuffix("=True") in settings.unhealthy_conditions:
             reason = f" ({condition.reason[:100]})" if condition.reason else ""
-            problems[f"ffd/{condition.type}"] = f"cordoned by the node condition {text}{reason}"
+            name = condition.type.rpartition("/")[2]  # A toleration's key may have only one slash.
+            problems[f"ffd/{name}"] = f"cordoned by the node condition {text}{reason}"
     return problems
 
 

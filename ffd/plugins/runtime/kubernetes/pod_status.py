@@ -320,9 +320,11 @@ def _classify_unknown(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) ->
 
 def _cause(pod: Pod, terminated: Terminated, deleted_by_ffd: bool) -> FailureReason:
     """Return the failure category and message for a terminated container, or empty strings for an ordinary exit."""
-    if terminated.reason == "OOMKilled":
-        return "oom", "the container used more memory than the task requested"
     interruption = _interruption(pod)
+    # An interrupted program may run out of memory only because it saves a checkpoint.
+    is_interrupted = interruption and _was_interrupted(pod, timestamp_ms(terminated.finished_at), deleted_by_ffd)
+    if terminated.reason == "OOMKilled" and not is_interrupted:
+        return "oom", "the container used more memory than the task requested"
     if interruption is not None:
         return interruption
     if pod.metadata.deletion_timestamp and not deleted_by_ffd:
