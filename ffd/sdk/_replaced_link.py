@@ -40,5 +40,5 @@ def follow_moved_link(setup: Setup) -> None:
     if others and not link.is_intact():
         setup.checkpoint = others.pop(0)
     if others:
-        name, path = os.path.relpath(others[0].path), setup.plan["checkpoint"]
+        name, path = os.path.relpath(others[0].path, setup.directory), setup.plan["checkpoint"]
         notice(f"{name} is a link to the checkpoint directory, not a copy; to copy the files, use `cp -r {path}/. DIR`")

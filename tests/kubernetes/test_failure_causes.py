@@ -224,6 +224,16 @@ def test_tasks_outlast_an_outage_and_a_node_that_stays_away_is_lost(unready: tup
 
 
 @in_cluster
+async def test_a_task_on_the_first_unreachable_node_of_an_outage_is_not_idle(world: KubernetesWorld) -> None:
+    with_settings(world, lost_ms=600_000)
+    async with opened(world) as watched:
+        await launched_waiting(watched, world, A)
+        await set_ready(world, "Unknown", 0)
+        await watched.until(lambda reports: any(isinstance(report, InventoryReported) for report in reports))
+        assert watched.runtime.is_unobserved(A) and not watched.runtime.degraded()
+
+
+@in_cluster
 async def test_no_node_is_lost_while_the_api_server_is_down(world: KubernetesWorld) -> None:
     async def fail(request: web.Request) -> web.Response:
         return error_response(503, "ServiceUnavailable", "restarting")

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import msgspec
 import pytest
+from anyio.lowlevel import checkpoint
 
 from ffd.plugins.runtime.kubernetes import _node_loss
 from ffd.plugins.runtime.kubernetes._client.health import Health
@@ -24,7 +25,7 @@ class Cluster:
         patch.setattr(_node_loss, "time", SimpleNamespace(time=lambda: self.now_s))
         timers = SimpleNamespace(sleep=self._sleep, get_running_loop=asyncio.get_running_loop)
         patch.setattr(_node_loss, "asyncio", timers)
-        api = SimpleNamespace(health=Health(), call=lambda *_: asyncio.sleep(0))
+        api = SimpleNamespace(health=Health(), call=lambda *_: checkpoint())
         settings = SimpleNamespace(lost_ms=20_000, outage_ms=3_600_000, pools=pools)
         self._loss = _node_loss.NodeLoss(
             api, settings, lambda: False, lambda name, _: self.lost.add(int(name)), lambda *_: None
@@ -42,13 +43,13 @@ class Cluster:
             self._loss.update(msgspec.convert(node, KubeNode), True)
 
     async def wait(self, seconds: int) -> None:
-        await asyncio.sleep(0)
+        await checkpoint()
         for _ in range(seconds):
             self.now_s += 1
             if alarm := self._alarms.pop(self.now_s, None):
                 alarm.set()
                 for _ in range(3):
-                    await asyncio.sleep(0)
+                    await checkpoint()
 
 
 @pytest.mark.parametrize(("failed_count", "lost_count"), [(160, 0), (16, 16)])

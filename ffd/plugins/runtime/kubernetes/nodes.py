@@ -26,6 +26,7 @@ from ffd.plugins.runtime.kubernetes._client.objects import (
     Meta,
     NodeSpec,
     NodeStatus,
+    Pod,
     Taint,
 )
 from ffd.plugins.runtime.kubernetes._client.objects import quantity as quantity
@@ -275,6 +276,10 @@ class Nodes:
 
     def is_outage(self) -> bool:
         return self._loss.is_outage
+
+    def is_cut_off(self, pod: Pod) -> bool:
+        """Return whether a pod may be running unseen. Its node can be among the first that an outage affects."""
+        return self.is_outage() or self.is_unreachable(pod.spec.node_name)
 
     def refusal(self, name: str, tolerate: Collection[str]) -> tuple[str, str] | None:
         """Return a failure category and a reason if a node no longer accepts a pod that tolerates these taints."""

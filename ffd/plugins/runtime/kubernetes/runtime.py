@@ -561,8 +561,8 @@ class KubernetesRuntime(PodStreams):
         return self._retries.health.summary()
 
     def is_unobserved(self, attempt: AttemptId) -> bool:
-        gang = self._attempts.get(attempt, {}).values()
-        return any(self._nodes.is_outage() or self._collector.is_unreadable(replica.key) for replica in gang)
+        gang = [replica for replica in self._attempts.get(attempt, {}).values() if not replica.is_over]
+        return any(self._nodes.is_cut_off(one.pod) or self._collector.is_unreadable(one.key) for one in gang)
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
         reasons = {attempt: reason for attempt, reason in self._create_errors.items() if attempt.workflow == workflow}
