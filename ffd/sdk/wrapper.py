@@ -22,6 +22,7 @@ from typing import NoReturn
 
 from ffd.errors import FfdError
 from ffd.sdk._leftovers import Leftovers
+from ffd.sdk._output_filters import wait_for_filters
 from ffd.sdk._progress_watch import ProgressWatch
 from ffd.sdk._replaced_link import follow_moved_link, save_replacement
 from ffd.sdk.lines import notice
@@ -83,7 +84,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
     progress = ProgressWatch(setup)
     setup.daemon.wait_for_gang("ready")
     with progress.watching():
-        code, was_stopped = _run(program, command, env, plan.get("forwards_stop", False))
+        code, was_stopped = _run(program, command, env, plan.get("forwards_stop", False), bool(artifacts))
     if not (code or was_stopped):
         follow_moved_link(setup)
     elif not save_replacement(setup):
@@ -116,7 +117,9 @@ def _find_program(name: str, env: dict[str, str]) -> str:
     raise StagingError(f"the command {name} {problem} (working directory: {os.getcwd()})")
 
 
-def _run(program: str, command: Sequence[str], env: dict[str, str], forwards_stop: bool) -> tuple[int, bool]:
+def _run(
+    program: str, command: Sequence[str], env: dict[str, str], forwards_stop: bool, has_artifacts: bool
+) -> tuple[int, bool]:
     """Run the program. Return its exit code or negated signal, and whether it was asked to stop."""
     pid, received = 0, []
 
@@ -138,6 +141,7 @@ def _run(program: str, command: Sequence[str], env: dict[str, str], forwards_sto
     while (child := os.wait())[0] != pid:  # The main process of a GPU task also adopts the program's orphans.
         pass
     pid = 0
+    wait_for_filters(has_artifacts and child[1] == 0 and signal.SIGTERM not in received)
     signal.signal(signal.SIGTERM, _raise_stopped)
     return os.waitstatus_to_exitcode(child[1]), signal.SIGTERM in received
 

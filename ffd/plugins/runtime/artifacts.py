@@ -25,6 +25,7 @@ from ffd.core.effects import Artifact, Launch, split_variables
 from ffd.core.spec import ARTIFACT, SCHEME
 from ffd.core.workflow._artifact_changes import DOUBTED, SHARED, change_warning, may_be_directory
 from ffd.plugins.runtime._artifact_history import CHANGES, LEFTOVERS, SHARING
+from ffd.plugins.runtime._output_filters import FILTERS
 from ffd.plugins.runtime._run_dir_check import RUN_DIR_WARNING
 from ffd.plugins.runtime.artifact_shell import FINGERPRINT_BY_STAT, SHELL
 
@@ -278,11 +279,13 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     files = [name for name, place in places.items() if not (isinstance(place, str) and SCHEME.match(place))]
     lines += [LEFTOVERS.strip(), f'truncations() {{ {options.truncations} "$@"; }}'] if files else []
     lines += [f'[ "$FFD_RANK" = 0 ] || join_in "${ARTIFACT}{name}"' for name in files if options.ranks > 1]
+    lines += [FILTERS.strip()] if files else []
+    run = '"$@" || exit; await_filters' if files else '"$@" || exit'
     waits, gang_dir = options.ranks > 1 and options.gang_dir, shlex.quote(options.gang_dir)
     if waits:
         lines += [
             f'{{ mkdir -p {gang_dir} && true >{gang_dir}/"$FFD_RANK.started"; }} 2>/dev/null && ffd_w=1 || ffd_w=',
-            f'[ "$FFD_RANK" = 0 ] || [ -z "$ffd_w" ] || {{ "$@" || exit; true >{gang_dir}/"$FFD_RANK.done"; exit; }}',
+            f'[ "$FFD_RANK" = 0 ] || [ -z "$ffd_w" ] || {{ {run}; true >{gang_dir}/"$FFD_RANK.done"; exit; }}',
         ]
     lines.append('[ "$FFD_RANK" = 0 ] || exec "$@"')
     # Another rank may write the artifact before rank 0 starts, so only a single replica can tell that it is old.
@@ -293,7 +296,7 @@ def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOpt
     for name in files:
         lines.append(f"""ffd_left_{name}=$(begin "${ARTIFACT}{name}" {group if name in shared else "''"} {is_gang})""")
         lines.append(f'ffd_watcher_{name}=$(watch_leftovers {name} "${ARTIFACT}{name}" "$ffd_left_{name}")')
-    lines.append('"$@" || exit')
+    lines.append(run)
     if waits:
         lines.append(f'[ -z "$ffd_w" ] || await_ranks {gang_dir} {options.ranks}')
     for name in places:

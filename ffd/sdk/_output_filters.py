@@ -1,0 +1,65 @@
+"""Wait for the filters that a program's output passes through, so that the files they write are complete.
+
+After `exec > >(gzip > log.gz)`, a script exits without waiting for `gzip`. A filter is any process that the program
+left in the task's process group and that reads from a pipe; other background jobs read /dev/null. Not all filters end,
+so the wait is limited:
+
+    gzip, above              its input has ended, so it is probably finishing    FINISH_WAIT_S
+    tail -f log | grep x &   a process still writes to its pipe                  WAIT_S
+
+`ffd.plugins.runtime._output_filters` is the same for the shell wrapper. Both need Linux's /proc.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import time
+from contextlib import suppress
+
+from ffd.sdk.lines import notice
+
+WAIT_S, FINISH_WAIT_S, POLL_S = 2, 30, 0.05
+INPUTS = (63, 62, 0)  # A filter that Bash has only just forked still has its pipe at one of the first two.
+GAVE_UP = "a background process that reads from a pipe is still running, so artifacts that it writes may be incomplete"
+
+
+def wait_for_filters(has_artifacts: bool) -> None:
+    """Wait until no filter is left, or the time is up. Without artifacts to register, no filter gets extra time."""
+    started_s = time.monotonic()
+    while True:
+        read, written = _pipes_of_group()
+        if not read:
+            return
+        if time.monotonic() - started_s >= (FINISH_WAIT_S if has_artifacts and read - written else WAIT_S):
+            break
+        time.sleep(POLL_S)
+    if has_artifacts:
+        notice(GAVE_UP)
+
+
+def _pipes_of_group() -> tuple[set[int], set[int]]:
+    """Return the pipes that the program's processes read, except this process's input, and those they print to."""
+    read: set[int] = set()
+    written: set[int] = set()
+    for name in os.listdir("/proc") if os.path.isdir("/proc") else ():
+        with suppress(OSError):
+            if name.isdecimal() and os.getpgid(int(name)) == os.getpgrp() and _start(name) >= _start("self"):
+                read |= _pipes(name, INPUTS)
+                written |= _pipes(name, (1, 2))
+    return read - _pipes("self", INPUTS), written
+
+
+def _start(pid: str) -> int:
+    """Return when a process started, in clock ticks."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return int(file.read().rpartition(b")")[2].split()[19])
+
+
+def _pipes(pid: str, descriptors: tuple[int, ...]) -> set[int]:
+    inodes = set()
+    for descriptor in descriptors:
+        with suppress(OSError):
+            if stat.S_ISFIFO((status := os.stat(f"/proc/{pid}/fd/{descriptor}")).st_mode):
+                inodes.add(status.st_ino)
+    return inodes

@@ -1,0 +1,56 @@
+"""An artifact that a filter of the program's output writes is complete when it is stored or checksummed."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from hashlib import sha256
+
+import pytest
+from test_staging import daemon, submit_directory, succeed  # noqa: F401
+
+from ffd.plugins.runtime._output_filters import FILTERS
+from ffd.sdk import _output_filters
+
+FIVE = b"1\n2\n3\n4\n5\n"
+
+
+@pytest.mark.parametrize("store", [True, False])
+@pytest.mark.parametrize("delay_s", [0.3, 2.5])
+def test_artifact_of_a_slow_filter_is_complete(daemon, store, delay_s):  # noqa: F811
+    script = f"exec > >(sleep {delay_s}; tee o.log); touch o.log; seq 5"
+    run = succeed(daemon, {"a": {"run": script, "artifacts": {"out": {"path": "o.log", "store": store}}}})
+    artifact = run["a"].outputs["out"]
+    assert (artifact["size"], artifact["sha256"]) == (len(FIVE), sha256(FIVE).hexdigest())
+
+
+@pytest.mark.parametrize("store", [True, False])
+def test_filter_of_another_rank_is_awaited(daemon, store):  # noqa: F811
+    script = "mkdir -p d; exec > >(sleep 0.$((FFD_RANK * 6)); cat > d/$FFD_RANK); seq 5"
+    run = succeed(daemon, {"a": {"run": script, "gang": 2, "artifacts": {"out": {"path": "d", "store": store}}}})
+    assert run["a"].outputs["out"]["size"] == 2 * len(FIVE)
+
+
+WAITERS = {
+    "shell": ("/bin/sh", "-c", f'{FILTERS}bash -c "$0"; await_filters'),
+    "python": (
+        sys.executable,
+        "-c",
+        "import subprocess, sys; from ffd.sdk._output_filters import wait_for_filters as wait; "
+        "subprocess.run(['bash', '-c', sys.argv[1]]); wait(True)",
+    ),
+}
+
+
+@pytest.mark.parametrize("waiter", WAITERS)
+@pytest.mark.parametrize(("script", "gives_up"), [("sleep 1000 &", False), ("sleep 1000 | cat &", True)])
+def test_endless_background_job_gets_no_extra_time(tmp_path, waiter, script, gives_up):
+    with (tmp_path / "log").open("w") as log:
+        command = (*WAITERS[waiter], script)
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, process_group=0) as process:
+            try:
+                assert process.wait(_output_filters.FINISH_WAIT_S) == 0
+            finally:
+                os.killpg(process.pid, 9)
+    assert (_output_filters.GAVE_UP in (tmp_path / "log").read_text()) == gives_up
