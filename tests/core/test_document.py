@@ -243,7 +243,7 @@ def test_defaults_merge_maps_deeply_and_replace_the_rest() -> None:
 @pytest.mark.parametrize(
     ("default", "own", "expected"),
     [
-        ({"gpus": "H100:8", "gpu_memory": "40G"}, {"gpus": 0}, Resources(cpu_millis=2000)),
+        ({"gpus": "H100:8", "gpu_memory": "40G"}, {"gpus": 0}, Resources(cpu_millis=2000, is_cpu_only=True)),
         ({"gpus": 8}, {"mig": {"profile": "1g.10gb"}}, Resources(cpu_millis=2000, mig_profile="1g.10gb", mig_count=1)),
         ({"mig": {"profile": "1g.10gb"}}, {"gpus": 1}, Resources(cpu_millis=2000, gpu_count=1)),
     ],

@@ -183,7 +183,8 @@ def test_later_gangs_get_reservations_when_only_one_project_is_pending(projects:
     cluster = Cluster(INVENTORY, {"s": Behaviour(run_ms=SMALL_MS)})
     timeouts = Timeouts(run_ms=60_000)
     cluster.send(submit(spec(task("s", resources=gpus(4), replicas=2, timeouts=timeouts)), project="runs"))
-    heads = [task("g", resources=gpus(4), replicas=size, timeouts=timeouts) for size in (2, 1)]
+    # Both need one node, because gangs on several nodes have their own reservations.
+    heads = [task("g", resources=gpus(size), timeouts=timeouts) for size in (4, 3)]
     cluster.send(*(submit(spec(head), project=project) for head, project in zip(heads, projects, strict=True)))
     assert len(cluster.state.reservations) == count
 
