@@ -29,6 +29,8 @@ TASKS = {
     "shard": in_run_dir("mkdir -p parts; echo ${{ item }} > parts/${{ item }}", "parts", foreach=["a", "b", "c"]),
     "join": {"run": 'test "$(cat "${{ tasks.shard.artifacts.out.uri[0] }}"/* | xargs)" = "a b c"'},
     "clash": in_run_dir("mkdir -p one; echo ${{ item }} > one/m", "one", foreach=["a", "b"], max_parallel=1),
+    "filtered": in_run_dir("touch log; seq 5 | { sleep 1; cat > log; } &", "log"),
+    "whole": {"run": 'test "$(xargs < "${{ tasks.filtered.artifacts.out.uri }}")" = "1 2 3 4 5"'},
     "trial": {
         "needs": ["train"],
         "use": {"params": {"seed": 0}, "tasks": {"fit": FIT}},
