@@ -13,9 +13,6 @@ from ffd.core.policy import Policy
 PATIENCE = Policy().patience_ms
 GRACE = 2 * MINUTE
 SLACK = 10_000  # for searches that are left to a later cycle
-# These seeds with faults meet documented limitations. In 229, only one order of the victims makes room. In 480, the
-# cheapest victims would bring their tenant's pending gangs within its quota, and the gang's own cover is weak.
-BEYOND_THE_SEARCH = (229, 480)
 
 
 def random_quotas(rng: Random, tenants: tuple[str, ...], sizes: dict[str, int]) -> Quotas:
@@ -99,12 +96,7 @@ def check_reclaim(seed: int, has_faults: bool) -> bool:
         pytest.param(range(40), False, id="quick"),
         pytest.param(range(16), True, id="quick with faults"),
         pytest.param(range(40, 1_500), False, id="many", marks=pytest.mark.slow),
-        pytest.param(
-            [seed for seed in range(16, 600) if seed not in BEYOND_THE_SEARCH],
-            True,
-            id="many with faults",
-            marks=pytest.mark.slow,
-        ),
+        pytest.param(range(16, 600), True, id="many with faults", marks=pytest.mark.slow),
     ],
 )
 def test_gang_starts_whenever_the_reference_finds_victims(seeds: Sequence[int], has_faults: bool) -> None:
@@ -224,3 +216,13 @@ def test_equal_gangs_reclaim_at_the_same_time(quotas: Quotas) -> None:
     cluster.run(DAY)
     assert all(gang.starts[0] <= HOUR + 10 * MINUTE + SLACK for gang in gangs[:16])
     assert sum(len(job.stops) for job in cluster.jobs) == 16
+
+
+def test_weakly_covered_gang_spares_a_victim_whose_tenant_could_then_reclaim() -> None:
+    """The job of `b` is cheaper to stop, but its pending job would then be within its quota, and would preempt `a`."""
+    cluster = SharedCluster(pool(2), {"a": own(100, "pods"), "b": own(4)}, check=1)
+    older = cluster.submit(0, Job("guest", gpus=8))
+    cluster.submit(HOUR, Job("b", gpus=5))
+    cluster.submit(HOUR + 1, Job("b", gpus=4))
+    assert wait_of(cluster, 2 * HOUR, Job("a", gpus=8)) == 0
+    assert preempted(cluster) == [older]

@@ -46,13 +46,22 @@ from ffd.core.scheduler.pending_item import label
 from ffd.core.scheduler.placement import model_choices
 from ffd.core.scheduler.queue_order import Candidate
 from ffd.core.scheduler.release_search import ReleaseCandidates, allocation_of
-from ffd.core.scheduler.victim_rules import FAIR_SHARE, LENT, LOWER_PRIORITY, RECOVERY, best_claims, quota_models
+from ffd.core.scheduler.victim_rules import (
+    FAIR_SHARE,
+    LENT,
+    LOWER_PRIORITY,
+    RECOVERY,
+    Victim,
+    best_claims,
+    quota_models,
+)
 from ffd.core.scheduler.victim_search import Solution, VictimSearch, cost_of
 from ffd.core.spec import Resources
 from ffd.core.state.apply import State
 from ffd.core.workflow.live import LiveWorkflow
 
 MAX_FAIR_SHARE_RUNS = 3  # A gang that has been started this many times no longer preempts by fair share.
+_MAX_SEARCHES = 4  # per gang and GPU model, if the victims' tenants could reclaim in return (see `_search`)
 
 
 def choose_victims(
@@ -80,9 +89,7 @@ def choose_victims(
             if simulation.fits() is not None:
                 return None  # The attempts that are already stopping will free enough resources.
             victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
-            is_possible = bool(victims) and may_free_enough(simulation, victims)
-            solution = VictimSearch(simulation, victims).run() if is_possible else None
-            if solution is not None and _is_acceptable(simulation, solution, runs_count=candidate.entry[ENTRY_ATTEMPT]):
+            if (solution := _search(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])) is not None:
                 solutions.append(solution)
     if not solutions:
         return None
@@ -95,6 +102,45 @@ def choose_victims(
     lane, made_at_count = candidate.lane, state.ready_queue.admitted_count
     found = Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, victim_ids, lane)
     return found._replace(rules=tuple(rule_by_victim[attempt] for attempt in victim_ids))
+
+
+def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int) -> Solution | None:
+    """Return the cheapest acceptable solution that the search finds among `victims`, or None.
+
+    Stopping a large victim can take its tenant so far below its quota that the tenant's pending gangs could reclaim
+    from a gang with a weaker guarantee. The search is then repeated without the tenant's victims of at least that size.
+    """
+    for _ in range(_MAX_SEARCHES):
+        is_possible = bool(victims) and may_free_enough(simulation, victims)
+        solution = VictimSearch(simulation, victims).run() if is_possible else None
+        if solution is None or _is_acceptable(simulation, solution, runs_count=runs_count):
+            return solution
+        culprit = _first_unsafe_victim(simulation, solution)
+        if culprit is None:
+            return None
+        owner, _, _, usage = simulation.allocation_of(culprit)
+        victims = [
+            victim
+            for victim in victims
+            for live, _, _, other in [simulation.allocation_of(victim[4])]
+            if live.tenant is not owner.tenant or other.get("gpus", 0) < usage.get("gpus", 0)
+        ]
+    return None
+
+
+def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> AttemptId | None:
+    """Return the victim after whose end another gang could reclaim from this one, or None if no victim causes that."""
+    state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
+    victims, places = solution
+    models = state.models_of(places, ask)
+    if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+        return None
+    with simulation.trial():
+        for victim in victims:
+            simulation.end(victim[4])
+            if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+                return victim[4]
+    return None
 
 
 def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset[str]) -> list[Models]:
