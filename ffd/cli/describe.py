@@ -15,6 +15,7 @@ from ffd.cli import output, refs, show
 from ffd.cli.items import attempt_columns, columns
 from ffd.cli.session import ClientCommand, Session, pass_session
 from ffd.view import details, document, formatting, terminal
+from ffd.view._time_split import failures_text, goodput_text
 
 if TYPE_CHECKING:
     from ffd.client.client import Client
@@ -118,9 +119,25 @@ def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[Event
     )
     table = output.table(ordered[:TASKS_SHOWN], show.task_columns(), indent="  ") if tasks else ""
     text += _section("Tasks", table + _truncation_note(TASKS_SHOWN, len(tasks), "tasks"))
+    text += _section("Goodput of tasks with failed attempts", _goodput_table(tasks))
     warnings = [f"  {terminal.cell(f'{task.name}: {task.warning}')}\n" for task in tasks if task.warning]
     text += _section("Warnings", "".join(warnings[:TASKS_SHOWN]))
     return text + _section("Last events", "".join(f"  {event_commands.event_line(event)}" for event in events))
+
+
+def _goodput_table(tasks: list[TaskPage]) -> str:
+    rows = [(task.name, task.time) for task in tasks if task.time is not None and task.time.failures]
+    shown = [
+        output.Column("TASK", lambda row: row[0]),
+        output.Column("RUNNING", lambda row: terminal.duration(row[1].running_ms), right=True),
+        output.Column("STARTING", lambda row: terminal.duration(row[1].starting_ms), right=True),
+        output.Column("WAITING", lambda row: terminal.duration(row[1].waiting_ms), right=True),
+        output.Column("LOST", lambda row: terminal.duration(row[1].lost_ms), right=True),
+        output.Column("GOODPUT", lambda row: goodput_text(row[1]), right=True),
+        output.Column("FAILED ATTEMPTS", lambda row: failures_text(row[1].failures)),
+    ]
+    table = output.table(rows[:TASKS_SHOWN], shown, indent="  ") if rows else ""
+    return table + _truncation_note(TASKS_SHOWN, len(rows), "tasks")
 
 
 def _task_text(page: TaskPage, items: list[ItemPage]) -> str:

@@ -20,17 +20,23 @@ def time_facts(time: TimePage | None, *, is_sum: bool = False) -> list[tuple[str
     text = ", ".join(f"{terminal.duration(part_ms)} {name}" for name, part_ms in parts.items())
     text += " (sum of all items)" if is_sum else ""
     text += "; excludes the time before ffd was upgraded" if time.is_partial else ""
-    goodput = f"{1_000 * time.running_ms // max(1, total_ms) / 10}%"
+    goodput = goodput_text(time)
     if time.unconfirmed_ms:
-        goodput = (
-            f"at most {goodput}; failed attempts ran for {terminal.duration(time.unconfirmed_ms)} without reporting a "
-            "checkpoint, so some of that may be lost"
+        goodput += (
+            f"; failed attempts ran for {terminal.duration(time.unconfirmed_ms)} without reporting a checkpoint, "
+            "so some of that may be lost"
         )
     return [
         ("Time", text if total_ms else ""),
         ("Goodput", goodput if total_ms else ""),
         ("Failed attempts", failures_text(time.failures)),
     ]
+
+
+def goodput_text(time: TimePage) -> str:
+    """Format the goodput as a percentage, rounded down. With unconfirmed time, it is an upper bound."""
+    total_ms = time.running_ms + time.starting_ms + time.waiting_ms + time.lost_ms
+    return f"{'at most ' if time.unconfirmed_ms else ''}{1_000 * time.running_ms // max(1, total_ms) / 10}%"
 
 
 def failures_text(failures: Mapping[str, int]) -> str:
