@@ -286,6 +286,7 @@ def gpus(session: Session, form: str) -> None:
         Column("IN USE", lambda page: str(page.used_count), right=True),
         Column("FREE", lambda page: str(page.free_count), right=True),
         optional_column("ON SHARED NODES", lambda page: page.fragmented_count),
+        optional_column("KEPT FOR RECOVERY", lambda page: page.held_count),
         optional_column("CORDONED", lambda page: page.cordoned_count),
         optional_column("QUARANTINED", lambda page: page.quarantined_count),
         Column("LARGEST GANG THAT FITS NOW", _largest_gang),

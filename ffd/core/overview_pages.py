@@ -18,6 +18,7 @@ class MapNode(Page, frozen=True, kw_only=True):
         used_millis: The allocated GPUs by project. The key "" combines the projects that the caller cannot read and the
             workloads outside ffd.
         quarantined_count: The number of single GPUs that are quarantined.
+        held_millis: The idle GPUs that are kept for gangs that are recovering from a failure.
     """
 
     name: str
@@ -25,6 +26,7 @@ class MapNode(Page, frozen=True, kw_only=True):
     state: str = "ready"
     used_millis: dict[str, int] = {}
     quarantined_count: int = 0
+    held_millis: int = 0
 
 
 class RackPage(Page, frozen=True, kw_only=True):

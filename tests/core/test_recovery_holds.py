@@ -6,13 +6,16 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
+from ffd.core.cluster.gpu_assignment import assign
+from ffd.core.cluster.node_capacity import NodeCapacity
 from ffd.core.commands import Cancel, Cordon, Drain, Resume, SetQuota, SetTenant, Suspend
 from ffd.core.model import AttemptId, Node
 from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
 from ffd.core.scheduler import victim_search
-from ffd.core.spec import Checkpoint, Gang, Retry, Timeouts
+from ffd.core.spec import Checkpoint, Gang, Resources, Retry, Timeouts
 from ffd.core.views.cluster import drain_page, gpu_pages, node_pages, queue_pages
+from ffd.core.views.gpu_map import rack_pages
 from ffd.core.views.pending import pending_groups
 from ffd.core.views.why import explain
 from ffd.testing.builders import gpus, spec, submit, task
@@ -547,7 +550,8 @@ def test_a_hopeless_search_for_victims_does_not_run(monkeypatch):
 def test_the_owner_sees_the_hold():
     cluster, _ = waiting_gang()
     answer = cluster.why(1).answer
-    assert answer.summary == "job1.1/t is queued: only 2 of its 3 replicas fit now."
+    assert answer.summary == "job1.1/t is queued: it is recovering and waits for 1 node."
+    assert cluster.why(1).headline.startswith("it is recovering and waits for 1 node; ")
     assert answer.when == "It restarts as soon as it has replaced its missing nodes."
     assert answer.details[:2] == (
         "it keeps 2 nodes for up to 5h59m and waits for 1 more",
@@ -569,7 +573,9 @@ def test_those_behind_see_whose_hold_it_is_if_they_may(projects, name):
     page = cluster.why(pending[0], projects=projects and frozenset(projects))
     assert page.reason == "reservation"
     assert page.answer.summary == "job4.1/t is queued: what it needs is kept for a recovering gang."
-    assert page.answer.details[0] == f"{name} is recovering from a failure and keeps 3 nodes for up to 5h59m"
+    assert page.answer.details[0] == (
+        f"{name} is recovering from a failure, so it keeps 2 nodes for up to 5h59m and waits for 1 more"
+    )
     assert projects is None or "job1" not in repr(page)
 
 
@@ -605,3 +611,55 @@ def test_held_nodes_are_not_offered_to_other_gangs():
     cluster, _ = waiting_gang()
     assert gpu_pages(cluster.state)[0].gang_replicas == 0
     assert drain_page(cluster.state, ["n4"], {}, None, cluster.now_ms).waiting_count == 1
+
+
+def test_the_map_and_the_gpu_counts_show_the_idle_gpus_that_a_hold_keeps():
+    cluster = Busy(3)
+    cluster.train(2, gpu_count=6)
+    cluster.start(gpu_count=5)
+    cluster.break_node("n1")
+    (rack,) = rack_pages(cluster.state, lambda project: False)
+    assert {node.name: node.held_millis for node in rack.nodes} == {"n0": 6_000, "n2": 3_000}
+    assert [(page.free_count, page.held_count) for page in gpu_pages(cluster.state)] == [(11, 9)]
+
+
+def test_a_recovering_gang_is_not_advised_to_submit_again():
+    cluster, _ = waiting_gang()
+    assert [action.partition(" (")[0] for action in cluster.why(1).answer.actions[:-1]] == ["add nodes"]
+
+
+# -------------------------------------------------------------------------------------- several replicas on each node
+
+
+@pytest.mark.parametrize(
+    "ask",
+    [
+        Resources(gpu_count=2, cpu_millis=500, memory_bytes=7),
+        Resources(gpu_count=1, gpu_millis=250),
+        Resources(mig_profile="1g.10gb", mig_count=1),
+        Resources(cpu_millis=1_000, disk_bytes=3),
+    ],
+)
+@pytest.mark.parametrize("count", [1, 3, 4])
+def test_setting_replicas_aside_by_node_equals_allocating_each(ask, count):
+    node = Node("n", "H100", 8, cpu_millis=8_000, memory_bytes=100, disk_bytes=100, mig={"1g.10gb": 7})
+    singly, together = NodeCapacity(node, 0), NodeCapacity(node, 0)
+    places = list(assign(singly, ask, count))
+    for place in places:
+        singly.allocate(place, ask)
+    together._allocate_all(places, ask)
+    assert together.snapshot() == singly.snapshot() != NodeCapacity(node, 0).snapshot()
+
+
+def test_a_second_node_fails_during_the_hold_and_both_return():
+    cluster = Busy(4)
+    gang = cluster.train(32, gpu_count=1)
+    pending = cluster.fill(2, gpu_count=1)
+    cluster.break_node("n0")
+    cluster.break_node("n1")
+    assert "it keeps 2 nodes for up to 5h59m and waits for 2 more" in cluster.why(gang).answer.details
+    cluster.send(InventoryReported(cluster.inventory[1:]))
+    cluster.run(MINUTE)
+    assert not cluster.running([gang, *pending])
+    cluster.repair()
+    assert cluster.running([gang, *pending]) == [gang] and cluster.item(gang).infra_failures == 1

@@ -105,6 +105,14 @@ class ClusterCapacity:
                 self._touch(node_capacity)
                 node_capacity.allocate(place, ask)
 
+    def _allocate_by_node(self, places: dict[str, list[Place]], ask: Resources) -> None:
+        """Allocate like `allocate`, but faster, for replicas that are already grouped by node."""
+        for name, on_node in places.items():
+            node_capacity = self.nodes.get(name)
+            if node_capacity is not None:
+                self._touch(node_capacity)
+                node_capacity._allocate_all(on_node, ask)
+
     def release(self, places: tuple[Place, ...], ask: Resources) -> None:
         """Release the resources `ask` for each replica in `places`, skipping nodes that are not in the inventory."""
         for place in places:

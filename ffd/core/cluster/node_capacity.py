@@ -153,6 +153,17 @@ class NodeCapacity:
             free, taken = self.mig.get(ask.mig_profile, []), place.mig
             self.mig[ask.mig_profile] = [index for index in free if index not in taken]
 
+    def _allocate_all(self, places: list[Place], ask: Resources) -> None:
+        """Allocate resources for several replicas. This is equivalent to calling `allocate` for each, but faster."""
+        first, count = places[0], len(places)
+        if count > 1:
+            gpus = tuple([index for place in places for index in place.gpus])
+            slices = tuple([index for place in places for index in place.mig]) if first.mig else ()
+            first = Place(first.node, gpus, first.gpu_millis, slices)
+            self._adjust(ask, 1 - count)
+            self.gpu_slots += count - 1 if ask.gpu_count or ask.mig_count else 0
+        self.allocate(first, ask)
+
     def release(self, place: Place, ask: Resources) -> None:
         """Release the resources of one replica."""
         self._adjust(ask, 1)

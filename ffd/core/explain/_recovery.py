@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ffd.core.resources import amounts
 from ffd.core.scheduler._recovery_holds import RecoveryHold, active_holds
 from ffd.core.scheduler.pending_item import Visibility, rounded_duration_text
 from ffd.core.state.apply import State
@@ -25,7 +26,7 @@ def _time_left(hold: RecoveryHold, now_ms: int) -> str:
 def own_hold_text(hold: RecoveryHold, now_ms: int) -> str:
     """Format a hold for its owner, e.g. `keeps 31 nodes for up to 5h40m and waits for 1 more`."""
     waits = f" and waits for {hold.missing_count} more" if hold.missing_count else ""
-    return f"keeps {counted(len(hold.kept_nodes), 'node')} {_time_left(hold, now_ms)}{waits}"
+    return f"keeps {counted(len(hold.by_node), 'node')} {_time_left(hold, now_ms)}{waits}"
 
 
 def own_hold_notes(hold: RecoveryHold, now_ms: int) -> list[str]:
@@ -44,16 +45,29 @@ def own_hold_notes(hold: RecoveryHold, now_ms: int) -> list[str]:
 def other_hold_text(state: State, holds: Sequence[RecoveryHold], sight: Visibility, now_ms: int, what: str = "") -> str:
     """Say for whom resources are kept. `what` names the resources, and defaults to the first hold's nodes."""
     hold = holds[0]
-    what = what or counted(len(hold.kept_nodes) + len(hold.awaited), "node")
-    others = f", and {counted(len(holds) - 1, 'other gang')} also recovering" if len(holds) > 1 else ""
+    keeps = f"keeps {what} {_time_left(hold, now_ms)}" if what else own_hold_text(hold, now_ms)
+    others = f" ({counted(len(holds) - 1, 'other gang')} also recovering)" if len(holds) > 1 else ""
     gang = sight.gang(hold.live, hold.attempt.task, hold.attempt.item)
-    return f"{gang} is recovering from a failure and keeps {what} {_time_left(hold, now_ms)}{others}"
+    return f"{gang} is recovering from a failure, so it {keeps}{others}"
 
 
 def node_notes(state: State) -> dict[str, str]:
     """Return a note for each node that a hold affects. The notes name no gang, so any user may see them."""
     notes: dict[str, str] = {}
     for hold in active_holds(state):
-        notes |= dict.fromkeys(hold.kept_nodes, KEPT_TEXT)
+        notes |= dict.fromkeys(hold.by_node, KEPT_TEXT)
         notes |= dict.fromkeys(hold.awaited, "accepts no new work, to replace a node of a recovering gang")
     return notes
+
+
+def held_gpu_millis(state: State) -> dict[str, int]:
+    """Return the idle GPUs that other gangs may not use, by node. On an awaited node, these are all free GPUs."""
+    held: dict[str, int] = {}
+    holds = active_holds(state)
+    for hold in holds:
+        millis = amounts(hold.task.resources, 1).get("gpus", 0)
+        for name, places in hold.by_node.items():
+            held[name] = held.get(name, 0) + millis * len(places)
+    for name in (name for hold in holds for name in hold.awaited if name in state.capacity.nodes):
+        held[name] = sum(max(0, millis) for millis in state.capacity.nodes[name].gpu_millis)
+    return held

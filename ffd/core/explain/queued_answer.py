@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from ffd.core.explain import admission_checks
+from ffd.core.explain._recovery import hold_of
 from ffd.core.explain.checks import RECOVERY_GOES_FIRST, CheckResults
 from ffd.core.explain.findings import Findings
 from ffd.core.explain.sentences import sentence
@@ -129,6 +130,10 @@ def _space(state: State, it: PendingItem, check: Check, findings: Findings) -> B
             cause = "no placement meets its constraints"
         details.insert(0, f"each replica needs {request}")
     when = "No start estimate: it is not known when enough resources become free."
+    hold = hold_of(state, it.live, it.name, it.number)
+    if hold is not None and hold.missing_count:
+        waits = f"it is recovering and waits for {counted(hold.missing_count, 'node')}"
+        return Blocker((waits, "it is recovering"), when, SEE_QUEUE, [cause, *details])
     return Blocker((cause, "not enough resources are free"), when, SEE_QUEUE, details)
 
 

@@ -47,6 +47,8 @@ from ffd.errors import Refusal
 MAX_CHANGES = 16  # per request
 MAX_ADMISSIONS = 256  # admissions of other gangs to simulate before answering "unknown"
 MAX_ITEMS = 1_000  # items that a change may move in the queue
+# These are not suggested for a recovering gang. A new submission would not have its hold, and might not start.
+_NEEDS_RESUBMISSION = ("gang.replicas", "topology", "gpu_type", "gpus")
 MAX_TRIES = 16  # candidate changes tested for the hints of one explanation
 MAX_HINTS = 5
 CLOSED_TRIED_COUNT = 4
@@ -355,7 +357,7 @@ def suggest_changes(state: State, it: PendingItem, found: CheckResults, now_ms: 
         if count >= MAX_TRIES or len(pages) >= MAX_HINTS:
             break
         key = texts[0].partition("=")[0]
-        if key in suggested:
+        if key in suggested or (found.findings.hold_notes and key in _NEEDS_RESUBMISSION):
             continue
         changes = parse_changes(state, it, texts)
         page = None

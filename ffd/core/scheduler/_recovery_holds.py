@@ -41,27 +41,29 @@ class RecoveryHold(NamedTuple):
 
     Attributes:
         attempt: The attempt that failed.
-        places: The replicas that have room, on surviving nodes or on free replacements.
+        by_node: The replicas that have room, on surviving nodes or on free replacements.
         awaited: The busy nodes that get no new work, so that they can replace missing nodes.
         missing_count: How many nodes the gang still needs. This exceeds `awaited` if no node could replace some.
         avoided: The nodes that may be broken, on which the gang does not restart.
         usage: The quota that the gang will use.
+        inventory_version: The version of the node inventory for which the hold was planned.
     """
 
     key: QueueKey
     attempt: AttemptId
     live: LiveWorkflow
     task: Task
-    places: tuple[Place, ...]
+    by_node: dict[str, list[Place]]
     awaited: tuple[str, ...]
     missing_count: int
     avoided: tuple[str, ...]
     usage: Amounts
     until_at_ms: int
+    inventory_version: int
 
     @property
-    def kept_nodes(self) -> list[str]:
-        return list(dict.fromkeys(place.node for place in self.places))
+    def places(self) -> tuple[Place, ...]:
+        return tuple(place for places in self.by_node.values() for place in places)
 
 
 # ------------------------------------------------------------------------------------------------------ Who gets a hold
@@ -135,7 +137,7 @@ def set_aside(state: State, holds: Sequence[RecoveryHold], avoided: Sequence[str
 
 def occupy(state: State, hold: RecoveryHold) -> None:
     """Take a hold's resources out of the free capacity until the current dry run ends."""
-    state.capacity.allocate(hold.places, hold.task.resources)
+    state.capacity._allocate_by_node(hold.by_node, hold.task.resources)
     close_nodes(state, hold.awaited, HELD_REASON)
 
 

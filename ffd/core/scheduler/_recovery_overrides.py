@@ -124,7 +124,7 @@ def holds_ended_by(
     ask, tenant = candidate.lane.kind.shape.ask, state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
     requested = amounts_on(ask, len(places), state.models_of(places, ask))
     nodes = {place.node for place in places}  # membership tests only
-    ended = [hold for hold in overridden if any(place.node in nodes for place in hold.places)]
+    ended = [hold for hold in overridden if any(name in nodes for name in hold.by_node)]
     for hold in reversed(overridden):
         remaining = [other for other in active_holds(state) if other not in ended]
         is_short = kept_quota_block(state, remaining, tenant, requested) is not None

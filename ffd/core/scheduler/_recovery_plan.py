@@ -18,11 +18,11 @@ from collections import Counter
 from collections.abc import Container
 
 from ffd.core.cluster.node_capacity import NodeCapacity
-from ffd.core.model import AttemptId, Item, Recovery
+from ffd.core.model import AttemptId, Item, Place, Recovery
 from ffd.core.queue.groups import QueueKey
 from ffd.core.quota.guarantee import NONE, claims_of
 from ffd.core.quota.tenant_tree import Tenant
-from ffd.core.resources import Amounts, amounts_on
+from ffd.core.resources import GPU_MILLIS, Amounts, amounts_on
 from ffd.core.scheduler._recovery_holds import AVOIDED_REASON, RecoveryHold, close_nodes, occupy
 from ffd.core.scheduler.fit_index import FitVectors, fit_index_of
 from ffd.core.scheduler.node_expiry import exclude_expiring_nodes
@@ -59,7 +59,8 @@ def plan_holds(state: State) -> None:
     with capacity.trial():
         for gang, nodes in zip(gangs, avoided, strict=True):
             holds[gang.key] = _plan(state, gang, nodes, survivors)
-            occupy(state, holds[gang.key])
+            if gang is not gangs[-1]:  # Only the plans of later gangs depend on it.
+                occupy(state, holds[gang.key])
     if list(holds.items()) != list(queue.recovery_holds.items()):
         for hold in queue.recovery_holds.values():
             state.tenancy.touch(hold.live.tenant.path)
@@ -106,11 +107,35 @@ def _plan(state: State, gang: _RecoveringGang, avoided: tuple[str, ...], survivo
             missing = _take_free_nodes(vectors, candidates, missing, kept)
             busy = [node for node in candidates if node.node.name not in kept]
             awaited = _nodes_to_drain(state, gang, vectors, busy, missing)
-        places = places_on(capacity, task.resources, kept)
-    until_at_ms = gang.recovery.since_at_ms + state.policy.recovery_ms
+        by_node = _places_by_node(state, gang, kept)
     return RecoveryHold(
-        gang.key, gang.attempt, gang.live, task, places, tuple(awaited), len(missing), avoided, gang.usage, until_at_ms
+        key=gang.key,
+        attempt=gang.attempt,
+        live=gang.live,
+        task=task,
+        by_node=by_node,
+        awaited=tuple(awaited),
+        missing_count=len(missing),
+        avoided=avoided,
+        usage=gang.usage,
+        until_at_ms=gang.recovery.since_at_ms + state.policy.recovery_ms,
+        inventory_version=capacity.inventory_version,
     )
+
+
+def _places_by_node(state: State, gang: _RecoveringGang, counts: dict[str, int]) -> dict[str, list[Place]]:
+    """Assign GPUs to the replicas. For speed, reuse the last plan's assignment on nodes whose GPUs they all need."""
+    capacity, ask = state.capacity, gang.task.resources
+    last: RecoveryHold | None = state.ready_queue.recovery_holds.get(gang.key)
+    is_current = last is not None and (last.task.resources, last.inventory_version) == (ask, capacity.inventory_version)
+    reusable = last.by_node if last is not None and is_current and ask.gpu_millis == GPU_MILLIS else {}
+    by_node = {}
+    for name, count in counts.items():
+        places = reusable.get(name, [])
+        if len(places) != count or not 0 < count * ask.gpu_count == capacity.nodes[name].node.gpu_count:
+            places = list(places_on(capacity, ask, {name: count}))
+        by_node[name] = places
+    return by_node
 
 
 def _eligible_nodes(state: State, gang: _RecoveringGang, vectors: FitVectors) -> list[NodeCapacity]:

@@ -89,7 +89,6 @@ from ffd.core.workflow.live import LiveWorkflow
 
 ADMISSION_UNITS: Final = 8  # work units charged per proposal, in addition to the placement search
 NODES_PER_UNIT: Final = 256  # A placement search costs one work unit per this many nodes.
-_HELD_REPLICAS_PER_UNIT: Final = 2  # Setting recovery holds aside costs one work unit per this many replicas.
 ANYWHERE: Final = nullcontext()  # used instead of the expiry filter when no node expires
 ALLOCATIONS_PER_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
 
@@ -201,7 +200,7 @@ class Cycle:
             with set_aside(self._state, holds):
                 proposal = self._next_in_order()
             self._are_holds_set_aside = False
-            self._work_left -= sum(len(hold.places) for hold in holds) // _HELD_REPLICAS_PER_UNIT
+            self._work_left -= sum(len(hold.by_node) for hold in holds)  # Each held node costs one work unit.
         return proposal or (self._override_holds() if self.is_done else None)
 
     def _next_in_order(self) -> Proposal | None:

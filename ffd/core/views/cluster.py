@@ -13,7 +13,7 @@ from functools import partial
 from ffd.core.cluster.capacity import Trial
 from ffd.core.cluster.node_capacity import NodeCapacity, condition_text
 from ffd.core.cluster.node_health import NodeMark, closed_text, failures_text, planned_drain_text, quarantined_gpus_text
-from ffd.core.explain._recovery import node_notes
+from ffd.core.explain._recovery import held_gpu_millis, node_notes
 from ffd.core.explain.checks import brief_reason
 from ffd.core.explain.shortfall import is_reservation_intact
 from ffd.core.handlers.drain import Victim, victims
@@ -26,6 +26,7 @@ from ffd.core.queue.groups import (
     ENTRY_WORKFLOW,
 )
 from ffd.core.quota.tenant_rules import project_of
+from ffd.core.resources import GPU_MILLIS
 from ffd.core.scheduler._recovery_holds import active_holds, occupy
 from ffd.core.scheduler.backfill import Reservation, is_usable_by
 from ffd.core.scheduler.end_times import FOREVER_MS
@@ -158,8 +159,8 @@ def gpu_pages(state: State) -> list[GpuPage]:
 
 
 def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> GpuPage:
-    held = node_notes(state)  # No other gang fits on the nodes of recovery holds.
-    total = free = fragmented = cordoned = quarantined = 0
+    held = held_gpu_millis(state)
+    total = free = kept = fragmented = cordoned = quarantined = 0
     empty: dict[int, list[Node]] = {}  # schedulable nodes whose GPUs are all free, by GPU count
     for node_capacity in node_capacities:
         count, whole = node_capacity.node.gpu_count, max(node_capacity.whole_count, 0)
@@ -172,6 +173,7 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> 
             quarantined += whole
         else:
             free += whole
+            kept += min(whole, held.get(node_capacity.node.name, 0) // GPU_MILLIS)
             fragmented += whole if whole < count else 0
             if whole == count and node_capacity.slots > 0 and node_capacity.node.name not in held:
                 empty.setdefault(count, []).append(node_capacity.node)
@@ -189,6 +191,7 @@ def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> 
         gang_replicas=len(nodes),
         gang_gpus_count=size,
         domains=_largest_domains(state, nodes),
+        held_count=kept,
     )
 
 

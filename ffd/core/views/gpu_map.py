@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 
+from ffd.core.explain._recovery import held_gpu_millis
 from ffd.core.model import Node
 from ffd.core.overview_pages import MapNode, PlacementPage, RackPage
 from ffd.core.resources import GPU_MILLIS, slice_millis
@@ -20,7 +21,7 @@ def rack_pages(state: State, is_visible: Callable[[str], bool]) -> list[RackPage
     The cost is linear in the number of nodes and running replicas.
     """
     used = _used_by_node(state, cache(lambda project: project if is_visible(project) else ""))
-    levels = state.policy.levels
+    held, levels = held_gpu_millis(state), state.policy.levels
     rack_label, block_label = levels.get("same-rack", "rack"), levels.get("block", "block")
     racks: dict[tuple[str, str], list[MapNode]] = {}
     for capacity in state.capacity.order:
@@ -36,6 +37,7 @@ def rack_pages(state: State, is_visible: Callable[[str], bool]) -> list[RackPage
                     state=node_state(mark, capacity.slots < _own_slots(node), node),
                     used_millis=by_project,
                     quarantined_count=len(mark.quarantined_gpus) if mark.gpus else 0,
+                    held_millis=held.get(node.name, 0),
                 )
             )
     return [

@@ -402,6 +402,8 @@ def _waiting_page(
     is_blocked = check is not None and check.verdict == "wait" and results.reason in CONTENTION_REASONS
     holders = results.holders if is_blocked else ()
     headline = check.detail if check else "nothing is blocking it, so it is about to start"
+    if results.reason == "space" and results.findings.hold_notes:
+        headline = f"{blocker_of(state, pending, results).causes[0]}; {headline}"
     if results.reason in SCALE_UP_REASONS:
         headline = "; ".join(filter(None, (headline, scale_up_text(state, pending))))
     return Explain(

@@ -19,7 +19,7 @@ from ffd.tui.screens.frame import Frame
 from ffd.tui.screens.overview_tables import amount
 from ffd.tui.widgets.bars import Bar, Part
 from ffd.tui.widgets.panel import Panel
-from ffd.tui.widgets.rack_map import BROKEN, CORDONED, FREE, HIGHLIGHTED, RackMap
+from ffd.tui.widgets.rack_map import _HELD, BROKEN, CORDONED, FREE, HIGHLIGHTED, RackMap
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -110,6 +110,7 @@ class MapPanel(Panel):
             Part(selected if self.map.highlighted else "", HIGHLIGHTED[1], worth=6),
             Part(f"{self._tenants.other.partly} partly used", state_styles.DIM, worth=1),
             Part(f"{FREE[0]} free", FREE[1], worth=2),
+            Part(f"{_HELD[0]} kept for recovery" if any(node.held_millis for node in nodes) else "", _HELD[1], worth=6),
             Part(f"{CORDONED[0]} cordoned", CORDONED[1], worth=3),
             Part(f"{BROKEN[0]} broken", BROKEN[1], worth=3),
         ]
@@ -135,5 +136,6 @@ class MapPanel(Panel):
             Part(node.name, state_styles.KEY, worth=8),
             Part("" if node.state == "ready" else node.state, state_styles.WARNING, worth=7),
             Part(f"{amount(sum(node.used_millis.values()))} of {amount(node.total_millis)} GPUs", worth=6),
+            Part(f"{amount(node.held_millis)} kept for a recovering gang" if node.held_millis else "", worth=5),
             Part(", ".join(users), worth=4),
         ]

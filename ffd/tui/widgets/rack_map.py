@@ -21,6 +21,7 @@ from ffd.view import terminal
 
 Cell = tuple[str, Style]
 FREE: Cell = ("·", state_styles.DIM)
+_HELD: Cell = ("░", state_styles.style("wait"))
 CORDONED: Cell = ("▒", state_styles.style("wait"))
 BROKEN: Cell = ("✗", state_styles.style("failed") + state_styles.BOLD)
 HIGHLIGHTED: Cell = ("█", state_styles.BOLD)
@@ -52,13 +53,16 @@ def cells_of(nodes: Sequence[MapNode], count: int, tenants: TenantStyles, select
         start += millis
     closed = [CLOSED[node.state] for node in nodes if node.state in CLOSED]
     problem = BROKEN if BROKEN in closed or any(node.quarantined_count for node in nodes) else CORDONED
+    held_until = start + sum(node.held_millis for node in nodes)  # Held GPUs follow the used ones.
     cells = []
-    for part in parts:
+    for index, part in enumerate(parts):
         if selected in part:
             cells.append(HIGHLIGHTED)
         elif part:
             look = tenants.of(max(part, key=part.__getitem__))
             cells.append((look.full if sum(part.values()) >= FULL_FRACTION * size else look.partly, look.style))
+        elif index * size < held_until:
+            cells.append(_HELD)
         else:
             cells.append(closed[0] if closed else FREE)
     if closed or problem is BROKEN:

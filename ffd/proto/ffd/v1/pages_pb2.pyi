@@ -389,7 +389,7 @@ class NodeDetail(_message.Message):
     def __init__(self, node: _Optional[_Union[NodePage, _Mapping]] = ..., holds: _Optional[_Iterable[_Union[HoldPage, _Mapping]]] = ...) -> None: ...
 
 class GpuPage(_message.Message):
-    __slots__ = ("model", "node_count", "total_count", "used_count", "free_count", "fragmented_count", "cordoned_count", "quarantined_count", "gang_replicas", "gang_gpus_count", "domains")
+    __slots__ = ("model", "node_count", "total_count", "used_count", "free_count", "fragmented_count", "cordoned_count", "quarantined_count", "gang_replicas", "gang_gpus_count", "domains", "held_count")
     class DomainsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -408,6 +408,7 @@ class GpuPage(_message.Message):
     GANG_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     GANG_GPUS_COUNT_FIELD_NUMBER: _ClassVar[int]
     DOMAINS_FIELD_NUMBER: _ClassVar[int]
+    HELD_COUNT_FIELD_NUMBER: _ClassVar[int]
     model: str
     node_count: int
     total_count: int
@@ -419,7 +420,8 @@ class GpuPage(_message.Message):
     gang_replicas: int
     gang_gpus_count: int
     domains: _containers.ScalarMap[str, int]
-    def __init__(self, model: _Optional[str] = ..., node_count: _Optional[int] = ..., total_count: _Optional[int] = ..., used_count: _Optional[int] = ..., free_count: _Optional[int] = ..., fragmented_count: _Optional[int] = ..., cordoned_count: _Optional[int] = ..., quarantined_count: _Optional[int] = ..., gang_replicas: _Optional[int] = ..., gang_gpus_count: _Optional[int] = ..., domains: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    held_count: int
+    def __init__(self, model: _Optional[str] = ..., node_count: _Optional[int] = ..., total_count: _Optional[int] = ..., used_count: _Optional[int] = ..., free_count: _Optional[int] = ..., fragmented_count: _Optional[int] = ..., cordoned_count: _Optional[int] = ..., quarantined_count: _Optional[int] = ..., gang_replicas: _Optional[int] = ..., gang_gpus_count: _Optional[int] = ..., domains: _Optional[_Mapping[str, int]] = ..., held_count: _Optional[int] = ...) -> None: ...
 
 class StopPage(_message.Message):
     __slots__ = ("workflow", "project", "task", "item", "attempt", "replica_count", "gpu_millis", "lost_ms", "has_checkpoint", "grace_ms", "elsewhere")
