@@ -226,3 +226,13 @@ def test_weakly_covered_gang_spares_a_victim_whose_tenant_could_then_reclaim() -
     cluster.submit(HOUR + 1, Job("b", gpus=4))
     assert wait_of(cluster, 2 * HOUR, Job("a", gpus=8)) == 0
     assert preempted(cluster) == [older]
+
+
+@pytest.mark.parametrize("order", ["fair", "fifo", "sjf"])
+@pytest.mark.parametrize("fields", [{"project": "a"}, {"project": "b", "priority": 600}], ids=["reclaim", "priority"])
+def test_victim_does_not_take_back_the_nodes_from_an_equal_request(order: str, fields: dict) -> None:
+    cluster = SharedCluster(pool(2), {"a": own(16)}, Policy(order=order), check=1)
+    victim = cluster.submit(0, Job("b", gpus=8, replicas=2))
+    assert wait_of(cluster, HOUR, Job(gpus=8, replicas=2, **fields)) == 0
+    cluster.run(DAY)
+    assert len(victim.stops) == len(victim.starts) == 1

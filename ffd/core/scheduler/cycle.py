@@ -303,7 +303,7 @@ class Cycle:
             shape = next(iter(self._completed_preemptions))
             reservation = self._completed_preemptions.pop(shape)
             del self._enforced[shape]  # The reservation is now either used or no longer usable.
-            candidate = head_of(self._state, reservation.lane) if reservation.lane is not None else None
+            candidate = _preemptor_of(self._state, reservation)
             proposal = None
             if candidate is not None:
                 tenant = self._task_of(candidate)[0].tenant
@@ -671,6 +671,19 @@ class Cycle:
         if lane.count > 1:
             self._search_budget.check_again(lane, workflow, self._now_ms + 1)
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
+
+
+def _preemptor_of(state: State, reservation: Reservation) -> Candidate | None:
+    """Return the gang that may use the capacity that a preemption has freed, normally the first in its lane.
+
+    Without fair share, a lane mixes projects and priorities, and its first gang may be the victim itself.
+    """
+    lane, entry = reservation.lane, reservation.entry
+    if lane is None:
+        return None
+    if not state.is_fair and state.is_eligible(entry, lane):
+        return Candidate((), entry[0], entry, 0, lane)
+    return head_of(state, lane)
 
 
 def _next_attempt_id(workflow: LiveWorkflow, name: str, candidate: Candidate) -> AttemptId:
