@@ -236,3 +236,11 @@ def test_victim_does_not_take_back_the_nodes_from_an_equal_request(order: str, f
     assert wait_of(cluster, HOUR, Job(gpus=8, replicas=2, **fields)) == 0
     cluster.run(DAY)
     assert len(victim.stops) == len(victim.starts) == 1
+
+
+@pytest.mark.parametrize("order", ["fair", "fifo", "sjf"])
+def test_first_victim_to_stop_does_not_take_back_the_freed_quota(order: str) -> None:
+    cluster = SharedCluster(pool(4), {"a": {"gpus": (8, 0)}}, Policy(order=order), check=1)
+    victims = [cluster.submit(0, Job("a", gpus=4, grace_ms=grace_ms)) for grace_ms in (0, GRACE)]
+    assert wait_of(cluster, HOUR, Job("a", gpus=8, priority=600)) == GRACE
+    assert [len(job.stops) for job in victims] == [1, 1]

@@ -28,7 +28,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from ffd.core.model import AttemptId, Place
-from ffd.core.queue.groups import Entry, Lane, Shape
+from ffd.core.queue.groups import ENTRY_WORKFLOW, Entry, Lane, Shape
 from ffd.core.quota.admission import QuotaBlock, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import Amounts, amounts_on
@@ -299,7 +299,10 @@ def reserved_usage(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
     """Return the tenant of a preemption reservation and the resources that its gang will use."""
     assert found.lane is not None
     models = state.models_of(found.places, found.ask)
-    return state.tenancy.tenant(found.lane.project), amounts_on(found.ask, len(found.places), models)
+    # Without fair share, all projects share the lane.
+    live = None if state.is_fair else state.workflows.get(found.entry[ENTRY_WORKFLOW])
+    tenant = state.tenancy.tenant(found.lane.project) if live is None else live.tenant
+    return tenant, amounts_on(found.ask, len(found.places), models)
 
 
 def reserved_places(state: State, found: Reservation) -> tuple[Place, ...] | None:
