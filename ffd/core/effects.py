@@ -56,6 +56,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     stored: dict[str, str] = {}  # artifact name -> its `to` URI, or "" for the blob store
     python: dict[str, Any] | None = None  # the Python environment
     checksums: dict[str, str] = {}  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
+    editors: dict[str, str] = {}  # URI in `checksums` -> an upstream task that may have changed it on purpose
 
     @property
     def is_private(self) -> bool:

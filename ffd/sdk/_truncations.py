@@ -114,6 +114,7 @@ def _inode(path: str) -> int:
 def _main(root: str, report: str) -> None:
     inodes = {int(line.split()[0]) for line in sys.stdin.buffer if line[:1].isdigit()}
     files = [root, *(os.path.join(parent, name) for parent, _, names in os.walk(root) for name in names)]
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # The wrapper would wait for a process that reads from a pipe.
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
     leader = os.getpgrp()
     if os.fork():

@@ -16,7 +16,7 @@ from datetime import timedelta
 from typing import Any
 
 from ffd.errors import Refusal
-from ffd.sdk._s3_checks import TAG, check_access, directory_checksum, download_artifact, file_checksum
+from ffd.sdk._s3_checks import TAG, Expected, check_access, directory_checksum, download_artifact, file_checksum
 from ffd.sdk.lines import notice
 
 PARALLEL_COUNT = 8  # objects in flight
@@ -178,7 +178,8 @@ def main() -> None:
         if request["is_upload"]:
             result = _upload(store, key, request["path"], request.get("checkpoint", ""), request.get("origin", ""))
         elif "artifact" in request:
-            download_artifact(download, store, key, request["path"], *request["artifact"])
+            expected = Expected(*request["artifact"])
+            result = {"is_edited": not download_artifact(download, store, key, request["path"], expected)}
         elif "path" not in request:
             check_access(store, key)
         else:

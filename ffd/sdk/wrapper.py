@@ -96,6 +96,9 @@ def _stage_and_run(setup: Setup, command: Sequence[str]) -> int:
     lines = [line for line in content.splitlines() if line.startswith(ARTIFACT)]
     if any(is_inside(line.split(" ", 2)[-1], setup.directory) for line in lines if setup.directory):
         setup.copies.clear()  # An artifact that stays at its path may contain copies or link to them.
+    for uri, editor in list(setup.edited_inputs.items())[:1] if code == 0 else ():
+        with failing_as("cannot write $FFD_OUTPUT"):
+            _append(output, [f"{ARTIFACT}input=+edited {editor} {uri[:100]}"])
     if code == 0 and artifacts:
         if was_stopped:
             return -signal.SIGTERM  # The artifacts may be incomplete.

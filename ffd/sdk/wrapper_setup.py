@@ -36,6 +36,7 @@ class Plan(TypedDict, total=False):
     sdk: str  # the directory or archive that contains the standalone SDK
     inputs: dict[str, str | list[str]]  # relative path -> URI or URIs
     checksums: dict[str, str]  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
+    editors: dict[str, str]  # URI in `checksums` -> an upstream task that may have changed it on purpose
     records: str  # the directory of the records about artifact paths, unless each of `shared` has its own
     stored: dict[str, tuple[list[str], str]]  # artifact name -> (its path, split at variables; its `to` or "")
     workdir: str  # the task's `workdir`
@@ -85,6 +86,7 @@ class Setup:
         s3_python: The interpreter that copies from and to S3, or "" if the task needs none.
         checkpoint: The link from a relative `checkpoint.path` to the checkpoint directory, or None.
         fills_checkpoint: Whether this replica provides the checkpoint directory's initial files.
+        edited_inputs: The entries of the plan's `editors` whose artifacts have changed.
     """
 
     def __init__(self, plan: Plan, env: dict[str, str], daemon: DaemonLink) -> None:
@@ -96,6 +98,7 @@ class Setup:
         self.copies: dict[str, tuple[int, ...]] = {}
         self.checkpoint: CheckpointLink | None = None
         self.fills_checkpoint = False
+        self.edited_inputs: dict[str, str] = {}
 
     def temporary_path(self, name: str) -> str:
         os.makedirs(self.plan["scratch"], mode=0o700, exist_ok=True)
@@ -223,8 +226,11 @@ def _fetch_from_s3(setup: Setup, uri: str, path: str) -> None:
     prefixes = [uri[: index + 1] for index, character in enumerate(uri) if character == "/"]
     artifact = next((each for each in (uri, f"{uri}/", *reversed(prefixes)) if each in checksums), "")
     if artifact:
-        request = {"uri": uri, "path": path, "artifact": [artifact, checksums[artifact]]}
-        wrapper_s3._copy(setup.s3_python, setup.env, request, is_upload=False)
+        editor = setup.plan.get("editors", {}).get(artifact, "")
+        expected = [artifact, checksums[artifact], setup.env["FFD_WORKFLOW"], bool(editor)]
+        request = {"uri": uri, "path": path, "artifact": expected}
+        if wrapper_s3._copy(setup.s3_python, setup.env, request, is_upload=False).get("is_edited"):
+            setup.edited_inputs[artifact] = editor
     else:
         wrapper_s3.copy(setup.s3_python, setup.env, uri, path, is_upload=False)
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import time
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,9 @@ from typing import Any
 import pytest
 from test_artifact_integrity import Directory
 from workflow_runner import Results, Runner
+
+from ffd.plugins.runtime import _artifact_history as history
+from ffd.plugins.runtime import artifact_shell
 
 RETRY = {"max": 1, "backoff": "1ms"}
 DIR = "${{ tasks.make.artifacts.out.uri }}"
@@ -172,6 +176,15 @@ def test_reader_ends_the_same_way_with_and_without_dependents(here: Directory, f
     pages = here.runner.portal.call(here.runner.client.tasks, workflow)
     ends = {page.name: (page.state, page.cause and (page.cause.exit_code, page.cause.signal)) for page in pages}
     assert ends["watched"] == ends["plain"]
+
+
+def test_wrapper_leaves_the_variables_of_the_task_alone(here: Directory) -> None:
+    source = "".join((artifact_shell.SHELL, history.CHANGES, history.LEFTOVERS, history.SHARING, "pause="))
+    names = sorted(set(re.findall(r"\b([a-z_]+)=", source.replace("ffd_", ""))))
+    command = f"mkdir -p out; printenv {' '.join(names)} | uniq -c"
+    read = printing(command, env=dict.fromkeys(names, "mine") | {"IN": DIR}, artifacts={"out": {"path": "out"}})
+    results = here.run(make=MAKE, read=read, last={"needs": ["read"], "run": "true"})
+    assert results.tasks["read"][1]["v"] == f"{len(names)} mine", results.causes
 
 
 # ----------------------------------------------------------------------------------------- items share one directory

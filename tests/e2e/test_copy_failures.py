@@ -190,13 +190,48 @@ def test_reader_of_a_changed_artifact_fails(daemon: RealDaemon, s3: SimpleNamesp
 
 
 @pytest.mark.server
+@pytest.mark.parametrize(
+    ("change", "action", "found"),
+    [
+        ("deleted", "delete(store, key + 'b')", "a"),
+        ("overwritten", "put(store, key + 'b', b'x')", "a x"),
+        ("added", "put(store, key + 'c', b'x')", "a b x"),
+        ("file", "put(store, key, b'x')", "x"),
+        ("read", "get(store, key + 'b')", "a b"),
+        ("other-run", "put(store, key + 'b', b'x', attributes={'ffd-artifact': 'f 999 make'})", None),
+    ],
+)
+def test_reader_gets_the_change_of_an_upstream_task_with_a_warning(
+    daemon: RealDaemon, s3: SimpleNamespace, change: str, action: str, found: str | None
+) -> None:
+    program = f"""import obstore, sys, time
+store, key = obstore.store.S3Store("{BUCKET}", client_options=dict(allow_http=True)), sys.argv[1].split("/", 3)[3]
+time.sleep({1.1 * (found is None)})  # S3's timestamps have whole seconds.
+obstore.{action}"""
+    script = "echo a > out" if change == "file" else "mkdir -p out; echo a > out/a; echo b > out/b"
+    tasks = {
+        "make": copying(script, f"edited-{change}"),
+        "slim": {"command": [sys.executable, "-c", program, URI]},
+        "read": reading("cat in/* 2>/dev/null || cat in", needs=["slim"]),
+    }
+    run = submit(daemon, tasks, defaults=s3.defaults).wait(120)
+    if found is None:
+        assert "has changed since it was registered" in causes(daemon, run)["read"][1]
+    else:
+        assert run["read"].outputs == {"v": found}, causes(daemon, run)
+        assert ("presumably by the upstream task slim" in warning_of(daemon, run, "read")) == (change != "read")
+
+
+@pytest.mark.server
 def test_links_are_followed_and_wrong_keys_fail_before_the_program(daemon: RealDaemon, s3: SimpleNamespace) -> None:
     tasks = {
         "make": copying(ODD_ENTRIES, "odd"),
         "read": reading("ls in; cat in/latest/model"),
         "wrong": copying(f"touch {Path.cwd()}/ran out", "wrong", env={"AWS_SECRET_ACCESS_KEY": "wrong-key"}),
+        "early": {"run": f"touch {Path.cwd()}/early o", "artifacts": {"o": {"path": "o", "to": "s3://not-yet/o"}}},
     }
     run = submit(daemon, tasks, code=".", defaults=s3.defaults, fail_fast=False).wait(120)
+    assert Path("early").exists()  # The program might create the bucket.
     assert run["read"].outputs == {"v": "latest step-1 w"}, json.dumps(causes(daemon, run))
     assert "without 3 of its entries" in warning_of(daemon, run, "make")
     assert "SignatureDoesNotMatch" in causes(daemon, run)["wrong"][1] and not Path("ran").exists()

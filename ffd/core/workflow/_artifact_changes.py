@@ -83,7 +83,7 @@ def upstream_changes(live: LiveWorkflow, reader: LiveTask) -> dict[str, Artifact
         ]
         live.changing_items = dict.fromkeys([(name, number) for _, name, number in sorted(found)])
     changes: dict[str, Artifact] = {}
-    upstream = _upstream_names(live, reader) if live.changing_items else set()
+    upstream = upstream_names(live, reader) if live.changing_items else set()
     for name, number in live.changing_items:  # in the order in which they ended
         items = live.tasks[name].items if name in upstream else []
         warnings = items[number].warnings if number < len(items) and items[number].state == "succeeded" else None
@@ -102,7 +102,7 @@ def with_changes(live: LiveWorkflow, artifact: Artifact, changes: Mapping[str, A
     return replace(artifact, size=change.size, sha256=change.sha256, changed_by=change.task)
 
 
-def _upstream_names(live: LiveWorkflow, reader: LiveTask) -> set[str]:
+def upstream_names(live: LiveWorkflow, reader: LiveTask) -> set[str]:
     found = set(live.dag.main_names) if reader.vertex.is_final else set()
     pending = [reader.vertex.spec.name]
     while pending:

@@ -7,7 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
-from ffd.core.spec import S3_SCHEME, STORE
+import msgspec
+
+from ffd.core.spec import INPUT, S3_SCHEME, STORE, Task
+from ffd.core.workflow._artifact_changes import upstream_names
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
 
@@ -44,3 +47,42 @@ def expected_checksums(
         if found := next((each for each in (uri, f"{uri}/", *reversed(prefixes)) if each in checksums), ""):
             expected[found] = checksums[found]
     return expected
+
+
+def possible_editors(live: LiveWorkflow, task: LiveTask, uris: Iterable[str]) -> dict[str, str]:
+    """Return, for each of the artifacts that has one, an upstream task that may have changed it with its own client.
+
+    Such a task is downstream of the producer, and has the URI or one of the producer's values outside its `inputs`.
+    """
+    key = f"{task.vertex.spec.name} editors"
+    known: tuple[LiveTask, int, dict[str, str]] | None = live.upstream_artifacts.get(key)
+    if known is None or known[0] is not task or known[1] != live.row.round:
+        known = live.upstream_artifacts[key] = (task, live.row.round, _editors(live, task))
+    return {uri: known[2][uri] for uri in uris if uri in known[2]}
+
+
+def _editors(live: LiveWorkflow, reader: LiveTask) -> dict[str, str]:
+    upstream, editors = upstream_names(live, reader), {}
+    for producer in sorted(upstream):
+        uris = [uri for _, uri, _ in copied_artifacts(live, [producer])]
+        for name in _between(live, producer, upstream) if uris else ():
+            text = _text_outside_inputs(live.dag.tasks[name])
+            editors.update({uri: name for uri in uris if f"tasks.{producer}." in text or uri.rstrip("/") in text})
+    return editors
+
+
+def _between(live: LiveWorkflow, producer: str, upstream: set[str]) -> list[str]:
+    """Return the tasks among `upstream` that are downstream of `producer`."""
+    found: dict[str, None] = {}
+    pending = [producer]
+    while pending:
+        for child, _ in live.tasks[pending.pop()].vertex.children:
+            if child in upstream and child not in found:
+                found[child] = None
+                pending.append(child)
+    return list(found)
+
+
+def _text_outside_inputs(task: Task) -> str:
+    env = [text for variable, text in task.env.items() if not variable.startswith(INPUT)]
+    return msgspec.json.encode([task.script, task.argv, task.with_, task.files, task.foreach, env]).decode()

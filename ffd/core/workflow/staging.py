@@ -14,7 +14,7 @@ from ffd.core.document.staging import uri_error
 from ffd.core.effects import Launch, Staging
 from ffd.core.expr import ExprError
 from ffd.core.spec import INPUT, PYTHON_LOCK, PYTHON_REQUEST, STORE
-from ffd.core.workflow._s3_inputs import expected_checksums
+from ffd.core.workflow._s3_inputs import expected_checksums, possible_editors
 from ffd.core.workflow.input_artifacts import _referenced_tasks
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 
@@ -51,7 +51,7 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
         env["FFD_CODE_COMMIT"] = live.row.code_commit
     staging = Staging(live.row.code, inputs, stored, python)
     if checksums := expected_checksums(live, task, inputs, lambda: _referenced_tasks(live, task.vertex.spec)):
-        staging = replace(staging, checksums=checksums)
+        staging = replace(staging, checksums=checksums, editors=possible_editors(live, task, checksums))
     if staging.is_private and not launch.workdir.startswith("/") and ".." in launch.workdir.split("/"):
         raise ExprError(f"`workdir` leaves the task's private directory: {launch.workdir[:SHOWN_CHARS]}")
     return replace(launch, env=env, staging=staging, base_dir="" if staging.is_private else launch.base_dir)

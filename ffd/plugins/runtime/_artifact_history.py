@@ -13,10 +13,10 @@ CHANGES = r"""
 watch() { check "$@"; printf '%s\n' "$*" >&3; }
 watch_mentioned() {
   [ ! -f "$4" ] || { watch "$@"; return; }
-  if [ -d "$4" ] && (lenient=1; matches "$@") >/dev/null; then printf '%s\n' "$*" >&3; fi
+  if [ -d "$4" ] && (ffd_lenient=1; matches "$@") >/dev/null; then printf '%s\n' "$*" >&3; fi
 }
 report_changes() (
-  lenient=1
+  ffd_lenient=1
   printf '%s\n' "$ffd_inputs" | while read -r name bytes expected input; do
     for own; do [ "$own" != "$input" ] || continue 2; done
     [ -e "$input" ] || continue
@@ -85,7 +85,7 @@ not_emptied() {
   rm -f "$2"
 }
 finish() {
-  find_record "$2"; owner=${3%%"$newline"*}; left=${3#*"$newline"}
+  find_record "$2"; owner=${3%%"$ffd_newline"*}; left=${3#*"$ffd_newline"}
   if [ -n "$3" ] && ! is_checkpoint "$2"; then
     left=$(printf '%s\n' "$left" | not_emptied "$5" "$FFD_OUTPUT.$1")
     now=$(files_of "$2"); untouched=$(common "$now" "$left")
@@ -135,7 +135,7 @@ compare_items() {
       [ "$(count "$group"/*.wrote)" -le $(printf '%s\n' "$list" | wc -l) ] || lost=$wrote
     fi
   fi
-  lost=${lost%%"$newline"*}
+  lost=${lost%%"$ffd_newline"*}
 } 2>/dev/null
 register_shared() {
   find_group "$2" "$4"
@@ -145,10 +145,11 @@ register_shared() {
   [ -z "$(find -L "$2" -type f -newer "$me.began" 2>/dev/null | head -n 1)" ] || true >"$me.wrote"
   true >"$me.$FFD_ATTEMPT.ended"; true >"$me.done"
   ticket=$(count "$group"/*.ended); ended=$(count "$group"/*.done); started=$(count "$group"/*.open); lost=
-  lenient=1
+  ffd_lenient=1
   [ "$started" = 1 ] || set -- "$1" "$2" ''
-  register "$@"; lenient=
-  [ "$sum" != - ] || [ "$sha" = 'echo -' ] || [ "$(count "$group"/*.open)" -gt "$ended" ] || tell "$1" unsummed - "$2"
+  register "$@"; ffd_lenient=
+  [ "$sum" != - ] || [ "$ffd_sha" = 'echo -' ] || [ "$(count "$group"/*.open)" -gt "$ended" ] ||
+    tell "$1" unsummed - "$2"
   [ "$(count "$group"/*.open)" = 1 ] || tell "$1" +shared "$ticket" -
   [ ! -e "$group/overlap" ] || tell "$1" +together - "$2"
   [ "$sum" = - ] || compare_items "$1" "$2"

@@ -1,15 +1,16 @@
 """The shell functions of the artifact wrapper (see `artifacts`). They must work in dash, bash and BusyBox.
 
-The wrapper defines `pause`, `kept`, `records_of` and `fingerprint` itself, because they depend on the task and runtime.
+The wrapper defines `ffd_pause`, `kept`, `records_of` and `fingerprint`, because they depend on the task and runtime.
+A variable that is set before the program starts needs the prefix `ffd_`, or it could overwrite one of the task's.
 """
 
 # * `tell` appends an artifact line to $FFD_OUTPUT, and exits if the line reports an error.
 # * `place` exports the artifact's absolute path for the program.
 # * `each` runs a command on every file of an artifact.
-# * `go_on` prints a line every `pause` seconds, so that `timeout.idle` does not expire during a slow checksum.
+# * `go_on` prints a line every `ffd_pause` seconds, so that `timeout.idle` does not expire during a slow checksum.
 # * `save` writes a record atomically. Records only save time, so a read-only volume is not an error.
 # * `measure` sets `size`, `sum` and a directory's file `list`, using the records described in `checksums`.
-#   If a file cannot be read, it fails the task, or sets `sum` to "-" if `lenient` is set.
+#   If a file cannot be read, it fails the task, or sets `sum` to "-" if `ffd_lenient` is set.
 # * `matches` tests whether an input artifact has the expected content. Readers often add files to a directory, such as
 #   caches. The first reader therefore saves the file list, and later ones accept additions to that list.
 # * `check` fails the task unless the input matches.
@@ -20,7 +21,7 @@ The wrapper defines `pause`, `kept`, `records_of` and `fingerprint` itself, beca
 #   directory (`is_checkpoint`, from `_artifact_history`).
 SHELL = r"""
 trap 'trap - TERM; kill -TERM $$' TERM  # same trap as `launch.SHELL_WAITS`
-newline='
+ffd_newline='
 '
 tell() {
   printf '\nFFD_ARTIFACT_%s=%s %s %s\n' "$@" >>"$FFD_OUTPUT" || exit 1
@@ -28,7 +29,7 @@ tell() {
 }
 place() {
   case $2 in /* | *://*) set -- "$1" "$2" ;; *) set -- "$1" "$PWD/$2" ;; esac
-  case $2 in *"$newline"*) tell "$1" broken - "${2%%"$newline"*}" ;; esac
+  case $2 in *"$ffd_newline"*) tell "$1" broken - "${2%%"$ffd_newline"*}" ;; esac
   kept "$2" || tell "$1" passing - "$2"
   export "FFD_ARTIFACT_$1=$2"
 }
@@ -46,19 +47,20 @@ each() {
 }
 go_on() {
   exec >&2
-  while sleep "$pause" >/dev/null 2>&1 3>&- 4>&- 9>&- && kill -0 $$ 2>/dev/null; do
+  while sleep "$ffd_pause" >/dev/null 2>&1 3>&- 4>&- 9>&- && kill -0 $$ 2>/dev/null; do
     echo "ffd: still computing the checksum of artifact $1"
   done
 }
-digest() { printf %s "${1:+$1$newline}" | $sha; }
+digest() { printf %s "${1:+$1$ffd_newline}" | $ffd_sha; }
 find_record() {
   records=; record=
   records_of "$1"
-  [ -z "$records" ] || [ "$sha" = 'echo -' ] || { record=$(printf %s "$1" | $sha); record=$records/${record%% *}; }
+  [ -z "$records" ] || [ "$ffd_sha" = 'echo -' ] ||
+    { record=$(printf %s "$1" | $ffd_sha); record=$records/${record%% *}; }
 }
 save() {
   temp=$1.${FFD_WORKFLOW-}.${FFD_TASK-}.${FFD_ITEM-}.$FFD_RANK
-  { mkdir -p "$records" && printf '%s\n%s\n%s' "$2" "$3" "${list:+$list$newline}" >"$temp" && mv -f "$temp" "$1"; }
+  { mkdir -p "$records" && printf '%s\n%s\n%s' "$2" "$3" "${list:+$list$ffd_newline}" >"$temp" && mv -f "$temp" "$1"; }
 } 2>/dev/null
 measure() {
   size=$(each "$2" ls -lnL | total); stamp=; record=; list=
@@ -68,16 +70,16 @@ measure() {
     { read -r known sum; read -r rest; list=$(cat); } <"$record"
     [ "$known" != "$stamp" ] || return 0
   fi
-  [ -z "$pause" ] || printer=$(go_on "$1" & echo $!)
+  [ -z "$ffd_pause" ] || printer=$(go_on "$1" & echo $!)
   [ "$size" -lt 1000000000 ] || echo "ffd: computing the checksum of artifact $1 ($size bytes)"
   if [ -f "$2" ]; then
-    list=; sum=$($sha <"$2")
+    list=; sum=$($ffd_sha <"$2")
   else
-    list=$({ each "$2" $sha || echo '~failed'; } | LC_ALL=C sort); sum=$(digest "$list")
+    list=$({ each "$2" $ffd_sha || echo '~failed'; } | LC_ALL=C sort); sum=$(digest "$list")
   fi
-  [ -z "$pause" ] || kill -KILL "$printer"
-  case $list in *"$newline~failed" | '~failed') sum= ;; esac
-  [ -n "$sum" ] || [ -z "${lenient-}" ] || { sum=-; return 0; }
+  [ -z "$ffd_pause" ] || kill -KILL "$printer"
+  case $list in *"$ffd_newline~failed" | '~failed') sum= ;; esac
+  [ -n "$sum" ] || [ -z "${ffd_lenient-}" ] || { sum=-; return 0; }
   [ -n "$sum" ] || tell "$1" "${ffd_unread:-unread}" - "$2"
   sum=${sum%% *}
   [ -z "$stamp" ] || save "$record" "$stamp $sum" "$2"
@@ -89,7 +91,7 @@ matches() {
     return 0
   fi
   if [ -d "$4" ] && [ -r "$record.read" ] && { read -r known; read -r rest; old=$(cat); } <"$record.read"; then
-    both=$(printf %s "${old:+$old$newline}$list" | LC_ALL=C sort -u)
+    both=$(printf %s "${old:+$old$ffd_newline}$list" | LC_ALL=C sort -u)
     if [ "$known" = "$3" ] && [ "$both" = "$list" ]; then
       echo "ffd: files were added to the input artifact $4 after another task started to read it"
       return 0
@@ -125,11 +127,11 @@ register() {
     { [ "${FFD_ATTEMPT-1}" != 1 ] && is_checkpoint "$2"; } || tell "$1" +old - -
   tell "$1" "$size" "$sum" "$2"
 }
-sha='echo -'
-if command -v sha256sum; then sha=sha256sum; elif command -v shasum; then sha='shasum -a 256'; fi >/dev/null
+ffd_sha='echo -'
+if command -v sha256sum; then ffd_sha=sha256sum; elif command -v shasum; then ffd_sha='shasum -a 256'; fi >/dev/null
 """
 # The fingerprint of an artifact in an image, which may have no Python. It is empty if the image has no `stat`.
 FINGERPRINT_BY_STAT = """
-stats=$(export TZ=UTC0; each "$1" stat -L -c '%n %i %s %z') && stats=$(echo "$stats" | LC_ALL=C sort | $sha) &&
+stats=$(export TZ=UTC0; each "$1" stat -L -c '%n %i %s %z') && stats=$(echo "$stats" | LC_ALL=C sort | $ffd_sha) &&
 [ "$stats" != - ] && echo "${stats%% *}"
 """.strip()

@@ -71,6 +71,10 @@ _WARNINGS = {
         "items wrote to {path} at the same time, so ffd cannot tell whether they overwrote each other's files; "
         "make sure that their file names differ, or give each item its own directory",
     ),
+    "+edited": (
+        DOUBTED,
+        "the input artifact {path} was changed, presumably by the upstream task {detail}, so ffd cannot verify it",
+    ),
     "+skipped": (
         "incomplete artifact ",
         "artifact {name} was copied without {detail} of its entries, such as {path}, "
@@ -205,7 +209,7 @@ def wrap_with_artifacts(
         words = [word for each in group for word in (each.name, str(each.size), each.sha256 or UNKNOWN, each.path)]
         # The subshell keeps the wrapper's variables from overwriting the task's.
         loop = f'while [ "$1" != -- ]; do {check} "$1" "$2" "$3" "$4"; shift 4; done'
-        collect = f"{{ ffd_inputs=$ffd_inputs$newline$({loop} 3>&1 >&4); }} 4>&1"
+        collect = f"{{ ffd_inputs=$ffd_inputs$ffd_newline$({loop} 3>&1 >&4); }} 4>&1"
         lines.append(f"{collect if watches else f'({loop})'} || exit")
         lines.append(f"shift {len(words) + 1}")
         checks += [*words, "--"]
@@ -250,8 +254,8 @@ def _definitions(idle_ms: int, kept: Sequence[str] | None, options: WrapperOptio
     patterns = " | ".join(filter(None, ("*://*", directory_patterns(kept or ()))))
     return [
         SHELL.strip(),
-        "unset lenient",
-        f"pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
+        "unset ffd_lenient",
+        f"ffd_pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
         "kept() { :; }" if kept is None else f"kept() {{ case $1 in {patterns}) ;; *) return 1 ;; esac; }}",
         f"records_of() {{ {_records_command(options.records, kept or ())}; }}",
         f"fingerprint() {{ {options.fingerprint}; }}",

@@ -42,6 +42,7 @@ def wrap(
         "sdk": sdk,
         "inputs": staging.inputs,
         "checksums": staging.checksums,
+        "editors": staging.editors,
         "stored": stored,
         "workdir": launch.workdir,
         "is_gang": len(launch.places) > 1,
