@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import random
 import re
-import time
 from pathlib import Path
 from typing import Any
 
@@ -326,7 +325,7 @@ def test_task_waits_for_a_path_whose_writer_is_being_cancelled(here: Directory, 
     runner.portal.call(runner.client.cancel, old)
     new = here.submit(make={"run": "echo new > m", "artifacts": {"out": {"path": "m"}}}, read=printing(f'cat "{DIR}"'))
     while (page := runner.portal.call(runner.client.why, new)).answer.state in ("waiting", "ready", "admitted"):
-        time.sleep(0.02)
+        pass
     awaited = f"waiting for {here.path}/m, which w.1/make[0] uses until it has stopped"
     assert awaited in page.headline and awaited in " ".join((page.answer.summary, *page.answer.details))
     (here.path / "go").write_text("")
