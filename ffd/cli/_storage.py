@@ -43,7 +43,7 @@ def cache() -> None:
 @output.output_option
 @pass_session
 def ls(session: Session, form: str) -> None:
-    """List cached results by task, with the size of the stored artifacts that they keep."""
+    """List cached results by task, with the size of their artifacts."""
     page = call_any_daemon(session, lambda client: client.storage())
     columns = [
         Column("TASK", lambda each: f"{each.workflow}/{each.task}"),
@@ -63,7 +63,9 @@ def ls(session: Session, form: str) -> None:
 @click.option("--all", "everything", is_flag=True, help="Drop all cached results of the project.")
 @pass_session
 def drop(session: Session, target: str, everything: bool) -> None:
-    """Drop the cached results of the workflows named NAME, or of one of their tasks.
+    """Drop the cached results of a workflow or of one of its tasks.
+
+    NAME is the workflow's name, and stands for all of its runs.
 
     The tasks run again the next time. A stored artifact is deleted a few days after nothing refers to it any more.
     """

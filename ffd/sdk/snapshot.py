@@ -19,6 +19,8 @@ from types import CodeType, ModuleType
 
 # The SDK's files outside this directory, relative to the package `ffd`.
 _OTHER_FILES = (
+    "_checkpoint_dir.py",
+    "_task_fields.py",
     "aio.py",
     "contexts.py",
     "credentials.py",

@@ -81,7 +81,7 @@ def inherited(monkeypatch: pytest.MonkeyPatch) -> dict[str, str]:
     kept = {"PATH": "/usr/bin:/bin", "HOME": "/home/somebody", "LANG": "C.UTF-8"}
     for name, value in {**kept, "API_KEY": "s3cret", "FFD_TOKEN": "the daemon's", "CUDA_VISIBLE_DEVICES": "7"}.items():
         monkeypatch.setenv(name, value)
-    return {**kept, "PYTHONUNBUFFERED": "1", "SPT_NOENV": "1"}
+    return {**kept, "PYTHONUNBUFFERED": "1", "SPT_NOENV": "1", "CUDA_VISIBLE_DEVICES": "7"}
 
 
 def expected_env(directory: Path, request: Launch, rank: int = 0) -> dict[str, str]:

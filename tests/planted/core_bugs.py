@@ -38,8 +38,8 @@ BUGS = [
         "an infrastructure failure counts against the retry limit",
         "golden retry_infrastructure",
         "core/handlers/completion.py",
-        "infra = cause.kind in INFRASTRUCTURE_CAUSES",
-        "infra = False",
+        "work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES))",
+        "work.now_ms + delay_ms, False))",
         golden("retry_infrastructure"),
     ),
     Bug(
@@ -310,8 +310,8 @@ BUGS = [
         "a node drain counts against the retry limit",
         "golden node_drain",
         "core/handlers/completion.py",
-        "    elif cause.kind in REQUEUED_CAUSES:\n",
-        "    elif False:\n",
+        "is_requeued = cause.kind in REQUEUED_CAUSES",
+        "is_requeued = False",
         golden("node_drain"),
     ),
     Bug(
@@ -513,8 +513,8 @@ BUGS = [
         "a cached placement is used twice",
         "cannot be applied",
         "core/scheduler/cycle.py",
-        "                self._placement_cache.clear()\n                if not proposal.victims:\n",
-        "                if not proposal.victims:\n",
+        "            self._placement_cache.clear()\n            if proposal.lane",
+        "            if proposal.lane",
         core("plan", "test_every_proposal_can_be_applied"),
     ),
     Bug(
