@@ -22,6 +22,7 @@ _LOCATION = re.compile(rf"\b(?:path|url|find-links){_VALUE}")
 _ABSOLUTE_SOURCE = re.compile(r"""\bpath["']?\s*=\s*["']/|@\s*file:///(?!\$)""")
 _MEMBERS = re.compile(rf"\bmembers{_VALUE}")
 _OWN_INDEX = re.compile(r"\b(?:default|no-index)\s*=\s*true|(?<![\w-])index-url\s*=")
+_REQUIRE_HASHES = re.compile(r"""(?<![\w-])require-hashes["']?\s*=\s*true""")
 _DIRECT_PATH = re.compile(r"""@\s*(?:(?:file:/*)?(?:\$\{PROJECT_ROOT\}|\{root:uri\})/|file:(?!/)|(?=\.))([^\s"';#]+)""")
 
 
@@ -32,6 +33,7 @@ class UvSettings:
         name: The name of the project, or "".
         configures_pip: Whether a setting, such as an index or a constraint, may change what `uv pip` installs.
         has_default_index: Whether the settings replace PyPI.
+        requires_hashes: Whether every requirement must have a `--hash` option.
         locations: The paths and URLs of sources and indexes.
         has_absolute_source: Whether a package comes from an absolute path.
         members: The glob patterns of the workspace's members.
@@ -45,6 +47,7 @@ class UvSettings:
         self.name = next((name for key, entry in entries if key == "project.name" for name in _strings(entry)), "")
         self.configures_pip = any(not key or key[0] not in PROJECT_KEYS for key, _ in own)
         self.has_default_index = _OWN_INDEX.search(whole) is not None
+        self.requires_hashes = _REQUIRE_HASHES.search(whole) is not None
         self.locations = [location for value in _LOCATION.findall(whole) for location in _strings(value)]
         self.has_absolute_source = _ABSOLUTE_SOURCE.search(whole) is not None
         self.members = [pattern for value in _MEMBERS.findall(whole) for pattern in _strings(value)]
@@ -56,7 +59,7 @@ class UvSettings:
 
 
 def direct_paths(text: str) -> list[str]:
-    """Return the relative paths in requirements such as `lib @ file:libs/lib`, anywhere in a text."""
+    """Return the relative paths in requirements such as `lib @ file:libs/lib`, anywhere in `text`."""
     return _DIRECT_PATH.findall(text)
 
 

@@ -218,6 +218,8 @@ class RequirementSources:
                     self._add_locations(directory, settings.locations)
                     self.has_default_index |= settings.has_default_index
                     self.settings = start
+                    if settings.requires_hashes:
+                        self.hashes = self.hashes or set()
 
     def _add_locations(self, directory: str, locations: Iterable[str]) -> None:
         """Add those of the locations that are in the snapshot. uv reports a missing one if it needs it."""

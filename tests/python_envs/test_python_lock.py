@@ -238,6 +238,16 @@ def test_the_hashes_in_the_requirements_are_checked(machine: Machine, algorithm:
         machine.resolve(requirements=["--require-hashes", f"low==1.0 --hash={algorithm}:{digest}", "tool"])
 
 
+def test_the_project_can_require_hashes(machine: Machine) -> None:
+    (machine.root / "pyproject.toml").write_text("[tool.uv.pip]\nrequire-hashes = true\n")
+    (machine.root / "r.txt").write_text("low==1.0\n")
+    with pytest.raises(Refusal, match="require-hashes"):
+        machine.resolve(requirements="r.txt")
+    digest = hashlib.sha256((machine.index / "low/low-1.0-py3-none-any.whl").read_bytes()).hexdigest()
+    (machine.root / "r.txt").write_text(f"low==1.0 --hash=sha256:{digest}\n")
+    assert (machine.build(machine.resolve(requirements="r.txt")) / "bin/low").exists()
+
+
 def test_a_file_without_an_allowed_hash_is_left_out_of_the_lock(machine: Machine) -> None:
     allowed = machine.index / "low/low-1.0-py3-none-any.whl"
     shutil.copy(wheel(machine.home, "low", "1.0", main="pass"), allowed.with_name("low-1.0-1-py3-none-any.whl"))
