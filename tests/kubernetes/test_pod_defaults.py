@@ -147,6 +147,7 @@ def test_the_request_lists_every_mounted_claim(namespace: str, prefix: str) -> N
     ask = request_of(settings, volumes=(Volume("data", "/d"),), checkpoint=Checkpoint())
     assert ask.claims == (f"{prefix}data", f"{prefix}runs", f"{prefix}saved")
     assert request_of(settings, checkpoint=Checkpoint(path="/mine")).claims == (f"{prefix}runs",)
+    assert request_of(settings, checkpoint=Checkpoint(path="out")).claims == (f"{prefix}runs", f"{prefix}saved")
 
 
 @pytest.mark.parametrize(

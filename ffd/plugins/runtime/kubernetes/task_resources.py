@@ -15,7 +15,7 @@ from decimal import Decimal
 
 from msgspec.structs import replace
 
-from ffd.core.spec import Resources, Task
+from ffd.core.spec import SCHEME, Resources, Task
 from ffd.plugins.runtime.kubernetes._client.objects import quantity
 from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate
 from ffd.plugins.tenant_policy import TENANT, expand_tenant
@@ -35,7 +35,7 @@ def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Res
         labels[f"{FITS_TEMPLATE}.{task.template}"] = "true"
     cpu_millis = ask.cpu_millis or round(settings.cpus_per_gpu_count * 1000) * ask.gpu_count
     claims = {volume.claim for volume in task.volumes} | {settings.run_claim}
-    if task.checkpoint is not None and not task.checkpoint.path:
+    if _mounts_checkpoint_claim(task):
         claims.add(settings.checkpoint_claim)
     namespace = expand_tenant(settings.namespace, project)
     return replace(
@@ -45,6 +45,15 @@ def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Res
         node_labels=tuple(sorted({*ask.node_labels, *labels.items()})),
         claims=tuple(sorted(claim_key(settings, namespace, claim) for claim in claims if claim)),
     )
+
+
+def _mounts_checkpoint_claim(task: Task) -> bool:
+    """Return whether the task certainly uses the managed checkpoint directory. A relative path may be on a volume."""
+    if task.checkpoint is None:
+        return False
+    path = task.checkpoint.path
+    is_relative = isinstance(path, str) and not path.startswith(("/", "$")) and not SCHEME.match(path)
+    return not path or (is_relative and not task.volumes)
 
 
 def template_of(settings: KubernetesSettings, ask: Resources) -> PodTemplate:
