@@ -1,4 +1,4 @@
-"""Whoever sets a nominal quota is told if it cannot be kept."""
+"""Whoever sets a nominal quota gets a warning if it cannot be kept."""
 
 import pytest
 

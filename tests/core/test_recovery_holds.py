@@ -531,7 +531,7 @@ def test_preemption_for_a_replacement(policy, quotas, job, preempts):
     assert len(cluster.of(ev.RecoveryStarted)) == 1
 
 
-def test_a_hopeless_search_for_victims_does_not_run(monkeypatch):
+def test_an_infeasible_search_for_victims_does_not_run(monkeypatch):
     cluster = Busy(6)
     cluster.quota("llm", 4)
     cluster.quota("others", 2)

@@ -267,7 +267,7 @@ async def _submit_other_work(daemon: RealDaemon) -> str:
 
 
 async def _clean_up(daemon: RealDaemon) -> None:
-    """Cancel what still runs, because tasks outlive the daemon, and stop the daemon."""
+    """Cancel the running tasks, which would outlive the daemon, and stop the daemon."""
     try:
         async with asyncio.timeout(WAIT_S), daemon.client() as client:
             for workflow in await client.list(states=["running"]):

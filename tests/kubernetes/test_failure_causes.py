@@ -44,7 +44,7 @@ async def end_of(watched: Watched, rank: int) -> ReplicaExited | LaunchFailed:
 
 
 async def set_ready(world: KubernetesWorld, status: str, *numbers: int) -> None:
-    """Change the status of nodes, which go on running their pods."""
+    """Change the status of nodes, which keep running their pods."""
     for number in numbers:
         change = {"status": {"conditions": [_ready(status)]}}
         await world.nodes.call("PATCH", f"/api/v1/nodes/node-{number:04d}/status", change, STRATEGIC)

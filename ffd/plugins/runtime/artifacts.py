@@ -98,7 +98,7 @@ INPUT_ERROR_MESSAGES = {
 _FAILURE_LINE = re.compile(rb"^FFD_FAILURE=(error|input|output) (.+)\n?", re.MULTILINE)
 _LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encode(), re.MULTILINE)
 
-# Runs the program, and goes on only if it succeeds. Otherwise the shell ends as the program did, as if it had used
+# Runs the program, and continues only if it succeeds. Otherwise the shell ends as the program did, as if it had used
 # `exec`. It outlasts the signals that go to the whole process group, because the program may handle them. A shell sees
 # the signal N as the exit code 128 + N, and raises it again unless that is more likely to be a script's own exit code.
 _RUN_AND_GO_ON = """
