@@ -25,6 +25,11 @@ _OWN_INDEX = re.compile(r"\b(?:default|no-index)\s*=\s*true|(?<![\w-])index-url\
 _REQUIRE_HASHES = re.compile(r"""(?<![\w-])require-hashes["']?\s*=\s*true""")
 _DIRECT_PATH = re.compile(r"""@\s*(?:(?:file:/*)?(?:\$\{PROJECT_ROOT\}|\{root:uri\})/|file:(?!/)|(?=\.))([^\s"';#]+)""")
 
+# The tables of `pyproject.toml` that tell a build backend which files to package.
+_BUILD_TABLE = re.compile(r"tool\.(?:poetry|(?:hatch\.(?:build|version)|maturin|pdm|scikit-build|setuptools)(?:\..*)?)")
+_PARENT_PATH = re.compile(r"""(?<![\w./])\.\./[^\s"',;*\]}]*""")
+_DOCUMENT = re.compile(r"/(?:README|LICEN[CS]E|CHANGELOG)[^/]*$")
+
 
 class UvSettings:
     """The uv settings in one `pyproject.toml`, or in one `uv.toml` if `is_uv_toml`.
@@ -61,6 +66,18 @@ class UvSettings:
 def direct_paths(text: str) -> list[str]:
     """Return the relative paths in requirements such as `lib @ file:libs/lib`, anywhere in `text`."""
     return _DIRECT_PATH.findall(text)
+
+
+def build_paths(name: str, text: str) -> list[str]:
+    """Return the paths such as `../common` that a package's metadata file `name` may tell its build to read.
+
+    Documents are left out, because they do not change what the package does.
+    """
+    text = _COMMENT.sub(lambda match: match[1] or "", text.replace("\r", ""))
+    if name == "pyproject.toml":
+        tables = _TABLE.split(text)[1:]
+        text = "\n".join(body for table, body in zip(tables[::2], tables[1::2]) if _BUILD_TABLE.fullmatch(table))
+    return [path for path in _PARENT_PATH.findall(text) if not _DOCUMENT.search(path)]
 
 
 def _entries(text: str, prefix: str) -> list[tuple[str, str]]:

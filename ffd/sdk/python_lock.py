@@ -62,7 +62,7 @@ def resolve(uv: Uv, request: Mapping[str, Any], root: str) -> str:
         lambda path: Path(root, path).exists(),
         lambda: [str(path.relative_to(root)) for path in Path(root).rglob("pyproject.toml")],
     )
-    checksums = {path: _checksum(Path(root, path)) for path in sources.packages}  # before a build adds files
+    checksums = {path: _package_checksum(root, path, sources) for path in sources.packages}  # before a build adds files
     version = request.get("version", "")
     if request.get("system_packages"):
         python = system_python(uv, version)
@@ -328,6 +328,12 @@ def _project_version(root: str, project: str, sources: RequirementSources) -> st
     lock = Path(root, sources.lock_dir, "uv.lock").read_text("utf-8", "replace")
     match = re.search(r'^requires-python = "(.+)"', lock, re.MULTILINE)
     return match[1] if match else ""
+
+
+def _package_checksum(root: str, package: str, sources: RequirementSources) -> str:
+    """Hash a local package together with the files outside its directory that its build reads."""
+    own, *others = (_checksum(Path(root, path)) for path in (package, *sources.build_files.get(package, ())))
+    return hashlib.sha256(" ".join((own, *others)).encode()).hexdigest() if others else own
 
 
 def _checksum(path: Path, *, skips_generated: bool = False) -> str:

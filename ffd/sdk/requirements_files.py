@@ -21,7 +21,7 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from ffd.errors import Refusal
-from ffd.sdk._uv_settings import UvSettings, direct_paths
+from ffd.sdk._uv_settings import UvSettings, build_paths, direct_paths
 
 FILES_COUNT = 200  # maximum number of files and directories that the requirements of one environment may refer to
 FILE_BYTES = 16 << 20  # maximum size of a requirements file or uv.lock
@@ -99,6 +99,7 @@ class RequirementSources:
     Attributes:
         files: The files and directories that decide what is installed.
         packages: The `files` that are installed themselves, such as wheels. The project is never one of them.
+        build_files: For a package, the `files` outside its directory that its build reads, such as `../VERSION`.
         options: The lines with index options, with paths relative to the snapshot's root.
         hashes: The digests in `--hash` options, or None if the requirements ask for no check of hashes.
         variables: The variables that the requirements refer to as `${NAME}`.
@@ -117,6 +118,7 @@ class RequirementSources:
     ) -> None:
         self.files: list[str] = []
         self.packages: list[str] = []
+        self.build_files: dict[str, list[str]] = {}
         self.options: list[str] = []
         self.hashes: set[str] | None = None
         self.variables: list[str] = []
@@ -125,10 +127,15 @@ class RequirementSources:
         self._read, self._exists, self._list_files = read, exists, list_files
         self._projects: list[str] = []  # the directories whose dependencies uv reads
         self._settings: dict[str, UvSettings] = {}  # by path
-        requirements, start = request.get("requirements", []), "."
         if "project" in request:
             self._add_project(request["project"])
-            return
+        else:
+            self._add_requirements(request.get("requirements", []))
+        for package in self.packages:  # last, because a requirements file is not read if it is in `files` already
+            self._add_build_files(package)
+
+    def _add_requirements(self, requirements: str | list[str]) -> None:
+        start = "."
         if not isinstance(requirements, str):
             self._add_lines("\n".join(requirements), "", "python.requirements")
         elif posixpath.basename(requirements) in METADATA_FILES:
@@ -158,6 +165,15 @@ class RequirementSources:
         if path not in self.packages:
             self.packages.append(path)
             self._projects.append(path)
+
+    def _add_build_files(self, package: str) -> None:
+        """Add the files that a package's metadata names beside its directory. A parent directory is not one of them."""
+        for name in METADATA_FILES:
+            if self._exists(metadata := _joined(package, name)):
+                for path in (_joined(package, each) for each in build_paths(name, self._text(metadata))):
+                    if path.split("/")[0] != ".." and path not in _upwards(package) and self._exists(path):
+                        self._add(path, metadata)
+                        self.build_files.setdefault(package, []).append(path)
 
     def _text(self, path: str) -> str:
         data = self._read(path)

@@ -286,6 +286,46 @@ def test_an_edit_of_a_package_outside_the_snapshot_is_installed_after_resolving_
     assert len(locks) == 2
 
 
+def test_a_file_that_a_package_takes_from_outside_its_directory_is_part_of_the_lock(machine: Machine) -> None:
+    (machine.root / "lib").mkdir()
+    build_system = '[build-system]\nrequires = ["uv_build"]\nbuild-backend = "uv_build"\n'
+    included = '[tool.hatch.build.force-include]\n"../shared.py" = "lib/shared.py"\n'
+    (machine.root / "lib/pyproject.toml").write_text(
+        f'[project]\nname = "lib"\nversion = "1"\n{build_system}{included}'
+    )
+    locks = []
+    for edition in "121":
+        (machine.root / "shared.py").write_text(edition)
+        locks.append(machine.resolve(requirements=["./lib"]))
+    assert locks[0] == locks[2] != locks[1]
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "files"),
+    [
+        ("pyproject.toml", '[tool.hatch.build.targets.wheel.force-include]\n"../../common" = "a/c"', ["common"]),
+        ("pyproject.toml", '[tool.hatch.version]\npath = "../../VERSION"\nraw-options.root = "../.."', ["VERSION"]),
+        ("pyproject.toml", '[tool.poetry]\npackages = [{include = "c", from = "../../common"}]', ["common"]),
+        ("pyproject.toml", '[tool.ruff]\nextend = "../../VERSION"\n[tool.setuptools_scm]\nroot = "../../common"', []),
+        ("setup.cfg", "[options]\npackage_dir =\n    =../../common", ["common"]),
+        ("setup.py", 'open("../../VERSION"), glob("../../common/*.c")', ["VERSION", "common"]),
+        ("setup.py", '"../../README.md", "../../../out", "../missing", "../"  # ../../VERSION', []),
+    ],
+)
+def test_the_files_that_a_build_reads_outside_its_package_are_found(name: str, text: str, files: list[str]) -> None:
+    exists = {".", "libs", "libs/a", f"libs/a/{name}", "common", "VERSION", "README.md"}.__contains__
+    found = RequirementSources({"requirements": ["./libs/a"]}, lambda path: text.encode(), exists)
+    assert found.files == ["libs/a", *files] and found.build_files.get("libs/a", []) == files
+
+
+def test_a_requirements_file_that_a_build_reads_is_still_followed() -> None:
+    tree = {"a": "", "a/setup.py": 'open("../base.txt")', "base.txt": "-c pins.txt", "pins.txt": ""}
+    found = RequirementSources(
+        {"requirements": ["./a", "-r base.txt"]}, lambda path: tree[path].encode(), tree.__contains__
+    )
+    assert found.files == ["a", "base.txt", "pins.txt"]
+
+
 def test_a_local_package_whose_edits_would_go_unnoticed_is_refused(machine: Machine) -> None:
     machine.env["WHEEL"] = wheel(machine.root, "own", "1.0").as_uri()
     with pytest.raises(Refusal, match=r"uv takes own from own-1\.0.* would not notice an edit"):
