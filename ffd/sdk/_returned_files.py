@@ -36,20 +36,30 @@ def hand_over(source: str, destination: str) -> None:
         file.write(json.dumps([env.rank, max(local_ranks, default=0), os.path.realpath(source)]) + "\n")
 
 
-def send_returned(blobs: BlobClient, name: str, destination: str, is_shared: Callable[[str], bool]) -> dict[str, str]:
-    """Copy the private paths that a replica other than rank 0 returned. Return the part that lists the shared ones."""
+def send_returned(
+    blobs: BlobClient, name: str, destination: str, is_shared: Callable[[str], bool], dropped: list[str]
+) -> dict[str, str]:
+    """Copy the private paths that a replica other than rank 0 returned. Return the part that lists the shared ones.
+
+    The files that lose to another file with the same name are added to `dropped`.
+    """
     sources = [] if is_shared(os.path.realpath(destination)) else _take_sources(destination)
-    _add_sources((path for path in sources if not is_shared(path)), destination)
+    _add_sources((path for path in sources if not is_shared(path)), destination, dropped)
     shared = list(filter(is_shared, sources))
     return {name + SUFFIX: blobs.put(json.dumps(shared).encode())} if shared else {}
 
 
-def collect_returned(blobs: BlobClient, name: str, destination: str, parts: Iterable[Mapping[str, str]]) -> None:
-    """Copy the paths that rank 0 returned, and the shared ones that the other replicas' `parts` list."""
+def collect_returned(blobs: BlobClient, name: str, destination: str, parts: Iterable[Mapping[str, str]]) -> list[str]:
+    """Copy the paths that rank 0 returned, and the shared ones that the other replicas' `parts` list.
+
+    Return the files that lost to another file with the same name.
+    """
     sources = _take_sources(destination)
     for digest in filter(None, dict.fromkeys(part.get(name + SUFFIX) for part in parts)):
         sources += json.loads(blobs.get(digest))
-    _add_sources(dict.fromkeys(sources), destination)
+    dropped: list[str] = []
+    _add_sources(dict.fromkeys(sources), destination, dropped)
+    return dropped
 
 
 def _take_sources(destination: str) -> list[str]:
@@ -63,8 +73,8 @@ def _take_sources(destination: str) -> list[str]:
     return list(dict.fromkeys(path for _, _, path in entries))
 
 
-def _add_sources(sources: Iterable[str], destination: str) -> None:
-    """Merge files or directories into `destination`. Where they differ, the first one wins.
+def _add_sources(sources: Iterable[str], destination: str, dropped: list[str]) -> None:
+    """Merge files or directories into `destination`. Where they differ, the first wins and the others are `dropped`.
 
     A path that does not exist is skipped, because all ranks often return a file that only one of them writes.
     """
@@ -72,11 +82,12 @@ def _add_sources(sources: Iterable[str], destination: str) -> None:
         if os.path.isdir(source) and (os.path.isdir(destination) or not os.path.lexists(destination)):
             os.makedirs(destination, exist_ok=True)
             for name in sorted(os.listdir(source)):
-                _add_sources([os.path.join(source, name)], os.path.join(destination, name))
+                _add_sources([os.path.join(source, name)], os.path.join(destination, name), dropped)
         elif not os.path.lexists(destination):
             _copy(source, destination)
         elif os.path.exists(source) and not _is_same(source, destination):
             notice(f"{source} differs from the file that another rank returned, which is stored in its place")
+            dropped.append(source)
 
 
 def _is_same(first: str, second: str) -> bool:

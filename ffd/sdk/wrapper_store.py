@@ -90,7 +90,7 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
     for artifact in artifacts:
         name, path, digests = artifact.name, artifact.path, [each.get(artifact.name, "") for each in parts]
         with _gathering(setup, name):
-            collect_returned(setup.daemon.blobs, name, path, parts)
+            dropped = collect_returned(setup.daemon.blobs, name, path, parts)
         if not os.path.exists(path) and not any(digests):
             raise StagingError(
                 f"artifact {name}: no regular file or directory exists at {path}; "
@@ -99,7 +99,7 @@ def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
         with _staying_active(setup, f"storing artifact {name}"):
             try:
                 with failing_as(f"cannot store artifact {name}"):
-                    _add_parts(setup, artifact, parts)
+                    lines += _dropped_lines(name, dropped + _add_parts(setup, artifact, parts))
                     if artifact.before and artifact.before == signatures(path):
                         lines.append(f"{ARTIFACT}{name}=+old - -")
                 lines += _copy_when_stable(setup, artifact)
@@ -165,6 +165,11 @@ def _skipped_lines(name: str, skipped: list[str]) -> list[str]:
     return [f"{ARTIFACT}{name}=+skipped {len(skipped)} {_shortened(skipped[0])}"] if skipped else []
 
 
+def _dropped_lines(name: str, dropped: list[str]) -> list[str]:
+    """Return the warning about the files that were not stored, because a lower rank had another with the same name."""
+    return [f"{ARTIFACT}{name}=+dropped - {_shortened(os.path.basename(dropped[0]))}"] if dropped else []
+
+
 def _shortened(name: str) -> str:
     """Fit a file's name into one short line, because a pod's outputs are limited."""
     return repr(name)[1:-1][:60]
@@ -194,8 +199,10 @@ def _rescue(setup: Setup, artifact: Artifact) -> str:
 def _upload_parts(setup: Setup, artifacts: list[Artifact], warning_lines: list[str]) -> dict[str, str]:
     parts = {}
     for name, path, *_ in artifacts:
+        dropped: list[str] = []
         with _gathering(setup, name):
-            parts.update(send_returned(setup.daemon.blobs, name, path, lambda each: _is_shared(setup, each)))
+            parts.update(send_returned(setup.daemon.blobs, name, path, lambda each: _is_shared(setup, each), dropped))
+        warning_lines += _dropped_lines(name, dropped)
     artifacts = [artifact for artifact in artifacts if not _is_shared(setup, os.path.realpath(artifact.path))]
     if artifacts and setup.checkpoint and setup.checkpoint.is_intact():
         os.unlink(setup.checkpoint.path)  # Rank 0 stores the checkpoint directory, which all replicas share.
@@ -222,8 +229,12 @@ def _is_shared(setup: Setup, path: str) -> bool:
     return any(is_inside(path, directory) for directory in shared)
 
 
-def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) -> None:
-    """Merge the other replicas' copies of an artifact into rank 0's. `parts` starts with those of rank 1."""
+def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) -> list[str]:
+    """Merge the other replicas' copies of an artifact into rank 0's. `parts` starts with those of rank 1.
+
+    Return the paths at which a replica's file was dropped, because a lower rank has a different one.
+    """
+    dropped = []
     copies = [(each.get(artifact.name), each.get(artifact.name + _CHANGES)) for each in parts]
     for digest, changes_digest in filter(any, dict.fromkeys(copies)):
         assert artifact.initial is not None
@@ -234,6 +245,8 @@ def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) ->
         changes = json.loads(setup.daemon.blobs.get(changes_digest)) if changes_digest else {}
         for path in artifact.initial.apply(part, changes):
             notice(f"artifact {artifact.name}: rank {rank} has a different {path}; the lowest rank's is stored")
+            dropped.append(path)
+    return dropped
 
 
 @contextmanager

@@ -130,6 +130,12 @@ def test_a_gang_stores_the_files_of_all_ranks(daemon: RealDaemon, tmp_path: Path
     assert found == {"0": "0", "1": "1", "2": "2", "both": "0"}
     assert "rank 2 has a different" in done["g"].logs()
 
+    async def warning() -> str:
+        async with daemon.client() as client:
+            return (await client.tasks(done.handle))[0].warning
+
+    assert "different files for both in artifact out, and only the lowest rank's is stored" in anyio.run(warning)
+
 
 def test_failures_keep_their_status_or_say_what_went_wrong(daemon: RealDaemon) -> None:
     tasks = {

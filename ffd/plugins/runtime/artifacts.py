@@ -80,6 +80,11 @@ _WARNINGS = {
         "artifact {name} was copied without {detail} of its entries, such as {path}, "
         "because they are special files, or links that are broken or leave the directory",
     ),
+    "+dropped": (
+        "conflict in artifact ",
+        "replicas wrote different files for {path} in artifact {name}, and only the lowest rank's is stored; to keep "
+        "them all, make the artifact a directory, and give each rank its own file names in it",
+    ),
     "+apart": ("", RUN_DIR_WARNING),
     "+others": (
         "destination of artifact ",
