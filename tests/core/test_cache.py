@@ -171,6 +171,18 @@ def test_task_that_uses_the_run_directory_is_not_reused_by_other_workflows() -> 
     assert run(cluster, document) and run(cluster, document)
 
 
+@pytest.mark.parametrize(
+    ("confidential", "cache", "runs_again"),
+    [("true", "true", False), ("false", "true", True), ("false", "{key: v1}", False)],
+)
+def test_a_result_that_may_contain_a_secrets_value_is_not_reused(confidential, cache, runs_again) -> None:
+    cluster = Cluster(nodes(), SCRIPT)
+    secrets = f"{{B: {{name: s3/bucket, confidential: {confidential}}}}}"
+    document = from_yaml(f"tasks:\n  t: {{run: a, cache: {cache}, secrets: {secrets}}}\n")
+    assert run(cluster, document)
+    assert bool(run(cluster, document)) is runs_again
+
+
 def test_reading_inputs_through_the_sdk_adds_them_to_the_cache_key() -> None:
     """Calls to `ffd.params()` and `ffd.get_input()` are not visible in the workflow file."""
     cluster = Cluster(nodes(), SCRIPT)

@@ -28,7 +28,7 @@ from ffd.core.cache.item_identity import ItemIdentity, identity_values, item_ide
 from ffd.core.document.cache import RUN_DIR, mentions
 from ffd.core.document.staging import uses_s3
 from ffd.core.expr import ExprError
-from ffd.core.spec import WHOLE_SNAPSHOT, Task
+from ffd.core.spec import NOT_CONFIDENTIAL, WHOLE_SNAPSHOT, Task
 from ffd.core.workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core.workflow.live import LiveTask, LiveWorkflow
 from ffd.core.workflow.same_work import (
@@ -171,9 +171,10 @@ def with_inputs(live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, ite
 def _compute_fingerprint(live: LiveWorkflow, task: LiveTask) -> TaskFingerprint:
     spec = task.vertex.spec
     assert spec.cache is not None
-    # A result that depends on an upstream failure or on the run directory is valid only in this workflow.
+    # A result that depends on an upstream failure or on the run directory is valid only in this workflow. So is
+    # one that may contain a secret's value, which the key cannot cover.
     is_run_specific = any(live.tasks[need.task].outcome in UNCACHEABLE_OUTCOMES for need in spec.needs) or (
-        not spec.cache.key and mentions(spec, RUN_DIR)
+        not spec.cache.key and (mentions(spec, RUN_DIR) or NOT_CONFIDENTIAL in spec.env)
     )
     if is_run_specific or not all(map(live.row.file_digests.get, spec.cache.files)):
         return TaskFingerprint(b"", False)

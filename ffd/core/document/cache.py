@@ -24,7 +24,7 @@ from ffd.core.document.interpolation import TextReader
 from ffd.core.document.raw import RawCache
 from ffd.core.document.scalars import InvalidScalar, duration_ms, is_file_path
 from ffd.core.expr import references
-from ffd.core.spec import Cache, Need, Spec, Task, Template, Text
+from ffd.core.spec import NOT_CONFIDENTIAL, Cache, Need, Spec, Task, Template, Text
 
 PER_RUN_NAMES = ("run.id", "run.handle", "run.scheduled_at")  # Expression variables that differ in every run.
 ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory deleted with the workflow.
@@ -199,6 +199,10 @@ def check_caches(tasks: Sequence[Task], path: Path, faults: Diagnostics, has_cod
         if mentions(task, RUN_DIR):
             message = f"`cache` has no effect because the task uses {RUN_DIR}, which is deleted with the workflow"
             hint = "write results to a permanent location, or set `cache.key` to the values that determine the result"
+            faults.add(task_path, message, hint=hint, key=True, warning=True)
+        if NOT_CONFIDENTIAL in task.env:
+            message = "`cache` has no effect because the result may depend on a secret that is not confidential"
+            hint = "pass the value as a param, or set `cache.key` to the values that determine the result"
             faults.add(task_path, message, hint=hint, key=True, warning=True)
         _check_needs(task, by_name, task_path, faults)
         if task.cache.files or not has_code:  # otherwise, the key covers the whole snapshot
