@@ -173,7 +173,7 @@ def test_task_that_uses_the_run_directory_is_not_reused_by_other_workflows() -> 
 
 @pytest.mark.parametrize(
     ("confidential", "cache", "runs_again"),
-    [("true", "true", False), ("false", "true", True), ("false", "{key: v1}", False)],
+    [("true", "true", False), ("false", "true", True), ("false", "{key: [v1]}", False)],
 )
 def test_a_result_that_may_contain_a_secrets_value_is_not_reused(confidential, cache, runs_again) -> None:
     cluster = Cluster(nodes(), SCRIPT)
