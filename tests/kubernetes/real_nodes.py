@@ -32,7 +32,8 @@ LOG_BYTES = "1Mi"  # Maximum size of a log file, one tenth of the Kubernetes def
 NODE = """set -eu
 mount --make-rshared /
 mount -t tmpfs tmpfs /run
-mkdir var work
+mkdir var work kubelet /run/kubelet
+mount --bind kubelet /run/kubelet  # The paths of the kubelet's sockets must be short.
 mount -t overlay overlay -o "lowerdir=/var,upperdir=$PWD/var,workdir=$PWD/work" /var
 # The kubelet requires three sysctl values. It only reads them, so bind-mounted files can supply them.
 want() { echo "$2" > "${1##*/}"; mount --bind "$PWD/${1##*/}" "/proc/sys/$1"; }
@@ -40,7 +41,7 @@ want vm/overcommit_memory 1; want kernel/panic 10; want kernel/panic_on_oops 1
 containerd --config containerd.toml > containerd.log 2>&1 &
 until ctr version > /dev/null 2>&1; do kill -0 $!; sleep 0.1; done
 for image in ../*.tar; do ctr --namespace k8s.io images import "$image"; done
-exec kubelet --config kubelet.json --kubeconfig "$KUBECONFIG" --root-dir "$PWD/kubelet" --hostname-override "$NODE"
+exec kubelet --config kubelet.json --kubeconfig "$KUBECONFIG" --root-dir /run/kubelet --hostname-override "$NODE"
 """
 
 

@@ -41,7 +41,6 @@ TASKS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_pods_track_the_writers_of_an_artifact(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

@@ -95,7 +95,6 @@ WORKFLOW = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_gangs_artifacts_sdk_and_logs_work_on_real_nodes(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)

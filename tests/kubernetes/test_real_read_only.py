@@ -19,7 +19,6 @@ from test_real_nodes import CONFIG, run_in_namespaces, volume
 OTHER_USER = 2000
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_read_only_claim_keeps_its_ownership(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)
