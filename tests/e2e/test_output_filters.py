@@ -43,12 +43,18 @@ WAITERS = {
 }
 
 
+# A job that Bash has only just forked does not read its pipe yet, so the script waits until it does.
+PIPELINE = "sleep 1000 | { : >ready; exec cat; } & until [ -e ready ]; do sleep 0.01; done"
+
+
 @pytest.mark.parametrize("waiter", WAITERS)
-@pytest.mark.parametrize(("script", "gives_up"), [("sleep 1000 &", False), ("sleep 1000 | cat &", True)])
+@pytest.mark.parametrize(("script", "gives_up"), [("sleep 1000 &", False), (PIPELINE, True)])
 def test_endless_background_job_gets_no_extra_time(tmp_path, waiter, script, gives_up):
     with (tmp_path / "log").open("w") as log:
         command = (*WAITERS[waiter], script)
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, process_group=0) as process:
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=log, stderr=log, process_group=0, cwd=tmp_path
+        ) as process:
             try:
                 assert process.wait(_output_filters.FINISH_WAIT_S) == 0
             finally:
