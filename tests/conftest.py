@@ -16,11 +16,11 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects the tests
 def pytest_collection_modifyitems(items):
-    """Mark `test_real_*.py` as server tests, and server tests as slow. Give slow tests more time by default."""
+    """Mark `test_real_*.py` as server tests, and server and long tests as slow. Give slow tests more time."""
     for item in items:
         if item.path.name.startswith("test_real_"):
             item.add_marker(pytest.mark.server)
-        if item.get_closest_marker("server"):
+        if item.get_closest_marker("server") or item.get_closest_marker("long"):
             item.add_marker(pytest.mark.slow)
         if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
             item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT_S))

@@ -30,7 +30,11 @@ PAGES = [
     # `parts` holds page fragments
     *sorted(path for path in (ROOT / "docs").rglob("*.md") if path.parent.name != "parts"),
 ]
-RUNNABLE = [path for path in PAGES if "\n```console" in path.read_text()]
+RUNNABLE = [
+    pytest.param(path, marks=[pytest.mark.long] if path.parent.name == "how-to" else [])
+    for path in PAGES
+    if "\n```console" in path.read_text()
+]
 LINKED_PAGES = [*PAGES, ROOT / "CONTRIBUTING.md", ROOT / "CHANGELOG.md"]
 TIMEOUT_S = 60.0
 

@@ -20,7 +20,7 @@ from ffd.client.client import Client
 from ffd.errors import Refusal
 from ffd.testing.postgres import FAST, NO_POSTGRES, PASSWORD, USER, PostgresServer, programs
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 
 FFD = (sys.executable, "-m", "ffd.cli.main")
 PATIENCE_S = 60.0

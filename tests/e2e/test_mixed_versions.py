@@ -20,7 +20,7 @@ from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.postgres.store import PostgresStore
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 
 SETTINGS = """
 [daemon]

@@ -14,6 +14,7 @@ from harness import RealDaemon
 import ffd
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs, server
 
+pytestmark = pytest.mark.long
 needs_postgres = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 SECRET = "postgres://ffd:Zebra@127.0.0.1:1/ffd"
 

@@ -12,7 +12,7 @@ from load import assert_ran_exactly_once, document, lines_of
 
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 
 SETTINGS = """
 [postgres]

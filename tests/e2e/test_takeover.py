@@ -69,7 +69,7 @@ class Pair:
             assert head.stop() == 0
 
 
-@pytest.mark.parametrize("count", [10, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [pytest.param(10, marks=pytest.mark.long), pytest.param(200, marks=pytest.mark.slow)])
 def test_takeovers_under_load(tmp_path: Path, count: int) -> None:
     """Repeatedly kill the leader with SIGKILL, and restart it as a service manager would."""
     anyio.run(_takeovers, Pair(tmp_path, "takeovers"), count)
@@ -154,6 +154,7 @@ async def _cut_off(pair: Pair) -> None:
     await pair.stop()
 
 
+@pytest.mark.long
 def test_clients_fail_over_from_a_stopped_or_frozen_leader(tmp_path: Path) -> None:
     """Check that takeovers are transparent to a task's SDK calls, to `ffd logs -f` and to `Run.wait`."""
     anyio.run(_follow, Pair(tmp_path, "followers"))

@@ -157,6 +157,7 @@ async def run_kills(world: KubernetesWorld, on_first_pod: Callable[[Callable[[],
 
 
 @pytest.mark.parametrize("backend", BACKENDS)
+@pytest.mark.long
 def test_every_pod_runs_exactly_once_when_daemon_is_killed(backend: str, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path, gang_backend=backend) as world:

@@ -23,7 +23,7 @@ from ffd.api.logs import OTHER_NODE_NOTICE
 from ffd.client.client import Client
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 
 GANG = json.dumps({"name": "gang", "tasks": {"train": {"command": ["train"], "gang": 3}}}).encode()
 SINGLE_TASK = json.dumps({"name": "one", "tasks": {"first": {"command": ["true"]}}}).encode()

@@ -107,7 +107,10 @@ class Cutter:
         return self._random.choice(actions) if self._random.random() < self._chance else ""
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+@pytest.mark.parametrize(
+    "seed",
+    [pytest.param(0, marks=pytest.mark.long), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))],
+)
 def test_every_task_runs_exactly_once_whichever_message_is_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
