@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import os
 import re
+import stat
 import sys
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -43,6 +44,7 @@ ENVIRONMENT = {
 }
 MAX_TOKEN_CHARS = 24_576  # single sign-on tokens grow with the number of groups
 CONTEXT_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+_SLURM_SETTINGS_FILE = "slurm.json"  # exists in a state directory whose last daemon used the Slurm runtime
 
 
 class Value(NamedTuple):
@@ -103,14 +105,14 @@ def default_address(environ: Mapping[str, str] = os.environ) -> str:
     """Return the default address of the user's daemon.
 
     This is FFD_ADDRESS if it is set. Otherwise it is a socket in XDG_RUNTIME_DIR or, if that directory does not exist,
-    in the user's state directory.
+    in the user's state directory. A Slurm daemon always uses the latter, because it must outlive the user's login.
     """
     if environ.get("FFD_ADDRESS"):
         return environ["FFD_ADDRESS"]
-    runtime = environ.get("XDG_RUNTIME_DIR", "")
-    if runtime and os.path.isdir(runtime):
+    runtime, state_dir = environ.get("XDG_RUNTIME_DIR", ""), default_state_dir(environ)
+    if runtime and os.path.isdir(runtime) and not os.path.exists(f"{state_dir}/{_SLURM_SETTINGS_FILE}"):
         return f"unix:{runtime}/ffd/ffd.sock"
-    return state_address(default_state_dir(environ))
+    return state_address(state_dir)
 
 
 def found_address(environ: Mapping[str, str] = os.environ) -> str:
@@ -129,9 +131,31 @@ def found_address(environ: Mapping[str, str] = os.environ) -> str:
 
 
 def default_state_dir(environ: Mapping[str, str] = os.environ) -> str:
-    """Return the default state directory: `$XDG_STATE_HOME/ffd`, or `~/.local/state/ffd`."""
+    """Return the default state directory: `$XDG_STATE_HOME/ffd`, or `~/.local/state/ffd`.
+
+    If that is on a network file system, the Slurm runtime leaves a link in it to a directory on this machine's disk.
+    """
     state = environ.get("XDG_STATE_HOME", "")
-    return f"{state if os.path.isabs(state) else _home_dir() / '.local/state'}/ffd"
+    default = f"{state if os.path.isabs(state) else _home_dir() / '.local/state'}/ffd"
+    return _linked_state_dir(default) or default
+
+
+def _host_link(default: str) -> str:
+    return f"{default}/on-{os.uname().nodename}" if hasattr(os, "uname") else ""
+
+
+def _linked_state_dir(default: str) -> str:
+    """Return this machine's replacement for the state directory `default`, or "".
+
+    It must be private, because another user can create a directory of the same name after a cleanup of /var/tmp.
+    """
+    try:
+        target = os.readlink(_host_link(default))
+        status = os.lstat(target)
+    except OSError:
+        return ""
+    is_private = stat.S_ISDIR(status.st_mode) and status.st_uid == os.getuid() and not status.st_mode & 0o077
+    return target if is_private and os.path.isabs(target) else ""
 
 
 def state_address(state_dir: str) -> str:

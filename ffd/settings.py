@@ -56,7 +56,7 @@ class DaemonSettings(Group, frozen=True, kw_only=True):
     token_keys_file: str = ""  # task token signing keys, for daemons that share a store; "" = generate a key
     secret_keys_file: str = ""  # keys that encrypt stored secrets; "" = generate a key in state_dir
     allowed_hosts: tuple[str, ...] = ("localhost", "127.0.0.1", "[::1]")  # accepted names in the HTTP Host header
-    runtime: str = "local"  # local | kubernetes | virtual
+    runtime: str = "local"  # local | kubernetes | slurm | virtual
     store: str = "sqlite"  # sqlite | postgres | memory
     pretend: str = ""  # simulated nodes as NODESxGPUS:MODEL, e.g. 16x8:H100 or 16x8:H100,4x8:A100
     lease_ttl_ms: int = 10_000  # the leader loses its lease if it does not renew it within this time

@@ -312,6 +312,8 @@ def _omissions(settings: Settings, contents: Contents, entries: Listing, copier:
         yield "the logs and metric series in ClickHouse: back up its table with ClickHouse's own tools"
     if daemon.store == "postgres" and daemon.runtime != "local" and not daemon.logs_dir:
         yield "logs and metric series that are only on the disk of another head node"
+    if daemon.runtime == "slurm":
+        yield "the Slurm runtime's work directory, with the checkpoints and $FFD_RUN_DIR of its workflows"
     if unstable := sorted(set(map(workflow_of, copier.unstable))):
         ids = some(map(str, unstable))
         yield f"a consistent copy of the files that tasks kept changing, in the workflows with the IDs {ids}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 import anyio
@@ -13,12 +14,13 @@ from ffd.core.model import Rows
 from ffd.daemon._offline.offline_lease import hold_offline_lease
 from ffd.daemon._write_path import restores
 from ffd.daemon._write_path.marks import Mark, read_mark, storage_places
-from ffd.daemon._write_path.records import rows_of
+from ffd.daemon._write_path.records import read_record, rows_of
 from ffd.daemon._write_path.restores import Loss
 from ffd.daemon.clock import SystemClock, SystemEntropy
 from ffd.errors import FfdError
 from ffd.plugins import registry
 from ffd.plugins._marks import MarkPlace
+from ffd.plugins._runtime_history import period_of, read_periods
 from ffd.plugins.blobs import open_blob_store
 from ffd.plugins.ports import Batch, Store
 from ffd.plugins.runtime.local._mark_file import MarkFile
@@ -65,7 +67,8 @@ async def finish_restore(settings: Settings, intact: Collection[int] = ()) -> Lo
         lineage, _ = await restores.read_lineage(store, entropy)
         next_workflow = msgspec.msgpack.decode(loaded.rows.meta.get("next_workflow", b"\x01"), type=int)
         loss = lineage.pending = lineage.pending or Loss(head, next_workflow)
-        loss.intact = tuple(sorted(intact))
+        periods = await read_periods(partial(read_record, store))  # a backup lacks Slurm's work directory
+        loss.intact = tuple(sorted(each for each in intact if not period_of(periods, each).work_dir))
         for place in places:
             with anyio.move_on_after(restores.STARTUP_READ_S), suppress(FfdError, OSError):  # the daemon reads it again
                 if (mark := await read_mark(place, lineage.id)).commit > head:

@@ -68,7 +68,9 @@ class Mpi:
         self._workers: Mapping[int, Connection] = {}
         # mpirun gets the pods' short names. A name that resolved to the address of a shared node would make it start
         # that pod's processes in its own.
-        self._hosts = [host.partition(".")[0] for host in os.environ["FFD_HOSTS"].split(",")]
+        hosts = [host.partition(".")[0] for host in os.environ["FFD_HOSTS"].split(",")]
+        # On Slurm, several replicas can have the same host.
+        self._hosts = [f"replica-{node}" if hosts.index(host) < node else host for node, host in enumerate(hosts)]
 
     @asynccontextmanager
     async def leading(self) -> AsyncIterator[None]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-HOST_VARIABLE = "FFD_LAUNCHER_HOST"  # The pod's IP address. Without it, the replicas use the loopback address.
+HOST_VARIABLE = "FFD_LAUNCHER_HOST"  # The pod's or node's address. Without it, the replicas use the loopback address.
 # By default, Open MPI pins its processes to the first cores of the machine, so concurrent gangs would share those, and
 # it refuses to start more processes than there are cores. The first variable is for version 4, the second for 5.
 MPI_DEFAULTS = {"OMPI_MCA_hwloc_base_binding_policy": "none", "PRTE_MCA_hwloc_default_binding_policy": "none"}

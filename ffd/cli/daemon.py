@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ffd import contexts
-from ffd.cli import output
+from ffd.cli import _runtime_choice, output
 from ffd.cli.session import ClientCommand, Session, pass_session, run_async
 from ffd.errors import Refusal
 from ffd.view import terminal
@@ -52,7 +52,7 @@ def daemon() -> None:
     metavar="ADDR",
     help="Address that standby daemons redirect clients to while this daemon is the leader.",
 )
-@click.option("--runtime", metavar="NAME", help="Runtime that runs the tasks: local, kubernetes or virtual.")
+@click.option("--runtime", metavar="NAME", help="Runtime that runs the tasks: local, kubernetes, slurm or virtual.")
 @click.option("--store", metavar="NAME", help="Storage backend: sqlite, postgres or memory.")
 @click.option("--pretend", metavar="NxG:MODEL", help="Simulate GPU nodes, e.g. 16x8:H100 or 16x8:H100,4x8:A100.")
 @click.option("--accept-loss", is_flag=True, help="Start even if part of the saved state was lost.")
@@ -74,7 +74,8 @@ def run(
     Stop it with ctrl+c, SIGTERM or `ffd daemon stop`. Running tasks continue after the daemon stops, unless the runtime
     is virtual.
 
-    Flags override the settings in the --config file.
+    Flags override the settings in the --config file. Without that file, a state directory that was last used with
+    Slurm keeps that runtime and its settings.
 
     By default, the daemon listens on a per-user Unix socket. If you specify a state directory DIR, the socket is
     DIR/ffd.sock instead, and other commands need FFD_STATE=DIR to find it. To choose a different address, use --listen
@@ -91,23 +92,44 @@ def run(
         "pretend": pretend,
         "accept_loss": accept_loss,
     }
-    settings = settings_of(session, config, {key: value for key, value in overrides.items() if value})
+    settings = _settings_to_start(session, config, {key: value for key, value in overrides.items() if value})
     from ffd.daemon import bootstrap  # slow import, deferred until the settings are loaded
 
     return run_async(lambda: bootstrap.run(settings))
+
+
+def _settings_to_start(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
+    """Return the settings of a daemon that is about to start, and prepare the state directory if it uses Slurm."""
+    from msgspec.structs import replace
+
+    loaded = read_settings(config)
+    settings = _with_flags(session, loaded, given, has_file=bool(config))
+    if settings.daemon.runtime != _runtime_choice.SLURM:
+        return settings
+    if settings.daemon.pretend:
+        raise click.UsageError("--pretend cannot be combined with the slurm runtime")
+    stated = replace(loaded.daemon, **given)
+    if not stated.state_dir:
+        _runtime_choice.prepare_for_slurm(session)
+    state_dir = stated.state_dir or session.config.state.text
+    listen = stated.listen or (contexts.state_address(state_dir),)
+    return replace(settings, daemon=replace(settings.daemon, state_dir=state_dir, listen=listen))
 
 
 def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
     """Load the daemon's settings from the file `config`, and apply the command-line flags.
 
     `given` maps names of `[daemon]` settings to the flag values that override them. If the state directory or listen
-    address is still unset, fill in its default.
+    address is still unset, fill in its default. Without a file, the Slurm runtime's saved settings apply.
     """
+    return _with_flags(session, read_settings(config), given, has_file=bool(config))
+
+
+def _with_flags(session: Session, loaded: Settings, given: dict[str, Any], *, has_file: bool) -> Settings:
     import msgspec
 
     from ffd.contexts import state_address
 
-    loaded = read_settings(config)
     daemon_settings = msgspec.structs.replace(loaded.daemon, **given)
     state = session.config.state
     has_explicit_state_dir = bool(daemon_settings.state_dir) or state.origin != contexts.BUILT_IN
@@ -115,7 +137,12 @@ def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> 
     if not daemon_settings.listen:
         default_address = state_address(daemon_settings.state_dir) if has_explicit_state_dir else contexts.own_address()
         daemon_settings = msgspec.structs.replace(daemon_settings, listen=(default_address,))
-    return msgspec.structs.replace(loaded, daemon=daemon_settings)
+    settings = msgspec.structs.replace(loaded, daemon=daemon_settings)
+    has_choice = "runtime" in given or "pretend" in given or daemon_settings.store != "sqlite"
+    is_remembered = not has_choice and _runtime_choice.was_slurm(daemon_settings.state_dir)
+    if not has_file and (is_remembered or daemon_settings.runtime == _runtime_choice.SLURM):
+        return _runtime_choice.with_slurm(settings)
+    return settings
 
 
 def read_settings(config: str | None) -> Settings:

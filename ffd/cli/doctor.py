@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Final, Literal
 import click
 
 from ffd import installation
-from ffd.cli import embedded, exit_codes, output
+from ffd.cli import _runtime_choice, embedded, exit_codes, output
 from ffd.cli._quota_checks import fetch_quota_warnings
-from ffd.cli.daemon import settings_of
+from ffd.cli.daemon import _settings_to_start, settings_of
 from ffd.cli.doctor_blobs import _check_references, check_blobs
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session, run_async
@@ -61,14 +61,20 @@ SECRET: dict[str, Literal["warn", "fail"]] = {  # the verdict if other users can
     envvar="FFD_CONFIG",
     help="Also check the state directory, database, cluster and issuers in this daemon settings file.",
 )
+@click.option(
+    "--runtime",
+    metavar="NAME",
+    help="Also check this runtime. For slurm, a short job tests whether a compute node can reach this machine.",
+)
 @output.output_option
 @pass_session
-def doctor(session: Session, config: str | None, form: str) -> int:
+def doctor(session: Session, config: str | None, form: str, runtime: str | None = None) -> int:
     """Check whether this machine can run a daemon.
 
     The exit code is 1 if any check fails.
     """
-    settings = settings_of(session, config, {}) if config else None
+    has_settings = config or runtime or _runtime_choice.was_slurm(session.config.state.text)
+    settings = _settings_to_start(session, config, {"runtime": runtime} if runtime else {}) if has_settings else None
     daemon_config = _config_for_daemon(session.config, settings) if settings else session.config
     findings = [check(daemon_config) for check in CHECKS] + _conflicting_packages()
     if settings:
@@ -81,7 +87,7 @@ def doctor(session: Session, config: str | None, form: str) -> int:
         findings += [*_check_store(settings), *check_blobs(settings)]
     if not any(finding.verdict == FAIL for finding in findings):  # otherwise, the stores may be out of reach
         findings += _check_references(settings or settings_of(session, None, {}))
-    findings.append(_check_daemon(session, daemon_config, has_settings=settings is not None))
+    findings.append(_check_daemon(session, daemon_config, has_settings=bool(config)))
     findings += _check_quotas(session, daemon_config)
     columns = [
         Column("CHECK", lambda finding: finding.check),

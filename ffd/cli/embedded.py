@@ -18,6 +18,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from ffd.cli import _runtime_choice
 from ffd.contexts import BUILT_IN, Config, Value
 from ffd.view import formatting, terminal
 
@@ -70,16 +71,20 @@ def settings_of(config: Config, address: str = "", pretend: str = "") -> Setting
 
 
 @asynccontextmanager
-async def daemon(config: Config, pretend: str) -> AsyncIterator[None]:
+async def daemon(config: Config, pretend: str, runtime: str = "local") -> AsyncIterator[None]:
     """Run a daemon in this process for the duration of the `async with` block, and print a notice to stderr.
 
-    `pretend` describes the GPU nodes to simulate, e.g. `16x8:H100`, or is "" for none.
+    `pretend` describes the GPU nodes to simulate, e.g. `16x8:H100`, or is "" for none. `runtime` is local or slurm.
     """
     from ffd.daemon.bootstrap import running
 
-    async with running(settings_of(config, pretend=pretend)):
-        terminal.say(f"no daemon is running; started a temporary daemon with its state in {config.state.text}")
-        if os.environ.get("FFD_CONFIG"):
+    settings, is_slurm = settings_of(config, pretend=pretend), runtime == _runtime_choice.SLURM
+    async with running(_runtime_choice.with_slurm(settings) if is_slurm else settings):
+        kind = "daemon for Slurm" if is_slurm else "daemon"
+        terminal.say(f"no daemon is running; started a temporary {kind} with its state in {config.state.text}")
+        if os.environ.get("FFD_CONFIG") and is_slurm:
+            terminal.say("warning: the temporary daemon uses only the tables [slurm] and [local] of FFD_CONFIG")
+        elif os.environ.get("FFD_CONFIG"):
             terminal.say(
                 "warning: the temporary daemon ignores FFD_CONFIG and runs tasks on this machine; "
                 "to use those settings, start `ffd daemon run` and set FFD_ADDRESS"
@@ -93,13 +98,14 @@ async def serve_saved_state(config: Config) -> AsyncIterator[Config]:
 
     The server listens on a private socket. Yield a copy of `config` that points at that socket.
     """
+    from ffd.cli._saved_files import SavedFiles
     from ffd.daemon.bootstrap import reading
-    from ffd.plugins.runtime.local._file_copy import LocalFiles
+    from ffd.plugins._runtime_history import read_periods
 
     with tempfile.TemporaryDirectory(prefix="ffd-") as directory:
         address = f"unix:{directory}/ffd.sock"
         async with reading(settings_of(config, address)) as engine:
-            engine.offline_files = LocalFiles(engine.runs_dir, None)
+            engine.offline_files = SavedFiles(engine.runs_dir, await read_periods(engine.stored_record))
             yield config._replace(address=Value(address))
 
 
@@ -116,4 +122,6 @@ def daemon_start_command(config: Config) -> str:
 
     The command omits --state for the default directory, because that flag would also change the socket path.
     """
-    return "ffd daemon run" + ("" if config.state.origin == BUILT_IN else f" --state {shlex.quote(config.state.text)}")
+    runtime = " --runtime slurm" if _runtime_choice.was_slurm(config.state.text) else ""
+    state = "" if config.state.origin == BUILT_IN else f" --state {shlex.quote(config.state.text)}"
+    return f"ffd daemon run{runtime}{state}"

@@ -209,6 +209,7 @@ class Follower:
         self.known = known
         self.pretend = pretend
         self.state = state
+        self.runtime = ""  # the value of --runtime in the suggested `ffd retry` command
         self.board: WorkflowTracker | None = None
         self.token = START
         self._wants_logs = logs
@@ -251,7 +252,7 @@ class Follower:
             return None
         page = await client.get(self.ref)
         logs_printed = self._printer is not None and bool(self._printer.seen)
-        retry_options = {"--with": self.document, "--pretend": self.pretend}
+        retry_options = {"--with": self.document, "--runtime": self.runtime, "--pretend": self.pretend}
         self.view.ended(
             page, await run_summary.lines(client, self.board, page, retry_options, logs_printed, self.state)
         )

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli import embedded, exit_codes, output, refs
+from ffd.cli import _runtime_choice, embedded, exit_codes, output, refs
 from ffd.cli.control import TARGETS
 from ffd.cli.progress import Follower, make_view
 from ffd.cli.run import PRETEND, Run, pretend_usage_error
@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     is_flag=True,
     help="Resume failed tasks from their checkpoints even if the workflow file given by --with changes them.",
 )
+@_runtime_choice.RUNTIME
 @PRETEND
 @KEY
 @pass_session
@@ -67,6 +68,7 @@ def retry(
     key: str,
     keep_checkpoints: bool = False,
     code_dir: str = "",
+    runtime: str | None = None,
 ) -> int:
     """Rerun failed or cancelled tasks and their downstream tasks.
 
@@ -112,6 +114,8 @@ def retry(
             return None, exit_codes.code_of(refusal)
 
     async def work(client: Client) -> int:
+        if runtime and not dry_run:
+            _runtime_choice.check_running((await client.status()).runtime, runtime, session.config.address.text)
         codes = [(await retry_one(client, target))[1] for target in targets]
         return next(filter(None, codes), exit_codes.OK)
 
@@ -137,7 +141,7 @@ def retry(
             view = make_view("auto")
             return Follower(done.workflow, done.handle, view, updated_path, None, known=page.number, pretend=pretend)
 
-        return run_async(Run(session, begin, pretend).run_to_completion)
+        return run_async(Run(session, begin, pretend, runtime=runtime or "").run_to_completion)
 
     codes = [follow(target) for target in targets]
     return next(filter(None, codes), exit_codes.OK)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from ffd.cli import embedded, exit_codes, output
+from ffd.cli import _runtime_choice, embedded, exit_codes, output
 from ffd.cli.interrupts import Interrupts
 from ffd.cli.progress import START, Follower, make_view, progress_option
 from ffd.cli.session import ClientCommand, Session, pass_session, report_wait, run_async
@@ -52,6 +52,7 @@ Begin = Callable[["Client"], Awaitable[Follower | int]]  # returns an exit code 
     help="Submit the workflow, print its handle (e.g. train.3) and exit. Requires a running daemon.",
 )
 @click.option("--state", metavar="DIR", default="", help="State directory to use when no daemon is running.")
+@_runtime_choice.RUNTIME
 @PRETEND
 @progress_option
 @pass_session
@@ -68,6 +69,7 @@ def run(
     pretend: str,
     progress: str,
     code_dir: str = "",
+    runtime: str | None = None,
 ) -> int:
     """Run a workflow and follow its progress.
 
@@ -112,7 +114,7 @@ def run(
         view = make_view(progress)
         return Follower(result.workflow, result.handle, view, document, wants_logs, pretend=pretend, state=state)
 
-    return run_async(Run(session, begin, pretend, must_stay=detach).run_to_completion)
+    return run_async(Run(session, begin, pretend, must_stay=detach, runtime=runtime or "").run_to_completion)
 
 
 def pretend_usage_error(config: Config) -> click.UsageError:
@@ -130,9 +132,15 @@ class Run:
         begin: Submits or retries the workflow. Returns a `Follower`, or an exit code if there is nothing to follow.
         pretend: The GPU nodes that a temporary daemon simulates, e.g. `16x8:H100`, or "" for none.
         must_stay: Require an existing daemon instead of starting a temporary one, as --detach does.
+        runtime: The value of --runtime, or "".
     """
 
-    def __init__(self, session: Session, begin: Begin, pretend: str = "", must_stay: bool = False) -> None:
+    def __init__(
+        self, session: Session, begin: Begin, pretend: str = "", must_stay: bool = False, runtime: str = ""
+    ) -> None:
+        if pretend and runtime == _runtime_choice.SLURM:
+            raise click.UsageError("--pretend cannot be combined with --runtime slurm")
+        self.runtime = runtime
         self.session = session
         self.begin = begin
         self.pretend = pretend
@@ -172,17 +180,21 @@ class Run:
                 raise pretend_usage_error(config)
             return False
         if self.must_stay:
+            start = f"ffd daemon run --runtime {self.runtime}" if self.runtime else "ffd daemon run"
             raise Unavailable(
                 "--detach requires a daemon, but no daemon is running",
-                hint="run `ffd daemon run` in another terminal to start a daemon",
+                hint=f"run `{start}` in another terminal to start a daemon",
             )
         return True
 
     async def _with_daemon(self, is_embedded: bool) -> int:
         async with AsyncExitStack() as stack:
-            if is_embedded:
-                await stack.enter_async_context(embedded.daemon(self.session.config, self.pretend))
+            is_slurm = is_embedded and await self._start_daemon(stack) == _runtime_choice.SLURM
             client = await stack.enter_async_context(self.session.client())
+            if self.runtime:
+                _runtime_choice.check_running(
+                    (await client.status()).runtime, self.runtime, self.session.config.address.text
+                )
             if not self.session.config.chosen:
                 client.set_reconnect_timeout(TAKE_OVER_MS)
             if self.follower is None:
@@ -190,11 +202,20 @@ class Run:
                 if isinstance(follower_or_code, int):
                     return follower_or_code
                 self.follower = follower_or_code
+            self.follower.runtime = _runtime_choice.SLURM if is_slurm else self.runtime
             client.set_wait_callback(self._report_outage)
             page = await self.follower.follow(client, self.interrupts)
             if is_embedded and page is not None:
                 await embedded.report_unfinished(client, self.session.config)
             return self._exit_code(page, is_embedded)
+
+    async def _start_daemon(self, stack: AsyncExitStack) -> str:
+        """Start a temporary daemon that runs until `stack` is closed, and return the name of its runtime."""
+        runtime = _runtime_choice.temporary_runtime(self.session.config.state.text, self.runtime, self.pretend)
+        if runtime == _runtime_choice.SLURM:
+            _runtime_choice.prepare_for_slurm(self.session)
+        await stack.enter_async_context(embedded.daemon(self.session.config, self.pretend, runtime))
+        return runtime
 
     def _report_outage(self, error: FfdError, left_s: float) -> None:
         """Tell the user that the daemon is unreachable, at most once per `OUTAGE_S` seconds.

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import click
 
-from ffd.cli import embedded, output
+from ffd.cli import _runtime_choice, embedded, output
 from ffd.cli.output import Column
 from ffd.cli.session import ClientCommand, Session, pass_session, run_async
 from ffd.core.text import counted
@@ -80,8 +80,12 @@ def _change(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
     if not session.has_no_daemon():
         return session.call(work)
 
+    runtime = _runtime_choice.temporary_runtime(session.config.state.text, "", "")
+    if runtime == _runtime_choice.SLURM:
+        _runtime_choice.prepare_for_slurm(session)
+
     async def body() -> T:
-        async with embedded.daemon(session.config, ""), session.client() as client:
+        async with embedded.daemon(session.config, "", runtime), session.client() as client:
             return await work(client)
 
     return run_async(body)

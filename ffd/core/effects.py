@@ -308,4 +308,11 @@ class Waiting(msgspec.Struct, frozen=True, gc=False):
     project: str = ""  # the project of these gangs, if the runtime has reported pools
 
 
+class _BatchWaiting(Waiting, frozen=True, gc=False):
+    """Pending gangs for a batch system. A gang with roles stays whole, and `resources` may be a `RoleRequest`."""
+
+    node_kind: str = ""  # the name of the pool's `node`
+    needed_ms: int = 0  # the time that nodes must have left
+
+
 AnyEffect = Launch | Stop | Settled | CheckArtifacts | SetTimer | ClearTimers | Forget | Again

@@ -210,6 +210,15 @@ class NodePool(msgspec.Struct, frozen=True):
     selector: dict[str, str]
 
 
+class _BatchPool(msgspec.Struct, frozen=True):
+    """Identical nodes that a batch system lends for up to `max_time_ms`. Pools of unlike nodes can share a `name`."""
+
+    name: str
+    node: Node
+    max_nodes_count: int
+    max_time_ms: int
+
+
 class RuntimeQuota(msgspec.Struct, frozen=True):
     """A quota that the runtime enforces itself, such as a Kubernetes ResourceQuota. It limits the growth of node pools.
 

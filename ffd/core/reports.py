@@ -10,7 +10,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core.model import AttemptId, Node, NodePool, Place, RuntimeQuota, Timer, _AttemptUse
+from ffd.core.model import AttemptId, Node, NodePool, Place, RuntimeQuota, Timer, _AttemptUse, _BatchPool
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -165,6 +165,13 @@ class NodePoolsReported(Report, frozen=True, gc=False):
     spare_nodes: tuple[Node, ...] = ()
 
 
+class _BatchPoolsReported(Report, frozen=True, gc=False):
+    """The pools of a batch system in order of preference, and the state of the runtime's requests, for `ffd why`."""
+
+    pools: tuple[_BatchPool, ...]
+    note: str = ""
+
+
 class TimerFired(Report, frozen=True, gc=False):
     """A timer has expired.
 
@@ -292,6 +299,7 @@ AnyReport = (
     | LaunchFailed
     | InventoryReported
     | NodePoolsReported
+    | _BatchPoolsReported
     | QuotaAwaited
     | TimerFired
     | _GpusIdle

@@ -70,6 +70,7 @@ HANDLE: dict[type, Stage] = {
     reports.LaunchFailed: report_handlers.launch_failed,
     reports.InventoryReported: report_handlers.inventory_reported,
     reports.NodePoolsReported: queue_timeouts.node_pools_reported,
+    reports._BatchPoolsReported: queue_timeouts._batch_pools_reported,
     reports.QuotaAwaited: queue_timeouts.quota_awaited,
     reports.TimerFired: report_handlers.timer_fired,
     reports._GpusIdle: gpus_idle,

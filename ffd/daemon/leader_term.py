@@ -20,6 +20,7 @@ from ffd.core.decision import Decision
 from ffd.core.model import AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.reports import RecordsQueued
+from ffd.core.scheduler.demand import demand as current_demand
 from ffd.core.state.apply import State
 from ffd.core.views._gang_roles import watched_ranks
 from ffd.daemon._cache_eviction import CacheEviction
@@ -62,6 +63,7 @@ from ffd.daemon.series._use import UseRecorder
 from ffd.daemon.telemetry import Metrics
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins import optional
+from ffd.plugins._batch_system import batch_system_of
 from ffd.plugins._log_batches import LogBatch, LogReceipt, require_log_batches
 from ffd.plugins._rank_activity import logged_at_ms
 from ffd.plugins._unobserved import unseen_activity_ms
@@ -227,6 +229,9 @@ class LeaderTerm:
         self.restores = restores = Restores(parts, runtime)
         self._recovery_inputs = await recovery.initial_inputs(parts, state, head, runtime, restores, self.is_startup)
         self.lineage, self._initial_commit = restores.lineage, restores.first_commit - 1
+        if batch_system := batch_system_of(runtime):
+            batch_system.attach(self._address, partial(current_demand, state))
+            self._recovery_inputs.insert(0, Entry(batch_system.batch_pools(), None))
         self.attach_state(state, head.number)
         if self.archive is not None:
             self.archive.database = restores.lineage.id

@@ -13,6 +13,7 @@ from ffd.api.http.route import BINARY_TYPE, PREFIX, Call, Route
 from ffd.api.http.schemas import Query
 from ffd.api.limits import check_non_negative
 from ffd.errors import Refusal
+from ffd.plugins._runtime_history import period_of, read_periods
 
 
 class OfArtifact(Query):
@@ -58,7 +59,8 @@ async def _files(call: Call) -> ArtifactFiles:
     value = pages[0].outputs.get(query.name) if pages and pages[0].item == query.item else None
     if not isinstance(value, dict) or not isinstance(value.get("uri"), str):
         raise Refusal(f"item {query.item} of task {task} has no artifact {query.name[:80]!r}", code="not_found")
-    return await anyio.to_thread.run_sync(ArtifactFiles, access.engine.runs_dir, workflow, value["uri"])
+    runs_dir = period_of(await read_periods(access.engine.stored_record), workflow).runs_dir or access.engine.runs_dir
+    return await anyio.to_thread.run_sync(ArtifactFiles, runs_dir, workflow, value["uri"])
 
 
 PATH = PREFIX + "/workflows/{id}/tasks/{task}/artifact"

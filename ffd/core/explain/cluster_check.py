@@ -23,7 +23,9 @@ PLURALS = {"is": "are", "has": "have", "offers": "offer", "ends": "end"}  # verb
 def cluster_check(state: State, it: PendingItem, findings: Findings, *, is_brief: bool) -> Check:
     """Check the pending item `it`, and add the supporting facts to `findings`. With `is_brief`, omit most of them."""
     if needs_new_nodes(state, it.task):
-        findings.missing_nodes = "nodes that the autoscaler must add"
+        findings.missing_nodes = (
+            "nodes from the batch system" if state.capacity.batch_pools else "nodes that the autoscaler must add"
+        )
         return Check(name="cluster", verdict="wait", detail=f"needs {findings.missing_nodes}")
     infeasible = infeasible_reason(state, it.task)
     if is_brief and not infeasible and not (state.capacity.closed or state.capacity.unhealthy):

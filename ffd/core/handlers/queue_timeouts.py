@@ -17,7 +17,7 @@ from ffd.core import effects
 from ffd.core import events as ev
 from ffd.core.handlers.step_context import StepContext
 from ffd.core.model import Attempt, AttemptId, Cause, Timer
-from ffd.core.reports import NodePoolsReported, QuotaAwaited
+from ffd.core.reports import NodePoolsReported, QuotaAwaited, _BatchPoolsReported
 from ffd.core.scheduler.feasibility import unschedulable_reason
 from ffd.core.spec import Task
 from ffd.core.text import duration_text
@@ -151,6 +151,15 @@ def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
     capacity.runtime_quotas = report.quotas
     if (capacity.pools, capacity.spare_nodes) != (report.pools, report.spare_nodes):
         capacity.pools, capacity.spare_nodes = report.pools, report.spare_nodes
+        capacity.feasibility_cache, capacity.layout_cache = {}, {}
+        recheck_feasibility(work, report)
+
+
+def _batch_pools_reported(work: StepContext, report: _BatchPoolsReported) -> None:
+    capacity = work.state.capacity
+    capacity.batch_note = report.note
+    if capacity.batch_pools != report.pools:
+        capacity.batch_pools = report.pools
         capacity.feasibility_cache, capacity.layout_cache = {}, {}
         recheck_feasibility(work, report)
 

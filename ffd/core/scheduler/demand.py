@@ -13,6 +13,7 @@ room for three more nodes, the demand in the example is one gang. The gang must 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from fractions import Fraction
 from itertools import islice
@@ -21,16 +22,18 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ffd.core._role_request import RoleRequest, ask_of, groups_of, parts_of
+from ffd.core.cluster._batch_pools import batch_fit, needed_ms
 from ffd.core.cluster.capacity import ClusterCapacity, NodeCapacity
 from ffd.core.cluster.node_pools import PoolFit, members, part_of, pool_fits, room
 from ffd.core.cluster.topology import SAME_NODE
-from ffd.core.effects import Waiting
+from ffd.core.effects import Waiting, _BatchWaiting
 from ffd.core.model import RuntimeQuota
-from ffd.core.queue.groups import ENTRY_WORKFLOW, Entry, Lane, Shape, item_key
+from ffd.core.queue.groups import ENTRY_TASK, ENTRY_WORKFLOW, Entry, Lane, Shape, item_key
 from ffd.core.quota.admission import check_gang, check_quota
 from ffd.core.quota.tenant_tree import Tenant
 from ffd.core.resources import add_amounts, amounts_on
 from ffd.core.scheduler._role_pools import PoolLayout, PoolPart, layout_on
+from ffd.core.scheduler.node_expiry import _estimate_ms
 from ffd.core.scheduler.pending_item import PendingItem
 from ffd.core.scheduler.queue_order import head_of, in_order
 from ffd.core.spec import Gang, Resources
@@ -70,6 +73,10 @@ def demand(state: State) -> tuple[Waiting, ...]:
     the parts of gangs that must share a node (see `cluster.node_pools`).
     """
     capacity = state.capacity
+    if capacity.batch_pools:
+        groups = list(_pending_groups(state))
+        with state.tenancy.trial():
+            return tuple([each for group in groups for each in _batch_demand(state, group)])
     if capacity.pools:
         closed = {
             pool.name: tuple(member.node.name for member in members(capacity, pool) if member.is_closed)
@@ -97,6 +104,28 @@ def demand(state: State) -> tuple[Waiting, ...]:
     return tuple(waiting)
 
 
+def _batch_demand(state: State, group: Group) -> list[_BatchWaiting]:
+    """Describe a group's gangs that have quota, once for each pool of the batch system that they need."""
+    capacity, shape = state.capacity, group.lane.kind.shape
+    entries = group.entries[: _allowed_count(state, group.tenant, shape, len(group.entries))]
+    by_kind: dict[str, _BatchWaiting] = {}
+    for (workflow, index), count in Counter([(entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) for entry in entries]).items():
+        live = state.workflows[workflow]
+        task = replace(live.dag.tasks[live.dag.names[index]], resources=shape.task_resources, gang=shape.gang)
+        duration_ms = _estimate_ms(state, live, task)
+        fit = batch_fit(capacity, shape.ask, shape.gang, task, duration_ms)
+        if fit is None:
+            continue
+        kind, needed = fit.pool.node.name, needed_ms(capacity, task, duration_ms)
+        if kind in by_kind:
+            earlier = by_kind[kind]
+            count, needed = count + earlier.gang_count, max(needed, earlier.needed_ms)
+            duration_ms = max(duration_ms, earlier.duration_ms) if duration_ms and earlier.duration_ms else 0
+        closed = tuple(capacity.closed)
+        by_kind[kind] = _BatchWaiting(shape.ask, fit.gang, count, duration_ms, fit.pool.name, closed, "", kind, needed)
+    return list(by_kind.values())
+
+
 def _equal_gangs(shape: Shape) -> list[tuple[Resources, Gang]]:
     """Describe a gang as gangs of equal replicas. Only unequal roles that must share a node stay together."""
     gang = shape.gang
@@ -108,6 +137,8 @@ def _equal_gangs(shape: Shape) -> list[tuple[Resources, Gang]]:
 def scale_up_text(state: State, pending: PendingItem) -> str:
     """Say whether nodes were requested for a pending gang, for `ffd why`. Return "" if no pool could hold it."""
     task, live = pending.task, pending.live
+    if state.capacity.batch_pools:
+        return state.capacity.batch_note
     ask, size = ask_of(task), task.gang.min_replicas or task.gang.replicas
     names = [part.fit.pool.name for layout in _layouts(state.capacity, ask, task.gang, size) for part in layout.parts]
     if not names:

@@ -12,6 +12,7 @@ import msgspec
 import numpy as np
 
 from ffd.core._role_request import RoleRequest, ask_of, parts_of
+from ffd.core.cluster._batch_pools import misfit_reason
 from ffd.core.cluster.capacity import NodeCapacity, could_host, mismatch_reason
 from ffd.core.cluster.failure_history import SUSPECT_REASON
 from ffd.core.cluster.node_capacity import condition_text, without_others
@@ -48,6 +49,8 @@ def infeasible_reason(state: State, task: Task) -> str:
 
     For a gang with unequal roles, "" can also mean that the search for a placement gave up.
     """
+    if state.capacity.batch_pools:
+        return misfit_reason(state.capacity, task)
     if type(ask_of(task)) is RoleRequest:
         return _reason_with_all_nodes(state, task)
     return "" if needs_new_nodes(state, task) else _cached_reason(state, task, (task.resources, task.gang), ())
@@ -56,7 +59,7 @@ def infeasible_reason(state: State, task: Task) -> str:
 def needs_new_nodes(state: State, task: Task) -> bool:
     """Return whether the task can run only after a node pool has grown or spare nodes have joined."""
     ask, gang = task.resources, task.gang
-    if type(ask_of(task)) is RoleRequest:
+    if type(ask_of(task)) is RoleRequest or state.capacity.batch_pools:
         return bool(_cached_reason(state, task, (ask, gang), ())) and not infeasible_reason(state, task)
     fits = pool_fits(state.capacity, ask, gang, gang.min_replicas or gang.replicas)
     if not (fits or state.capacity.spare_nodes) or not _cached_reason(state, task, (ask, gang), ()):
@@ -82,6 +85,8 @@ def _refuse_roles(state: State, spec: Spec, only: Container[str] | None = None) 
     A task that a `when` can skip is not refused, because a file may have a large and a small variant of it. `only`
     names the tasks to check, if not all of them will run.
     """
+    if state.capacity.batch_pools:
+        return _refuse_batch_misfits(state, spec, only)
     checked_count = 0
     for task in (*spec.tasks, *spec.finally_tasks) if state.nodes else ():
         if not task.gang.roles or (only is not None and task.name not in only):
@@ -95,6 +100,22 @@ def _refuse_roles(state: State, spec: Spec, only: Container[str] | None = None) 
         checked_count += 1
         if checked_count == _MAX_CHECKED_GANGS:
             break
+    return None
+
+
+def _refuse_batch_misfits(state: State, spec: Spec, only: Container[str] | None) -> Refusal | None:
+    """Refuse a workflow with a task that fits no pool of the batch system, with the exceptions of `_refuse_roles`."""
+    checked = set()
+    for task in (*spec.tasks, *spec.finally_tasks):
+        key = task.resources, task.gang, task.timeouts.run_ms, task.checkpoint and task.checkpoint.grace_ms
+        if key in checked or task.request_fields or task.is_workflow or (only is not None and task.name not in only):
+            continue
+        reason = misfit_reason(state.capacity, task)
+        if not reason:
+            checked.add(key)
+        elif not _is_conditional(spec, task):
+            hint = "request less, add `checkpoint` to a long task, or describe other nodes in [[slurm.pools]]"
+            return Refusal(f"task {task.name} can never run here: {reason}", field=f"tasks.{task.name}", hint=hint)
     return None
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from ffd.core.cluster._batch_pools import needed_ms
 from ffd.core.queue.groups import (
     ENTRY_TASK,
     ENTRY_WORKFLOW,
@@ -33,6 +34,12 @@ MAX_SEARCHES = 4  # Each new search excludes the nodes that expired too early fo
 
 
 def _duration_ms(state: State, live: LiveWorkflow, task: Task) -> int:
+    """Return the time that nodes must have left. On a batch system, that can be less than the task's duration."""
+    duration_ms = _estimate_ms(state, live, task)
+    return needed_ms(state.capacity, task, duration_ms) if state.capacity.batch_pools else duration_ms
+
+
+def _estimate_ms(state: State, live: LiveWorkflow, task: Task) -> int:
     return capped_duration_ms(live.tenant, state.duration_estimates.duration_ms(live.series, task))
 
 
@@ -52,7 +59,8 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
     if not too_early:
         yield False
         return
-    duration_note = f", but the task takes {duration_text(duration_ms)}" if duration_ms else ""
+    verb = "needs" if capacity.batch_pools else "takes"
+    duration_note = f", but the task {verb} {duration_text(duration_ms)}" if duration_ms else ""
     with capacity.trial() as trial:
         for node_capacity in too_early:
             node, ends_at_ms = node_capacity.node, capacity.ends_at_ms(node_capacity.node)

@@ -82,6 +82,7 @@ from ffd.daemon._queries._removed_events import gap_token
 from ffd.daemon._queries.publisher import Changes, P, Position, Scope, position_of
 from ffd.daemon._queries.reads import _row_of
 from ffd.daemon._write_path.records import read_record
+from ffd.daemon._write_path.runtime_switch import check_retry
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.daemon.project_blobs import StoredProjectBlobs
@@ -233,6 +234,7 @@ class DaemonEngine(TaskCalls):
                 await self._refuse_if_archived(command.workflow)
                 rows = await self._read_ended(command.workflow)
                 row = _row_of(command.workflow, rows)
+                await check_retry(self._deps.store, command.workflow)
                 digests = (
                     command.file_digests if command.code else await self._current_file_digests(row, command.mended)
                 )

@@ -21,7 +21,8 @@ from ffd.daemon._write_path.cleanup import ARCHIVE_ENABLED as ARCHIVE_ENABLED
 from ffd.daemon.dependencies import Dependencies
 from ffd.daemon.leader_term import LeaderTerm
 from ffd.errors import FfdError, Refusal
-from ffd.plugins import optional
+from ffd.plugins import optional, workflow_directories
+from ffd.plugins._runtime_history import period_of, read_periods
 from ffd.plugins.concurrency import for_each
 from ffd.plugins.workflow_directories import _remove_task_files
 
@@ -173,6 +174,7 @@ class Retention:
         """Delete the logs and cached data of workflows that are gone for good. Local files go first, to free space."""
         _drop_cached(term, workflows)
         await self._remove_logs(workflows)
+        await _remove_slurm_files(term, workflows)
         if self._shipper is not None:
             await self._shipper.queue_deletion(term, workflows)
 
@@ -192,6 +194,7 @@ class Retention:
         moved_ids = await archiver.move_batch(await self._cutoff_ms(term), limit, self._shipper)
         if self._shipper is not None:  # otherwise the log store has the only copy, until the archive's TTL passes
             await self._remove_logs(moved_ids)
+            await _remove_slurm_files(term, moved_ids)
         return moved_ids
 
     async def _remove_task_files(self, term: LeaderTerm) -> bool:
@@ -212,6 +215,14 @@ class Retention:
             return
         shares = [workflows[first::LOG_REMOVERS_COUNT] for first in range(min(LOG_REMOVERS_COUNT, len(workflows)))]
         await for_each(bulk.remove_many, shares, LOG_REMOVERS_COUNT)
+
+
+async def _remove_slurm_files(term: LeaderTerm, workflows: Sequence[int]) -> None:
+    """Delete the workflows' directories in the Slurm runtime's work directory, even if it is no longer in use."""
+    periods = await read_periods(term.records.get) if workflows else ()
+    for workflow in workflows:
+        if runs_dir := period_of(periods, workflow).runs_dir:
+            await anyio.to_thread.run_sync(workflow_directories.remove, runs_dir, workflow, abandon_on_cancel=True)
 
 
 def _drop_cached(term: LeaderTerm, workflows: Sequence[int]) -> None:

@@ -121,7 +121,7 @@ async def first_log_records(deps: Dependencies, records: Records, runtime: Runti
     if not files.was_shipped and not await records.get(DATABASE):
         changes[DATABASE] = deps.entropy.random_bytes(8).hex().encode()
     is_complete = False
-    if deps.settings.daemon.runtime in ("local", "kubernetes"):
+    if deps.settings.daemon.runtime in ("local", "kubernetes", "slurm"):
         capabilities = optional.capabilities_of(type(runtime))
         is_complete = capabilities.is_of_one_machine or capabilities.keeps_logs
     if is_complete != bool(await records.get(COMPLETE_FROM)):

@@ -132,7 +132,8 @@ class Cleanup:
 
 def are_given(settings: Settings) -> bool:
     """Return whether the settings are an operator's, as opposed to the defaults of a daemon without a settings file."""
-    return settings.retention._stated() is not None or settings.retention != Retention() or bool(settings.plugins)
+    tables = settings.plugins.keys() - {"slurm"}  # a daemon without a file gets this one from the state directory
+    return settings.retention._stated() is not None or settings.retention != Retention() or bool(tables)
 
 
 def _policy_of(settings: Settings) -> Policy:

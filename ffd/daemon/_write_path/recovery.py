@@ -13,10 +13,11 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
-from ffd.core.reports import InventoryReported, Recovered
+from ffd.core.reports import InventoryReported, RecordsQueued, Recovered
 from ffd.core.state.apply import State
 from ffd.daemon._write_path.inbox import Entry
 from ffd.daemon._write_path.restores import Restores
+from ffd.daemon._write_path.runtime_switch import adopt_runtime
 from ffd.daemon.dependencies import Dependencies
 from ffd.errors import PluginError, Unavailable
 from ffd.plugins import optional
@@ -82,6 +83,7 @@ async def initial_inputs(
     # The workflow IDs of a new database may have been used by an earlier one.
     may_follow_another = not head.number and (not optional.is_durable(parts.store) or optional.outlives_store(runtime))
     store_id = identify_store(parts, state, runtime, restores.is_accepted)
+    switch = await adopt_runtime(parts, state, store_id)
     nodes, recovered = await initial_reports(
         runtime, may_follow_another and not restores.is_accepted, is_startup, store_id
     )
@@ -90,7 +92,8 @@ async def initial_inputs(
     losses = await restores.check(state, head.number, living, store_id, is_startup)
     if restores.is_in_doubt:  # new workflow IDs and run numbers cost nothing, but new attempt numbers cost checkpoints
         recovered = Entry(replace(recovered.given, is_after_loss=True), None)
-    return [nodes, *losses, recovered]
+    records = [Entry(RecordsQueued(), None, lambda answer: switch)] if switch else []
+    return [nodes, *losses, recovered, *records]
 
 
 async def initial_reports(

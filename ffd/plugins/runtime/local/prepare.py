@@ -35,7 +35,7 @@ from ffd.core.spec import SCHEME, WHOLE_MILLIS
 from ffd.errors import Refusal
 from ffd.plugins import checksums, tenant_policy
 from ffd.plugins.python_envs import ENVS_BYTES, PythonSettings, local_host
-from ffd.plugins.runtime._gang_roles import port_count, replica_ranks
+from ffd.plugins.runtime._gang_roles import HEAD_LAUNCHERS, port_count, replica_ranks
 from ffd.plugins.runtime._launcher_command import under_launcher
 from ffd.plugins.runtime._run_dir_check import run_dir_check
 from ffd.plugins.runtime.artifacts import (
@@ -127,6 +127,17 @@ class HostContext(msgspec.Struct, dict=True):
     def ports(self) -> ReservedPorts:
         """The ports of the gangs that have roles."""
         return ReservedPorts(self.folders.root)
+
+    def _runs_all_ranks(self, launch: Launch) -> bool:
+        """Return whether the gang's first replica starts the processes of the other replicas too."""
+        return launch.launcher == "mpi"
+
+    def _gang_variables(self, launch: Launch, rank: int, directory: str) -> dict[str, str]:
+        ports = self.ports.assign(launch.attempt, port_count(launch)) if launch.roles else ()
+        return gang_env.variables(launch, rank, directory, ports)
+
+    def _envs_dir(self) -> str:
+        return f"{os.path.dirname(self.folders.root)}/envs"
 
 
 def inherited() -> dict[str, str]:
@@ -312,10 +323,10 @@ def _command(
         command = _call(launch, host, prefix, env)
     else:
         command = ("torchrun", *launch.argv) if launch.launcher == "torchrun" else launch.argv
-    node, is_mpi = rank - replica_ranks(launch).start, launch.launcher == "mpi"
+    node, is_mpi = rank - replica_ranks(launch).start, host._runs_all_ranks(launch)
     if is_mpi:
         command = gang_env.mpi_command(command, node, env["WORLD_SIZE"], leader_record)
-    if (is_mpi and node == 0) or (launch.launcher == "ray" and command):
+    if (is_mpi and node == 0) or (launch.launcher in HEAD_LAUNCHERS and command and not is_mpi):
         sdk = os.path.dirname(host.sdk.install(host.folders.root))
         return under_launcher(launch, command, sys.executable, sdk, is_alone=is_mpi)
     return command
@@ -349,7 +360,7 @@ def _stage(
 ) -> tuple[str, ...]:
     """Return the command that runs `command` in the task wrapper, and add the wrapper's plan to `env`."""
     assert launch.staging is not None
-    if rank != replica_ranks(launch).start and launch.launcher == "mpi":  # This replica is only a placeholder.
+    if rank != replica_ranks(launch).start and host._runs_all_ranks(launch):  # This replica is only a placeholder.
         launch, checkpoint = msgspec.structs.replace(launch, staging=Staging()), ""
     assert launch.staging is not None
     has_scratch_dir = not launch.base_dir and not launch.workdir.startswith("/")
@@ -365,7 +376,7 @@ def _stage(
         records=f"{host.folders.root}/{CHECKSUMS_DIR}",
         checkpoint=checkpoint,
         original_checkpoint=original and f"{host.folders.root}/{original}",
-        python_host=local_host(host.python, f"{os.path.dirname(host.folders.root)}/envs", host.envs_bytes),
+        python_host=local_host(host.python, host._envs_dir(), host.envs_bytes),
     )
     env |= plan
     return command
@@ -451,7 +462,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     env["FFD_GPU_COUNT"] = str(resources.gpu_count + resources.mig_count)
     if resources.gpu_count or resources.mig_count:
         # mpirun starts all processes from rank 0, which therefore needs the GPUs of the whole gang or gang role.
-        ranks = replica_ranks(launch) if launch.launcher == "mpi" else (rank,)
+        ranks = replica_ranks(launch) if host._runs_all_ranks(launch) else (rank,)
         placements = [launch.places[each] for each in ranks]
         names = [name for place in placements for name in host.devices.visible(place, resources.mig_profile).split(",")]
         env["CUDA_VISIBLE_DEVICES"] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
@@ -459,8 +470,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
         env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
     if launch.is_gang or launch.roles:
         pool.make(directory)
-        ports = host.ports.assign(launch.attempt, port_count(launch)) if launch.roles else ()
-        env.update(gang_env.variables(launch, rank, directory, ports))
+        env.update(host._gang_variables(launch, rank, directory))
     if "\0" in "".join((*env, *env.values())):
         name = next(name for name, value in env.items() if "\0" in name + value)
         raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")

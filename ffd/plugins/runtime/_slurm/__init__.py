@@ -1,0 +1,9 @@
+"""The Slurm runtime: ffd asks Slurm for allocations, and runs tasks inside them.
+
+    daemon's machine                                      each allocated node
+    runtime ── allocations ── sbatch, squeue, scancel     srun ─ guard ─ worker ─ process supervisor ─ replicas
+       │          └─ planner: what to request                               │
+       └─ workers ◄───────────────────── mutual TLS ────────────────────────┘
+
+Both sides share a directory, `<slurm.work_dir>/<database ID>`, whose files are described in `layout`.
+"""

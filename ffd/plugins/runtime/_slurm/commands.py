@@ -1,0 +1,135 @@
+"""Run Slurm's commands, and parse their output. No accounting and no REST service is needed."""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import NamedTuple
+
+import anyio
+
+TIMEOUT_S = 60.0
+MAX_MESSAGE_CHARS = 400
+UNLIMITED_MS = 365 * 86_400_000
+ACTIVE_STATES = ("PENDING", "CONFIGURING", "RUNNING", "SUSPENDED", "STOPPED", "RESIZING", "SIGNALING", "COMPLETING")
+# These variables would change a command's output or a job's size, or describe the job in which the daemon itself runs.
+_DROPPED = re.compile(
+    r"SLURM_(?!CONF)|SLURMD_|SRUN_|SQUEUE_|SINFO_|SCANCEL_|SCONTROL_|SBATCH_(?!ACCOUNT|QOS|RESERVATION|WCKEY)"
+    r"|FFD_|CUDA_VISIBLE_DEVICES$|TMPDIR$"
+)
+_OUTAGE = re.compile(r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|temporarily|standby mode")
+_JOB_LIMIT = re.compile(r"MaxSubmit|GrpSubmit|MaxJob|GrpJob")
+
+
+class SlurmError(Exception):
+    """A command failed. If `is_temporary`, the same command may succeed later, and may even have taken effect."""
+
+    def __init__(self, message: str, is_temporary: bool) -> None:
+        super().__init__(message)
+        self.is_temporary = is_temporary
+
+
+class JobStatus(NamedTuple):
+    """One line of squeue. `start` is the expected start of a pending job, or ""."""
+
+    id: str
+    state: str
+    left_ms: int
+    start: str
+    reason: str
+
+
+class SlurmNode(NamedTuple):
+    """One line of sinfo: a node as a member of one partition."""
+
+    name: str
+    address: str
+    partition: str
+    is_default: bool
+    max_time_ms: int
+    max_nodes_count: int  # for one job, or 0 if there is no limit
+    cpus_count: int
+    memory_mib: int
+    gpus: tuple[tuple[str, int], ...]  # (GRES type or "", count)
+    features: frozenset[str]
+
+
+async def run(*argv: str, stdin: str = "") -> str:
+    """Run a command and return its output. Raise SlurmError if it fails."""
+    env = {name: value for name, value in os.environ.items() if not _DROPPED.match(name)}
+    try:
+        with anyio.fail_after(TIMEOUT_S):
+            # In a session of its own, the command does not get the terminal's ctrl+c.
+            done = await anyio.run_process(
+                argv, input=f"{stdin}\n".encode(), check=False, env=env, cwd="/", start_new_session=True
+            )
+    except TimeoutError:
+        raise SlurmError(f"{argv[0]} did not answer within {TIMEOUT_S:.0f} seconds", True) from None
+    except OSError as error:
+        raise SlurmError(f"cannot run {argv[0]}: {error.strerror}", not isinstance(error, FileNotFoundError)) from None
+    if done.returncode:
+        lines = done.stderr.decode(errors="replace").strip().splitlines()
+        text = "; ".join(line.removeprefix(f"{argv[0]}: ").removeprefix("error: ") for line in lines)
+        message = f"{argv[0]} failed: {text[-MAX_MESSAGE_CHARS:] or f'exit code {done.returncode}'}"
+        raise SlurmError(message, bool(_OUTAGE.search(text) or _JOB_LIMIT.search(text)))
+    return done.stdout.decode(errors="replace")
+
+
+async def active_jobs(prefix: str) -> dict[str, JobStatus]:
+    """Return the user's unfinished jobs whose names start with `prefix`, by the rest of the name.
+
+    Jobs are identified by name, because a controller that crashes can give an ID out twice.
+    """
+    listing = await run("squeue", "--noheader", "--all", f"--user={os.getuid()}", "--format=%j|%i|%T|%L|%S|%r")
+    jobs = {}
+    for line in listing.splitlines():
+        fields = line.strip().split("|", 5)
+        if line.strip().startswith(prefix) and len(fields) == 6 and fields[2] in ACTIVE_STATES:
+            name, job_id, state, left, start, reason = fields
+            start = start.replace("T", " ") if start[:1].isdigit() else ""
+            jobs[name.removeprefix(prefix)] = JobStatus(job_id, state, time_ms(left), start, reason)
+    return jobs
+
+
+async def list_nodes() -> str:
+    """Return the input of `parse_nodes`. It omits the partitions that are hidden from the user."""
+    return await run("sinfo", "--noheader", "--Node", "--format=%N|%o|%P|%a|%l|%s|%c|%m|%G|%f")
+
+
+def parse_nodes(listing: str) -> list[SlurmNode]:
+    """Parse the output of sinfo, leaving out the partitions that accept no jobs."""
+    found = []
+    for line in listing.splitlines():
+        fields = line.strip().split("|", 9)
+        if len(fields) < 10 or fields[3] in ("drain", "inact", "inactive"):
+            continue
+        name, address, partition, _, limit, sizes, cpus, memory, gres, features = fields
+        gpus = re.findall(r"(?:^|,)gpu:(?:([^:,]+):)?(\d+)(?=$|,)", re.sub(r"\([^)]*\)", "", gres))
+        found.append(
+            SlurmNode(
+                name,
+                address,
+                partition.removesuffix("*"),
+                partition.endswith("*"),
+                time_ms(limit),
+                _number(sizes.rpartition("-")[2]),
+                _number(cpus),
+                _number(memory),
+                tuple((kind, int(count)) for kind, count in gpus),
+                frozenset(features.split(",")),
+            )
+        )
+    return found
+
+
+def _number(text: str) -> int:
+    return int(match[0]) if (match := re.match(r"\d+", text)) else 0
+
+
+def time_ms(text: str) -> int:
+    """Parse a duration in the form `[[DAYS-]HOURS:]MINUTES:SECONDS`. An overdrawn time limit reads `INVALID`."""
+    match = re.fullmatch(r"(?:(?:(\d+)-)?(\d+):)?(\d+):(\d+)", text)
+    if not match:
+        return 0 if text == "INVALID" else UNLIMITED_MS
+    days, hours, minutes, seconds = (int(part or 0) for part in match.groups())
+    return 1000 * (((days * 24 + hours) * 60 + minutes) * 60 + seconds)

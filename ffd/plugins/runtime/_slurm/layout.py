@@ -1,0 +1,18 @@
+"""The files that the daemon and its workers share, below `<slurm.work_dir>/<database ID>`.
+
+    key.pem                     the certificate and key with which both sides prove their identity
+    address                     where the current daemon listens for workers
+    runs/                       the tasks' files, as on the local runtime
+    jobs/<token>/request        what the job was asked to do, written before it is submitted
+    jobs/<token>/slurm.out      the workers' own output
+    jobs/<token>/<host>.lease   a worker's description; the daemon deletes it to make the worker kill its tasks
+    jobs/<token>/<host>.exits   the exits that the daemon has not stored yet (`journal`)
+    jobs/<token>/<host>.notice  exists once Slurm has told the worker to end
+    jobs/<token>/<host>.ended   exists once all processes of the worker have ended
+
+The guard imports this module, so it uses only the standard library.
+"""
+
+KEY, ADDRESS, RUNS, JOBS = "key.pem", "address", "runs", "jobs"
+REQUEST, OUTPUT = "request", "slurm.out"
+LEASE, EXITS, NOTICE, ENDED = ".lease", ".exits", ".notice", ".ended"

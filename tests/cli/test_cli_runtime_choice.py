@@ -1,0 +1,105 @@
+"""Test how commands choose the runtime, the state directory and the socket for Slurm."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from ffd import contexts
+from ffd.cli import _runtime_choice, embedded
+from ffd.cli.session import Session
+from ffd.plugins.store import statedir
+
+
+@pytest.fixture
+def network_home(home, monkeypatch):
+    """Put the default state directory on NFS, and return the directory that stands for /var/tmp."""
+    (home / "var").mkdir(mode=0o755)
+    monkeypatch.setattr(statedir, "mounts", lambda: f"a / ext4 rw\nb {home}/state nfs4 rw\n")
+    monkeypatch.setattr(_runtime_choice, "LOCAL_PARENTS", (str(home / "var"),))
+    return home / "var"
+
+
+def prepared(**flags):
+    session = Session()
+    session.flags.update(flags)
+    _runtime_choice.prepare_for_slurm(session)
+    return session.config
+
+
+def remember_slurm():
+    state_dir = Path(contexts.default_state_dir())
+    state_dir.mkdir(exist_ok=True)
+    (state_dir / "slurm.json").write_text("{}")
+    return str(state_dir)
+
+
+def test_a_network_home_gets_a_private_local_state_directory_that_later_commands_find(network_home, capsys):
+    config = prepared()
+    (created,) = network_home.iterdir()
+    assert (config.state.text, config.address.text) == (str(created), f"unix:{created}/ffd.sock")
+    assert created.stat().st_mode & 0o777 == 0o700
+    assert contexts.resolve({}).state.text == prepared().state.text == str(created)
+    assert capsys.readouterr().err.count(f"ffd keeps its state in {created}") == 1
+
+
+@pytest.mark.parametrize("change", ["deleted", "shared", "link", "foreign"])
+def test_a_state_directory_that_is_no_longer_private_is_not_used(network_home, home, monkeypatch, change):
+    first = Path(prepared().state.text)
+    if change == "shared":
+        first.chmod(0o777)
+    elif change == "foreign":
+        uid = os.getuid()
+        monkeypatch.setattr(os, "getuid", lambda: uid + 1)
+    else:
+        moved = first.rename(home / "moved")
+        if change == "link":
+            first.symlink_to(moved)
+    assert contexts.default_state_dir() == f"{home}/state/ffd"
+    assert prepared().state.text != str(first)
+
+
+def test_a_chosen_state_directory_is_kept(network_home, home):
+    assert prepared(state=f"{home}/state/mine").state.text == f"{home}/state/mine"
+    assert not list(network_home.iterdir())
+
+
+def test_a_parent_in_which_others_can_rename_is_not_used(network_home, home):
+    network_home.chmod(0o777)
+    assert prepared().state.text == f"{home}/state/ffd"
+
+
+def test_the_socket_of_a_slurm_daemon_is_in_its_state_directory(home):
+    assert contexts.resolve({}).address.text == f"unix:{home}/runtime/ffd/ffd.sock"
+    assert prepared().address.text == f"unix:{home}/state/ffd/ffd.sock"
+    remember_slurm()
+    assert contexts.resolve({}).address.text == f"unix:{home}/state/ffd/ffd.sock"
+
+
+@pytest.mark.parametrize(
+    ("was_slurm", "flag", "pretend", "expected"),
+    [
+        (False, "", "", "local"),
+        (False, "slurm", "", "slurm"),
+        (True, "", "", "slurm"),
+        (True, "local", "", "local"),
+        (True, "", "2x8:H100", "local"),
+    ],
+)
+def test_the_runtime_of_a_temporary_daemon(home, was_slurm, flag, pretend, expected):
+    state_dir = remember_slurm() if was_slurm else contexts.default_state_dir()
+    assert _runtime_choice.temporary_runtime(state_dir, flag, pretend) == expected
+
+
+@pytest.mark.parametrize(("text", "expected"), [('[daemon]\nruntime = "slurm"', "slurm"), ("not TOML", "local")])
+def test_a_settings_file_that_selects_slurm_keeps_tasks_off_the_login_node(home, monkeypatch, text, expected):
+    (home / "ffd.toml").write_text(text)
+    monkeypatch.setenv("FFD_CONFIG", str(home / "ffd.toml"))
+    assert _runtime_choice.temporary_runtime(contexts.default_state_dir(), "", "") == expected
+
+
+def test_the_suggested_daemon_keeps_the_runtime(home):
+    remember_slurm()
+    assert embedded.daemon_start_command(contexts.resolve({})) == "ffd daemon run --runtime slurm"
