@@ -20,7 +20,7 @@ class ExprLimits(msgspec.Struct, frozen=True):
     The CEL library also enforces 32 levels of nesting and 10,000 loop iterations per evaluation.
     """
 
-    # Length of one expression. Its operators, calls and brackets can nest about 32 levels deep, and a chain such as
+    # Length of one expression. Its operators, calls and brackets can nest about 32 levels deep, and arithmetic such as
     # `a + b + ...` can have 32 terms.
     source_bytes: int = 4_096
     loop_nesting: int = 2  # Nesting depth of loops such as `map` and `filter`.
