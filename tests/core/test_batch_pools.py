@@ -1,0 +1,95 @@
+"""Test how the core uses the pools of a batch system, whose nodes have a time limit."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.core.commands import Accepted, Cordon
+from ffd.core.model import Node, _BatchPool
+from ffd.core.reports import InventoryReported, _BatchPoolsReported
+from ffd.core.scheduler.demand import demand
+from ffd.core.spec import Checkpoint, Gang, Resources, Timeouts
+from ffd.core.views.why import explain
+from ffd.errors import Refusal
+from ffd.testing.builders import gpus, spec, submit, task
+from ffd.testing.cluster import Cluster
+
+MINUTE_MS, HOUR_MS = 60_000, 3_600_000
+GPU_NODE = Node("", "H100", 8, cpu_millis=32_000, slot_count=32)
+POOLS = (
+    _BatchPool("short", replace(GPU_NODE, name="short/gpu"), 2, 2 * HOUR_MS),
+    _BatchPool("short", Node("short/cpu", cpu_millis=8_000, slot_count=8), 2, 2 * HOUR_MS),
+    _BatchPool("long", replace(GPU_NODE, name="long/gpu"), 4, 24 * HOUR_MS),
+)
+
+
+def cluster(*nodes, note=""):
+    world = Cluster(())
+    world.send(_BatchPoolsReported(POOLS, note), InventoryReported(nodes))
+    return world
+
+
+def hours(count):
+    return Timeouts(run_ms=count * HOUR_MS)
+
+
+@pytest.mark.parametrize(
+    ("fields", "kind", "replicas", "needed_ms"),
+    [
+        ({}, "short/cpu", 1, 0),
+        ({"resources": Resources(cpu_millis=16_000)}, "short/gpu", 1, 0),
+        ({"resources": gpus(8), "gang": Gang(2)}, "short/gpu", 2, 0),
+        ({"resources": gpus(8), "gang": Gang(3)}, "long/gpu", 3, 0),
+        ({"resources": gpus(8), "gang": Gang(9, min_replicas=2)}, "short/gpu", 2, 0),
+        ({"timeouts": hours(1)}, "short/cpu", 1, HOUR_MS),
+        ({"timeouts": hours(3)}, "long/gpu", 1, 3 * HOUR_MS),
+        ({"timeouts": hours(24)}, "long/gpu", 1, 24 * HOUR_MS - 10 * MINUTE_MS),
+        ({"timeouts": hours(500), "checkpoint": Checkpoint()}, "short/cpu", 1, 10 * MINUTE_MS + 30_000),
+    ],
+)
+def test_a_task_asks_the_first_pool_that_is_large_and_long_enough(fields, kind, replicas, needed_ms):
+    world = cluster()
+    world.send(submit(spec(task("a", **fields))))
+    assert [(each.node_kind, each.gang.replicas, each.needed_ms) for each in demand(world.state)] == [
+        (kind, replicas, needed_ms)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({"timeouts": hours(25)}, "it has no `checkpoint` and its timeout.run is 1d1h"),
+        ({"resources": gpus(8), "gang": Gang(5)}, "long allows 4 nodes, but it needs 5"),
+        ({"resources": gpus(1, "A100")}, "short has H100"),
+        ({"resources": gpus(8), "gang": Gang(2, topology="same-rack")}, "cannot meet the topology same-rack"),
+    ],
+)
+def test_a_task_that_fits_no_allocation_is_refused_unless_it_can_be_skipped(fields, reason):
+    (refusal,) = cluster().send(submit(spec(task("a", **fields))))
+    assert isinstance(refusal, Refusal) and reason in refusal.message, refusal
+    (answer,) = cluster().send(submit(spec(task("a", when="false", **fields))))
+    assert isinstance(answer, Accepted)
+
+
+@pytest.mark.parametrize(
+    ("checkpoint", "left_ms", "starts"),
+    [(None, HOUR_MS, False), (None, 4 * HOUR_MS, True), (Checkpoint(), HOUR_MS, True), (Checkpoint(), 600_000, False)],
+)
+def test_a_task_with_checkpoints_needs_only_a_slice_of_time(checkpoint, left_ms, starts):
+    world = cluster()
+    world.send(InventoryReported((replace(GPU_NODE, name="n0.job", ends_at_ms=world.now_ms + left_ms),)))
+    world.send(submit(spec(task("a", timeouts=hours(3), checkpoint=checkpoint))))
+    assert (world.state.allocation_count, len(demand(world.state))) == ((1, 0) if starts else (0, 1))
+
+
+def test_why_passes_on_the_runtimes_note():
+    world = cluster(note="job 7 is pending")
+    world.send(submit(spec(task("a"))))
+    assert explain(world.state, 1, "a", -1, 0).headline == "needs nodes from the batch system; job 7 is pending"
+
+
+def test_the_demand_names_closed_nodes_after_their_job_has_ended():
+    world = cluster(replace(GPU_NODE, name="n0.job"))
+    world.send(Cordon(nodes=("n0.job",)), InventoryReported(()), submit(spec(task("a"))))
+    assert demand(world.state)[0].closed_nodes == ("n0.job",)

@@ -1,0 +1,146 @@
+"""Test how the Slurm runtime reads the cluster's description and sizes its jobs."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.core._role_request import joined
+from ffd.core.cluster._batch_pools import pack, usable_ms
+from ffd.core.cluster.capacity import ClusterCapacity
+from ffd.core.effects import _BatchWaiting
+from ffd.core.scheduler.placement import find_places
+from ffd.core.spec import Gang, Resources
+from ffd.errors import WrongSettings
+from ffd.plugins.runtime._slurm import commands
+from ffd.plugins.runtime._slurm.planner import Holding, plan
+from ffd.plugins.runtime._slurm.pools import UNKNOWN_BYTES, pools_of
+from ffd.plugins.runtime._slurm.settings import PoolSettings, SlurmSettings
+from ffd.testing.builders import gpus
+
+HOUR_MS = 3_600_000
+SINFO = "\n".join(
+    [
+        "c1|c1|cpu|up|infinite|1-2|64+|1|(null)|(null)",
+        *(
+            f"g{n}|10.0.0.{n}|gpu*|up|2-00:00:00|1-infinite|32|64000|gpu:h100:8(S:0,1),shard:64|ib,new"
+            for n in range(16)
+        ),
+        "a1|a1|gpu*|up|2-00:00:00|1-infinite|16|32000|gpu:a100_80gb:3(S:0),gpu:a100_3g.40gb:2(S:1)|old",
+        "u1|u1|old|up|30:00|1-infinite|8|16000|gpu:4|(null)",
+        "d1|d1|closed|inactive|30:00|1-infinite|8|16000|gpu:4|(null)",
+    ]
+)
+NODES = commands.parse_nodes(SINFO)
+POOL = pools_of(SlurmSettings(), NODES)[0]
+
+
+def waiting(ask, replicas=1, count=1, topology="any", **fields):
+    return _BatchWaiting(ask, Gang(replicas, topology=topology), count, node_kind=POOL.kind, **fields)
+
+
+def submitted(demand, held=(), max_jobs_count=10):
+    """Submit jobs until the planner wants no more, and return the new ones."""
+    jobs = list(held)
+    while size := plan(demand, {POOL.kind: POOL}, jobs, max_jobs_count - len(jobs)).next_job:
+        jobs.append(Holding(f"job{len(jobs)}", size, True))
+    return jobs[len(held) :]
+
+
+def shapes(jobs):
+    return [(job.size.nodes_count, job.size.node.gpu_count) for job in jobs]
+
+
+def test_each_kind_of_node_in_a_partition_is_a_pool_and_the_default_partition_comes_first():
+    offers = [pool.offer for pool in pools_of(SlurmSettings(), NODES)]
+    assert [(o.name, o.node.gpu_type, o.node.gpu_count, o.max_nodes_count, o.max_time_ms) for o in offers] == [
+        ("gpu", "H100", 8, 16, 48 * HOUR_MS),
+        ("gpu", "A100", 3, 1, 48 * HOUR_MS),
+        ("cpu", "", 0, 1, commands.UNLIMITED_MS),
+        ("old", "", 4, 1, HOUR_MS // 2),
+    ]
+    assert offers[2].node.memory_bytes == UNKNOWN_BYTES
+
+
+def test_a_pool_of_the_settings_narrows_its_partition():
+    table = PoolSettings(name="a", sbatch=("--constraint=old",), max_time_ms=HOUR_MS, gpu_memory_bytes=5)
+    (pool,) = pools_of(SlurmSettings(pools=(table,)), NODES)
+    assert (pool.gres, pool.hosts, pool.offer.max_time_ms) == ("gpu:a100_80gb", {"a1"}, HOUR_MS)
+    with pytest.raises(WrongSettings, match="lists none in the partition 'gpus'"):
+        pools_of(SlurmSettings(pools=(PoolSettings(name="a", sbatch=("--partition=gpus",)),)), NODES)
+
+
+@pytest.mark.parametrize("option", ["-p", "--time=5", "--gres=gpu:1", "--partition=a,b", "--requeue"])
+def test_options_that_would_contradict_ffd_are_refused(option):
+    with pytest.raises(ValueError, match="sbatch: "):
+        PoolSettings(name="a", sbatch=(option,))
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"), [("0:07", 7), ("59:00", 3_540), ("1:02:03", 3_723), ("2-01:00:00", 176_400), ("INVALID", 0)]
+)
+def test_slurms_durations(text, seconds):
+    assert commands.time_ms(text) == 1000 * seconds
+
+
+@pytest.mark.parametrize(
+    ("demand", "expected"),
+    [
+        (waiting(gpus(1)), [(1, 1)]),
+        (waiting(gpus(1), count=100), [(1, 2), (1, 6), (3, 8), (9, 8)]),
+        (waiting(gpus(8), 4), [(4, 8)]),
+        (waiting(gpus(1), 9), [(2, 5)]),
+        (waiting(gpus(3), 2, 2, "same-node"), [(1, 6), (1, 6)]),
+        (waiting(Resources(gpu_count=1, gpu_millis=400), 5), [(1, 3)]),
+        (waiting(gpus(8), 8, 5), [(8, 8), (8, 8)]),
+    ],
+)
+def test_jobs_have_what_the_pending_tasks_need(demand, expected):
+    assert shapes(submitted([demand])) == expected
+
+
+def test_the_last_allowed_job_takes_all_the_rest():
+    assert shapes(submitted([waiting(gpus(1), count=98)], max_jobs_count=2)) == [(1, 2), (12, 8)]
+
+
+def test_a_gang_that_has_lost_a_node_asks_for_one_and_never_waits_for_two_jobs():
+    gang = waiting(gpus(8), 4)
+    (job,) = submitted([gang])
+    idle = tuple((f"g{n}.job", job.size.node, HOUR_MS) for n in range(3))
+    survivors = Holding("old", replace(job.size, nodes_count=3), False, idle)
+    (replacement,) = submitted([gang], [survivors])
+    assert shapes([replacement]) == [(1, 8)]
+    assert plan([gang], {}, [survivors, replacement], 0).claimed == {replacement.token, "g0.job", "g1.job", "g2.job"}
+    assert shapes(submitted([gang], [replacement])) == [(4, 8)]
+    assert shapes(submitted([replace(gang, needed_ms=2 * HOUR_MS)], [survivors])) == [(4, 8)]
+
+
+@pytest.mark.parametrize("seed", range(200))
+def test_the_scheduler_can_place_a_gang_on_the_job_that_was_sized_for_it(seed):
+    rng = random.Random(seed)
+
+    def request():
+        count = rng.choice((0, 1, 1, 2, 3, 8))
+        return Resources(
+            gpu_count=count,
+            gpu_millis=rng.choice((1000, 300, 600)) if count == 1 else 1000,
+            cpu_millis=rng.choice((0, 100, 2_500, 12_000)),
+            memory_bytes=rng.choice((0, 1 << 20, 20 << 30)),
+            shm_bytes=rng.choice((0, 0, 1 << 30)),
+        )
+
+    requests = [each for _ in range(rng.choice((1, 1, 3))) for each in [request()] * rng.randint(1, 4)]
+    needed_ms = rng.choice((0, 1, HOUR_MS, usable_ms(48 * HOUR_MS)))
+    demand = waiting(joined(requests), len(requests), rng.randint(1, 30), duration_ms=needed_ms, needed_ms=needed_ms)
+    assert pack(POOL.offer.node, demand.resources, demand.gang)
+    jobs = submitted([demand])
+    assert 0 < len(jobs) <= 10
+    assert plan([demand], {}, jobs, 0).claimed == {job.token for job in jobs}
+    for size in (job.size for job in jobs):
+        capacity = ClusterCapacity().with_extra_nodes(
+            tuple(replace(size.node, name=f"n{number:02}") for number in range(size.nodes_count))
+        )
+        assert find_places(capacity, demand.resources, demand.gang, len(requests)) is not None
+        assert size.time_ms == 48 * HOUR_MS and usable_ms(size.min_time_ms or size.time_ms) >= needed_ms
