@@ -456,7 +456,8 @@ def _is_idle(worker: Worker) -> bool:
 
 def _needs_successor(job: Job) -> bool:
     """Return whether it is time to queue the next allocation for the job's checkpointing tasks."""
-    lead_s = min(MAX_LEAD_S, (job.ends_at_s - job.running_at_s) / 5)
+    size = job.request.size
+    lead_s = min(MAX_LEAD_S, (size.min_time_ms or size.time_ms) / 1000 / 5)
     is_due = bool(job.ends_at_s) and time.monotonic() > job.ends_at_s - lead_s and not job.is_followed
     return is_due and any(any(each.replicas.values()) and not each.closing for each in job.workers.values())
 

@@ -93,10 +93,11 @@ def main(job_dir: str, lost_after_ms: str) -> int:
         from ffd.plugins.runtime._slurm import worker
 
         adopt_orphans()
-        code = worker.main(job_dir, host, node_dir, theirs)
-        kill_descendants()  # in case the guard is gone
-        mark_ended(job_dir, host, node_dir)
-        os._exit(code)
+        try:
+            return worker.main(job_dir, host, node_dir, theirs)
+        finally:
+            kill_descendants()  # in case the guard is gone
+            mark_ended(job_dir, host, node_dir)
     theirs.close()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)  # Slurm signals the worker too

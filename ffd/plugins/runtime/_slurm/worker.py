@@ -184,8 +184,8 @@ class Worker:
                 await self._interrupt(message)
             case protocol.Forget(keys):
                 await self._forget([key for key in keys if self._exits.pop(key, None)])
-            case protocol.ReadLog(number, key, offset):
-                link.send(protocol.LogData(number, *await asyncio.to_thread(read_log, self._log_prefix(key), offset)))
+            case protocol.ReadLog():
+                self._spawn(self._send_log(link, message))
             case protocol.AddNote(key, text):
                 with suppress(OSError):
                     await self._local.add_log_note(*key, text)
@@ -199,6 +199,7 @@ class Worker:
             self._runtime = NodeRuntime(self._node_dir, runs_dir, self._devices, settings, ip_address)
             self._spawn(self._report())
             self._spawn(self._report_use())
+            self._spawn(self._report_logs())
         self._runtime.configure(settings)
         self._link = link
         if self._closing:
@@ -311,14 +312,29 @@ class Worker:
         async for samples in self._local.watch_use():
             self._send(Status(samples=samples))
 
-    def _log_prefix(self, key: Key) -> str:
-        return self._local.log_prefix(key)
+    async def _report_logs(self) -> None:
+        """Report the logs that have grown. A shared file system that hangs must not block the heartbeats."""
+        while True:
+            await asyncio.sleep(TICK_S)
+            if self._link is None or not self._running:
+                continue
+            grown = []
+            for key, size in await asyncio.to_thread(self._log_sizes, list(self._running)):
+                if (replica := self._running.get(key)) and replica.log_bytes != size:
+                    replica.log_bytes = size
+                    grown.append((key, size))
+            if grown:
+                self._send(Status(log_sizes=grown))
+
+    async def _send_log(self, link: Link, request: protocol.ReadLog) -> None:
+        offset, data = await asyncio.to_thread(read_log, self._local.log_prefix(request.key), request.offset)
+        link.send(protocol.LogData(request.id, offset, data))
 
     def _log_sizes(self, keys: list[Key]) -> list[tuple[Key, int]]:
         sizes = []
         for key in keys:
             with suppress(OSError):
-                sizes.append((key, os.stat(f"{self._log_prefix(key)}.log").st_size))
+                sizes.append((key, os.stat(f"{self._local.log_prefix(key)}.log").st_size))
         return sizes
 
     # ---------------------------------------------------------------------------------------- the end of the allocation
@@ -362,7 +378,7 @@ class Worker:
         return Interrupt(attempt, "timeout", f"the task needed more than a whole allocation of {limit}; {advice}")
 
     async def _keep_time(self) -> None:
-        """Watch the time limit, the daemon's silence and the growth of the logs."""
+        """Watch the time limit and the daemon's silence."""
         while True:
             await asyncio.sleep(TICK_S)
             now_s = time.monotonic()
@@ -378,18 +394,6 @@ class Worker:
             elif now_s - self._needed_at_s > self._request.idle_ms / 1000:
                 _log.warning("%s", self._problem)
                 self._finish()
-            if self._link is not None and self._running:
-                grown = [
-                    (key, size) for key, size in self._log_sizes(list(self._running)) if self._note_size(key, size)
-                ]
-                if grown:
-                    self._send(Status(log_sizes=grown))
-
-    def _note_size(self, key: Key, size: int) -> bool:
-        """Record the size of a log, and return whether it has changed."""
-        replica = self._running[key]
-        known, replica.log_bytes = replica.log_bytes, size
-        return known != size
 
 
 def _with_cause(exited: ReplicaExited, interrupt: Interrupt | None) -> ReplicaExited:
@@ -412,8 +416,5 @@ def main(job_dir: str, host: str, node_dir: str, guard: socket.socket) -> int:
         asyncio.new_event_loop().run_until_complete(run())  # unlike `asyncio.run`, this waits for nothing afterwards
     except (FfdError, OSError) as error:
         _log.error("the worker failed: %s", error)
-        return 1
-    except Exception:  # noqa: BLE001 - the caller must still kill the tasks
-        _log.exception("the worker failed")
         return 1
     return 0
