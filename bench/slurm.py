@@ -60,7 +60,7 @@ async def _compare(shared: Path, count: int, repetitions: int) -> None:
         sweep_s = await _with_ffd(client, shared / "sweep", count, {"foreach": list(range(count))})
         jobs_count = _next_job_id() - first_job - 1
     async with daemon(*options) as server, server.client() as client:
-        gang = {"replicas": NODES_COUNT, "resources": {"gpus": GPUS_COUNT}}
+        gang = {"gang": {"replicas": NODES_COUNT}, "resources": {"gpus": GPUS_COUNT}}
         await _with_ffd(client, shared / "first-gang", NODES_COUNT, gang)  # obtains the allocation
         gang_s = [await _with_ffd(client, shared / f"gang-{n}", NODES_COUNT, gang) for n in range(repetitions)]
     plain_start_s, start_s = statistics.median(plain_gang_s), statistics.median(gang_s)

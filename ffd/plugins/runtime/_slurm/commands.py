@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
+import tempfile
 from typing import NamedTuple
 
 import anyio
+from anyio.abc import ByteReceiveStream
 
 TIMEOUT_S = 60.0
 MAX_MESSAGE_CHARS = 400
@@ -58,21 +61,28 @@ async def run(*argv: str, stdin: str = "") -> str:
     """Run a command and return its output. Raise SlurmError if it fails."""
     env = {name: value for name, value in os.environ.items() if not _DROPPED.match(name)}
     try:
-        with anyio.fail_after(TIMEOUT_S):
-            # In a session of its own, the command does not get the terminal's ctrl+c.
-            done = await anyio.run_process(
-                argv, input=f"{stdin}\n".encode(), check=False, env=env, cwd="/", start_new_session=True
-            )
+        # The input is a file, because writing to a pipe fails if the command exits first. In a session of its own, the
+        # command does not get the terminal's ctrl+c.
+        with anyio.fail_after(TIMEOUT_S), tempfile.TemporaryFile(buffering=0) as file:
+            file.write(os.fsencode(stdin))
+            file.seek(0)
+            async with await anyio.open_process(argv, stdin=file, env=env, cwd="/", start_new_session=True) as process:
+                stdout, stderr = await asyncio.gather(_read(process.stdout), _read(process.stderr))
     except TimeoutError:
         raise SlurmError(f"{argv[0]} did not answer within {TIMEOUT_S:.0f} seconds", True) from None
     except OSError as error:
         raise SlurmError(f"cannot run {argv[0]}: {error.strerror}", not isinstance(error, FileNotFoundError)) from None
-    if done.returncode:
-        lines = done.stderr.decode(errors="replace").strip().splitlines()
+    if process.returncode:
+        lines = stderr.strip().splitlines()
         text = "; ".join(line.removeprefix(f"{argv[0]}: ").removeprefix("error: ") for line in lines)
-        message = f"{argv[0]} failed: {text[-MAX_MESSAGE_CHARS:] or f'exit code {done.returncode}'}"
+        message = f"{argv[0]} failed: {text[-MAX_MESSAGE_CHARS:] or f'exit code {process.returncode}'}"
         raise SlurmError(message, bool(_OUTAGE.search(text) or _JOB_LIMIT.search(text)))
-    return done.stdout.decode(errors="replace")
+    return stdout
+
+
+async def _read(stream: ByteReceiveStream | None) -> str:
+    assert stream is not None
+    return b"".join([chunk async for chunk in stream]).decode(errors="replace")
 
 
 async def active_jobs(prefix: str) -> dict[str, JobStatus]:

@@ -99,6 +99,7 @@ class Status(Message, frozen=True):
     log_sizes: Sequence[tuple[Key, int]] = ()
     samples: Sequence[ReplicaSample] = ()
     is_complete: bool = False
+    checkpointing: Sequence[tuple[Key, bool]] = ()  # with `is_complete`: whether each replica has `checkpoint`
 
 
 class Closing(Message, frozen=True):

@@ -74,7 +74,7 @@ class Replicas:
         for key, name in self._places.values.items():
             self._ranks[key[0]].add(key[1])
             if name in self._workers:
-                self._workers[name].replicas[key] = False
+                self._workers[name].replicas[key] = True  # until the worker says otherwise
                 self._files.restore(key)
             else:
                 self._end(_without_worker(key, name))
@@ -135,7 +135,7 @@ class Replicas:
             elif worker is None or worker.is_settled or (worker.is_released and key in new):
                 self._end(_left_by(worker, key) if worker else _without_worker(key, name))
             else:
-                worker.replicas[key] = order.keeps_checkpoint
+                worker.replicas.setdefault(key, order.keeps_checkpoint)
                 by_worker[worker].append(key[1])
         hosts = [self._address_of(place.node) for place in order.places]
         for worker, ranks in by_worker.items():
@@ -188,7 +188,7 @@ class Replicas:
                     worker.send(interrupt)
 
     def forget(self, attempts: Sequence[AttemptId]) -> None:
-        keys = [(each, rank) for each in attempts for rank in self._ranks.get(each, ()) if (each, rank) in self._exits]
+        keys = {(each, rank) for each in attempts for rank in self._ranks.get(each, ()) if (each, rank) in self._exits}
         by_node: dict[str, list[Key]] = defaultdict(list)
         for key in keys:
             by_node[self._places.values[key]].append(key)
@@ -222,6 +222,9 @@ class Replicas:
                         await self._copy_log(worker, key, sizes.pop(key))
                     self._on_report(worker, report)
                 if status.is_complete and worker.link is not None:
+                    for key, keeps_checkpoint in status.checkpointing:
+                        if key in worker.replicas:
+                            worker.replicas[key] = keeps_checkpoint
                     self._repeat_requests(worker)
                     on_ready()
                 for key, size in sizes.items():

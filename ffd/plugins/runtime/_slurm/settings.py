@@ -11,8 +11,9 @@ import msgspec
 RESERVED_OPTIONS = (
     "array", "chdir", "clusters", "cpus-per-gpu", "cpus-per-task", "error", "export", "gpus", "gpus-per-node",
     "gpus-per-task", "gres", "job-name", "mem", "mem-per-cpu", "mem-per-gpu", "nodes", "ntasks", "ntasks-per-node",
-    "output", "requeue", "test-only", "time", "time-min", "wait", "wrap",
+    "ntasks-per-gpu", "output", "requeue", "test-only", "time", "time-min", "tres-per-task", "wait", "wrap",
 )  # fmt: skip
+READ_OPTIONS = ("constraint", "exclude", "partition")
 MIN_TIME_MS = 60_000  # Slurm counts in minutes
 MIN_INTERVAL_MS = 1_000
 
@@ -35,7 +36,9 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
         for option in self.sbatch:
             if not (match := re.fullmatch(r"--([a-z][a-z-]+)(=[^\0]*)?", option)):
                 errors.append(f"sbatch: expected --NAME or --NAME=VALUE, got {option[:80]!r}")
-            elif match[1] in RESERVED_OPTIONS:
+            elif match[1] not in READ_OPTIONS and any(each.startswith(match[1]) for each in READ_OPTIONS):
+                errors.append(f"sbatch: write the full name of --{match[1]}")
+            elif any(each.startswith(match[1]) for each in RESERVED_OPTIONS):  # sbatch accepts abbreviations
                 errors.append(f"sbatch: remove --{match[1]}; ffd derives a job's size, time and files from the tasks")
         if "," in self.option("partition"):
             errors.append("sbatch: name one partition in each pool")

@@ -211,7 +211,8 @@ class Worker:
                 reports.append(ReplicaStarted(*key, precedes_setup=True))
             if replica.interrupt:
                 link.send(replica.interrupt)
-        link.send(Status(reports, self._log_sizes([*self._exits, *self._running]), is_complete=True))
+        checkpointing = [(key, replica.keeps_checkpoint) for key, replica in self._running.items()]
+        link.send(Status(reports, self._log_sizes([*self._exits, *self._running]), (), True, checkpointing))
 
     @property
     def _local(self) -> NodeRuntime:
