@@ -31,10 +31,11 @@ from ffd.core.text import counted, duration_text, some
 from ffd.installation import module_command
 from ffd.plugins.runtime._slurm import commands, layout, planner, protocol
 from ffd.plugins.runtime._slurm.commands import JobStatus, SlurmError
-from ffd.plugins.runtime._slurm.planner import MINUTE_MS, Holding, Size
+from ffd.plugins.runtime._slurm.planner import MINUTE_MS, Holding
 from ffd.plugins.runtime._slurm.pools import UNKNOWN_BYTES, Pool
+from ffd.plugins.runtime._slurm.protocol import Size
 from ffd.plugins.runtime._slurm.settings import SlurmSettings
-from ffd.plugins.runtime._slurm.workers import Worker, load_workers, on_shared_disk
+from ffd.plugins.runtime._slurm.workers import Worker, ended_hosts, load_workers, on_shared_disk
 from ffd.plugins.runtime.exit_report import read_tail
 
 TICK_S = 0.25
@@ -51,6 +52,8 @@ HOLD_FACTOR = 10  # idle nodes wait this many times `idle_ms` for the rest of a 
 MAX_LEAD_S = 3_600.0  # how early the next allocation of a checkpointing task is queued, at most
 KEEP_QUEUED_S = 300.0  # a needed job that has waited this long keeps its place when the daemon stops
 DRIFT_S = 5.0
+WORKER_BYTES = 512 << 20  # memory for ffd's own processes on a node
+EXCLUDE_S = 3_600.0  # for a host on which a worker has failed to start
 
 _log = logging.getLogger(__name__)
 
@@ -129,6 +132,7 @@ class Allocations:
         self.demand: Sequence[_BatchWaiting] | None = None  # None until the core has sent it
         self.problem = ""  # why the latest command failed
         self._limit = ""
+        self._failed_hosts: dict[str, float] = {}  # the time until which each is excluded
         self._polled_at_s = -math.inf
         self._poll_at_s = self._submit_at_s = 0.0
         self._wakeup = asyncio.Event()
@@ -232,6 +236,8 @@ class Allocations:
             if job.workers:  # it has started since squeue was asked
                 self.poll_soon()
             return
+        for worker in job.workers.values():  # a suspended worker is silent, but its node has not failed
+            worker.has_notice |= status.state in ("SUSPENDED", "STOPPED")
         job.running_at_s = min(job.running_at_s, asked_at_s)
         ends_at_s = asked_at_s + status.left_ms / 1000
         if abs(ends_at_s - job.ends_at_s) > DRIFT_S or not job.ends_at_s:  # an administrator can change the limit
@@ -245,6 +251,9 @@ class Allocations:
         job.is_judged = True
         if not any(waiting.node_kind == job.request.size.node.name for waiting in self.demand or ()):
             return
+        for host in await on_shared_disk(ended_hosts, job.directory):
+            if host not in job.workers or not job.workers[host].ready_at_s:
+                self._failed_hosts[host] = time.monotonic() + EXCLUDE_S
         output = await on_shared_disk(read_tail, f"{job.directory}/{layout.OUTPUT}", commands.MAX_MESSAGE_CHARS)
         if all(each.ready_at_s for each in job.workers.values()) and len(job.workers) == job.request.size.nodes_count:
             reason = "the pending tasks did not fit its nodes"
@@ -291,7 +300,10 @@ class Allocations:
         size, node = job.request.size, job.request.size.node
         # A node's name is new in every job, so its host is excluded to honor a cordon or quarantine.
         closed = {name.rpartition(".")[0] for waiting in self.demand or () for name in waiting.closed_nodes}
+        closed.update(host for host, until_s in self._failed_hosts.items() if until_s > time.monotonic())
         excluded = sorted(closed & pool.hosts) if len(pool.hosts - closed) >= size.nodes_count else []
+        excluded += [each.partition("=")[2] for each in pool.options if each.startswith("--exclude=")]
+        memory_mib = min(node.memory_bytes + WORKER_BYTES, pool.offer.node.memory_bytes) >> 20
         return [
             "--parsable",
             f"--job-name={self._prefix}{job.token}",
@@ -305,10 +317,10 @@ class Allocations:
             f"--cpus-per-task={node.slot_count}",
             f"--time={size.time_ms // MINUTE_MS}",
             *([f"--time-min={size.min_time_ms // MINUTE_MS}"] if size.min_time_ms else ()),
-            *([f"--mem={node.memory_bytes >> 20}M"] if node.memory_bytes != UNKNOWN_BYTES else ()),
+            *([f"--mem={memory_mib}M"] if node.memory_bytes != UNKNOWN_BYTES else ()),
             *([f"--gres={pool.gres}:{node.gpu_count}"] if node.gpu_count else ()),
-            *([f"--exclude={','.join(excluded)}"] if excluded else ()),
             *pool.options,
+            *([f"--exclude={','.join(excluded)}"] if excluded else ()),
         ]
 
     def _hand_over(self, job: Job) -> None:
@@ -372,6 +384,9 @@ class Allocations:
         try:
             await commands.run("scontrol", "update", f"JobId={status.id}", f"NodeList={kept}")
         except SlurmError as error:
+            if error.is_temporary:
+                job.dropped.difference_update(each.host for each in leaving)
+                raise
             _log.warning("%s keeps its unused nodes: %s", job.label(), error)
 
     async def _end(self, job: Job) -> None:
@@ -390,8 +405,11 @@ class Allocations:
         await on_shared_disk(shutil.rmtree, job.directory, True)
         self.jobs.pop(job.token, None)
 
-    async def close(self) -> None:
-        """End the jobs that have no task, so that a daemon that stops leaves nothing to be billed."""
+    async def close(self, used_nodes: set[str]) -> None:
+        """End the jobs that have no task, so that a daemon that stops leaves nothing to be billed.
+
+        The files of a job stay if the core may still ask about a replica on one of `used_nodes`.
+        """
         now_s = time.monotonic()
         active = [job for job in self.jobs.values() if job.is_active]
         claimed = planner.plan(self.demand or (), {}, [_holding(job, now_s) for job in active], 0).claimed
@@ -402,6 +420,9 @@ class Allocations:
                 ) and now_s - job.submitted_at_s > KEEP_QUEUED_S
                 if not any(each.replicas for each in job.workers.values()) and not (keeps_place and not job.workers):
                     await self._end(job)
+        for job in list(self.jobs.values()):
+            if not job.is_active and used_nodes.isdisjoint(each.name for each in job.workers.values()):
+                await self.remove(job)
 
     # ---------------------------------------------------------------------------------------------------- explanations
 
@@ -459,7 +480,7 @@ def _needs_successor(job: Job) -> bool:
     size = job.request.size
     lead_s = min(MAX_LEAD_S, (size.min_time_ms or size.time_ms) / 1000 / 5)
     is_due = bool(job.ends_at_s) and time.monotonic() > job.ends_at_s - lead_s and not job.is_followed
-    return is_due and any(any(each.replicas.values()) and not each.closing for each in job.workers.values())
+    return is_due and any(any(each.replicas.values()) and each.is_open for each in job.workers.values())
 
 
 def _save_request(job: Job) -> None:

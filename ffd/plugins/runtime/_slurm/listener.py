@@ -49,7 +49,7 @@ class Listener:
         allocations: Allocations,
         replicas: Replicas,
         workers: dict[str, Worker],
-        spawn: Callable[[Coroutine[Any, Any, None]], None],
+        spawn: Callable[[Coroutine[Any, Any, None]], object],
         on_change: Callable[[], None],
     ) -> None:
         self._settings, self._welcome = settings, protocol.Welcome(task_settings)
@@ -234,7 +234,7 @@ class Listener:
             if is_done and names.isdisjoint(self._replicas.used_nodes()):
                 await self._allocations.remove(job)
                 for name in names:
-                    del self._workers[name]
+                    self._workers.pop(name, None)
 
 
 def _send_heartbeat(job: Job, worker: Worker) -> None:

@@ -100,7 +100,7 @@ class NodeRuntime(LocalRuntime):
             log_bytes=settings.log_bytes,
             output_bytes=settings.output_bytes,
             tail_bytes=settings.tail_bytes,
-            hide_unrequested_gpus=settings.hide_unrequested_gpus,
+            hide_unrequested_gpus=True,  # what a task sees must not depend on the job that it lands in
         )
         self._root, self._directories = runs_dir, PlainDirectories(runs_dir)
         shares_locks = has_shared_locks(runs_dir, Path("/proc/mounts").read_text(errors="replace"))

@@ -21,7 +21,6 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from typing import NamedTuple
 
-import msgspec
 from msgspec.structs import replace
 
 from ffd.core._role_request import RoleRequest
@@ -32,21 +31,13 @@ from ffd.core.model import Node
 from ffd.core.spec import Resources
 from ffd.plugins.runtime._slurm.commands import UNLIMITED_MS
 from ffd.plugins.runtime._slurm.pools import UNKNOWN_BYTES, USUAL_TIME_MS, Pool
+from ffd.plugins.runtime._slurm.protocol import Size
 
 GROWTH = 3  # a new job adds this many times the capacity that ffd already has
 FIRST_SHARE = Fraction(1, 4)  # the part of a node that the first job of a sweep takes
 # A replica that omits `cpus` or `memory` gets its share of the node, less what sites reserve for the system.
 DEFAULT_SHARE = Fraction(7, 8)
 MINUTE_MS = 60_000
-
-
-class Size(msgspec.Struct, frozen=True):
-    """The size of a job. `node` is the part of each node that it gets, and has the name of the pool's node."""
-
-    node: Node
-    nodes_count: int
-    time_ms: int
-    min_time_ms: int = 0  # Slurm may shorten the job to this time to start it sooner
 
 
 class Holding(NamedTuple):

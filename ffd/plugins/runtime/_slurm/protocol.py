@@ -23,7 +23,6 @@ from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.plugins._use_samples import ReplicaSample
 from ffd.plugins.python_envs import PythonSettings
 from ffd.plugins.replica_access import Command, TerminalSize
-from ffd.plugins.runtime._slurm.planner import Size
 
 MAX_MESSAGE_BYTES = 256 << 20
 COPY_BYTES = 1 << 16
@@ -42,8 +41,16 @@ class TaskSettings(msgspec.Struct, frozen=True):
     secrets_dir: str
     secrets: tuple[str, ...]
     envs_bytes: int
-    hide_unrequested_gpus: bool
     python: PythonSettings
+
+
+class Size(msgspec.Struct, frozen=True):
+    """The size of a job. `node` is the part of each node that it gets, and has the name of the pool's node."""
+
+    node: Node
+    nodes_count: int
+    time_ms: int
+    min_time_ms: int = 0  # Slurm may shorten the job to this time to start it sooner
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -235,7 +242,8 @@ class Link:
 
     def close(self) -> None:
         """Close the connection after the data that was sent."""
-        self.writer.close()
+        if not self.writer.is_closing():  # in Python 3.11.2, a second call would make `abort` fail
+            self.writer.close()
 
     def abort(self) -> None:
         self.writer.transport.abort()

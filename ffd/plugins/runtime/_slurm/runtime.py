@@ -97,7 +97,6 @@ class SlurmRuntime:
         envs_bytes: int = ENVS_BYTES,
         python: PythonSettings | None = None,
         secrets: tuple[str, ...] = ("*",),
-        hide_unrequested_gpus: bool = False,
     ) -> None:
         self._settings, self._secrets_dir = settings or SlurmSettings(), secrets_dir
         self._state_dir = os.path.abspath(state_dir)
@@ -108,7 +107,6 @@ class SlurmRuntime:
             str(secrets_dir or ""),
             secrets,
             envs_bytes,
-            hide_unrequested_gpus,
             python or PythonSettings(),
         )
         self._logs = LogCopies(logs, f"{self._state_dir}/runs", log_bytes)
@@ -118,6 +116,7 @@ class SlurmRuntime:
         self._workers: dict[str, Worker] = {}
         self._current_demand: Callable[[], tuple[Waiting, ...]] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
+        self._stop_allocating: Callable[[], object] = lambda: None
         self._failure: BaseException | None = None
         self._reports: Reports = []
         self._nodes: tuple[Node, ...] = ()  # as last reported
@@ -159,17 +158,19 @@ class SlurmRuntime:
         except OSError as error:
             hint = "set slurm.work_dir to a writable directory that the compute nodes share"
             raise PluginError(f"cannot use {error.filename or self._store_dir}: {error.strerror}", hint=hint) from None
-        for work in (allocations.run(), listener.send_heartbeats(), listener.watch_workers()):
-            self._spawn(work)
+        self._stop_allocating = self._spawn(allocations.run()).cancel
+        self._spawn(listener.send_heartbeats())
+        self._spawn(listener.watch_workers())
         with anyio.move_on_after(RECONNECT_S):
             while not all(each.is_ready or each.is_settled or each.is_revoked for each in self._workers.values()):
                 await asyncio.sleep(0.02)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work` until the runtime is closed. `watch` raises its error."""
         task = asyncio.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
+        return task
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
@@ -181,12 +182,13 @@ class SlurmRuntime:
         """Leave the replicas running, and end the allocations that have none."""
         if self._parts is None:
             return
-        allocations, _, listener = self._parts
+        allocations, replicas, listener = self._parts
         with anyio.CancelScope(shield=True):
+            self._stop_allocating()
             if self._current_demand is not None:
                 await self.demand(self._current_demand())
             with anyio.move_on_after(CLOSE_S):
-                await allocations.close()
+                await allocations.close(replicas.used_nodes())
             await listener.close()
             tasks = list(self._tasks)
             for task in tasks:
