@@ -41,7 +41,7 @@ def hours(count):
         ({"resources": Resources(cpu_millis=16_000)}, "short/gpu", 1, 0),
         ({"resources": gpus(8), "gang": Gang(2)}, "short/gpu", 2, 0),
         ({"resources": gpus(8), "gang": Gang(3)}, "long/gpu", 3, 0),
-        ({"resources": gpus(8), "gang": Gang(9, min_replicas=2)}, "short/gpu", 2, 0),
+        ({"resources": gpus(8), "gang": Gang(9, min_replicas=2)}, "long/gpu", 4, 0),
         ({"timeouts": hours(1)}, "short/cpu", 1, HOUR_MS),
         ({"timeouts": hours(3)}, "long/gpu", 1, 3 * HOUR_MS),
         ({"timeouts": hours(24)}, "long/gpu", 1, 24 * HOUR_MS - 10 * MINUTE_MS),
@@ -60,9 +60,9 @@ def test_a_task_asks_the_first_pool_that_is_large_and_long_enough(fields, kind, 
     ("fields", "reason"),
     [
         ({"timeouts": hours(25)}, "it has no `checkpoint` and its timeout.run is 1d1h"),
-        ({"resources": gpus(8), "gang": Gang(5)}, "long allows 4 nodes, but it needs 5"),
-        ({"resources": gpus(1, "A100")}, "short has H100"),
-        ({"resources": gpus(8), "gang": Gang(2, topology="same-rack")}, "cannot meet the topology same-rack"),
+        ({"resources": gpus(8), "gang": Gang(5)}, "long: it needs 5 nodes, but the limit is 4"),
+        ({"resources": gpus(1, "A100")}, "short, long: a node with 8 GPUs and 32 CPUs has H100"),
+        ({"resources": gpus(8), "gang": Gang(2, topology="same-rack")}, "no label for the topology same-rack"),
     ],
 )
 def test_a_task_that_fits_no_allocation_is_refused_unless_it_can_be_skipped(fields, reason):

@@ -15,7 +15,7 @@ from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Gang, Resources
 from ffd.errors import WrongSettings
 from ffd.plugins.runtime._slurm import commands
-from ffd.plugins.runtime._slurm.planner import Holding, plan
+from ffd.plugins.runtime._slurm.planner import Holding, Refusals, plan
 from ffd.plugins.runtime._slurm.pools import UNKNOWN_BYTES, pools_of
 from ffd.plugins.runtime._slurm.settings import PoolSettings, SlurmSettings
 from ffd.testing.builders import gpus
@@ -103,6 +103,15 @@ def test_jobs_have_what_the_pending_tasks_need(demand, expected):
 
 def test_the_last_allowed_job_takes_all_the_rest():
     assert shapes(submitted([waiting(gpus(1), count=98)], max_jobs_count=2)) == [(1, 2), (12, 8)]
+
+
+def test_a_refused_size_blocks_neither_other_tasks_nor_smaller_jobs():
+    large, sweep = waiting(Resources(cpu_millis=30_000)), waiting(Resources(cpu_millis=1_000), count=100)
+    refusals, sizes = Refusals(), []
+    while (step := plan([large, sweep], {POOL.kind: POOL}, [], 1, refusals)).next_job.node.slot_count > 20:
+        refusals.add(step.next_for, step.next_job, POOL)
+        sizes.append((step.next_job.nodes_count, step.next_job.node.slot_count))
+    assert sizes[:2] == [(1, 30), (4, 25)] and len(sizes) <= 4 and step.next_for == sweep
 
 
 def test_a_gang_that_has_lost_a_node_asks_for_one_and_never_waits_for_two_jobs():

@@ -26,6 +26,7 @@ from ffd.core.text import counted, duration_text, some
 MIN_OVERHEAD_MS: Final = 20_000
 MAX_OVERHEAD_MS: Final = 600_000
 MAX_SLICE_MS: Final = 600_000
+MAX_REASONS_COUNT: Final = 4
 
 
 class BatchFit(NamedTuple):
@@ -107,8 +108,11 @@ def misfit_reason(capacity: ClusterCapacity, task: Task) -> str:
     ask = ask_of(task)
     fits = _large_enough(capacity, ask, task.gang)
     if not fits:
-        reasons = (f"{pool.name} {_size_problem(capacity, pool, ask, task.gang)}" for pool in capacity.batch_pools)
-        return f"it fits no pool ({some(list(dict.fromkeys(reasons)))})"
+        pools: dict[str, list[str]] = {}
+        for pool in capacity.batch_pools:
+            pools.setdefault(_size_problem(capacity, pool, ask, task.gang), []).append(pool.name)
+        reasons = [f"{some(list(dict.fromkeys(names)))}: {problem}" for problem, names in pools.items()]
+        return f"it fits no pool ({'; '.join(reasons[:MAX_REASONS_COUNT])})"
     if any(_is_long_enough(capacity, fit.pool, task) for fit in fits):
         return ""
     longest = max((fit.pool for fit in fits), key=lambda pool: pool.max_time_ms)
@@ -131,12 +135,14 @@ def _is_long_enough(capacity: ClusterCapacity, pool: _BatchPool, task: Task) -> 
 
 
 def _large_enough(capacity: ClusterCapacity, ask: Resources, gang: Gang) -> list[BatchFit]:
-    """List the pools that can hold a gang. An elastic gang gets its minimum size only if none holds all of it."""
+    """List the pools that can hold a gang. An elastic gang gets the largest size that any pool holds."""
     key = "batch", ask, gang
     if key not in capacity.layout_cache:
         fits: list[BatchFit] = []
-        for size in (gang.replicas, gang.min_replicas):
-            for pool in capacity.batch_pools if size and not fits else ():
+        least = gang.min_replicas or gang.replicas
+        most = max([replicas_per_node(pool.node, ask) * pool.max_nodes_count for pool in capacity.batch_pools])
+        for size in range(max(least, min(gang.replicas, most)), least - 1, -1):
+            for pool in capacity.batch_pools if not fits else ():
                 simple = _simplified(capacity, pool, gang, size)
                 if 0 < len(pack(pool.node, ask, simple)) <= pool.max_nodes_count:
                     fits.append(BatchFit(pool, simple))
@@ -159,8 +165,8 @@ def _size_problem(capacity: ClusterCapacity, pool: _BatchPool, ask: Resources, g
     simple = _simplified(capacity, pool, gang, gang.min_replicas or gang.replicas)
     for request, _ in groups_of(ask, simple.replicas):
         if reason := mismatch_reason(pool.node, request):
-            return reason
+            return f"a node with {counted(pool.node.gpu_count, 'GPU')} and {pool.node.slot_count} CPUs {reason}"
     count = len(pack(pool.node, ask, simple))
     if not count:
-        return f"cannot meet the topology {gang.topology} on one node, and has no label for it"
-    return f"allows {counted(pool.max_nodes_count, 'node')}, but it needs {count}"
+        return f"it needs several nodes, but they have no label for the topology {gang.topology}"
+    return f"it needs {count} nodes, but the limit is {pool.max_nodes_count}"

@@ -114,7 +114,7 @@ def _refuse_batch_misfits(state: State, spec: Spec, only: Container[str] | None)
         if not reason:
             checked.add(key)
         elif not _is_conditional(spec, task):
-            hint = "request less, add `checkpoint` to a long task, or describe other nodes in [[slurm.pools]]"
+            hint = "change the task, or define other pools in [[slurm.pools]]; `ffd doctor` lists the current ones"
             return Refusal(f"task {task.name} can never run here: {reason}", field=f"tasks.{task.name}", hint=hint)
     return None
 

@@ -4,7 +4,7 @@ One loop runs all of Slurm's commands, one at a time, so a listing never overtak
 for all jobs, and sbatch at most once a second. A job's request is saved before it is submitted, so that a restarted
 daemon finds the job by its name.
 
-A pool pauses if sbatch refuses a job, or if three jobs in a row are of no use, e.g. because their workers fail.
+A pool pauses if sbatch refuses its options, or if three jobs in a row run nothing, e.g. because their workers fail.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from ffd._atomic_file import replace_file
 from ffd.core.cluster._batch_pools import usable_ms
-from ffd.core.effects import _BatchWaiting
+from ffd.core.effects import Waiting, _BatchWaiting
 from ffd.core.text import counted, duration_text, some
 from ffd.installation import module_command
 from ffd.plugins.runtime._slurm import commands, layout, planner, protocol
@@ -42,8 +42,10 @@ TICK_S = 0.25
 SUBMIT_INTERVAL_S = 1.0
 MIN_POLL_INTERVAL_S = 1.0
 FIRST_POLL_S = 3.0  # after a submission, to learn why the job is pending
-RETRY_S = 15.0  # after an outage, or when the site's limit on jobs is reached
-SETTLE_S = 3.0  # the demand may not reflect a new node for this long
+RETRY_S = 15.0  # after an outage
+SITE_LIMIT_S = 60.0  # after the site's limit on jobs was reached, unless one of ffd's jobs ends sooner
+SETTLE_S = 1.0  # the scheduler may not have used a new node for this long
+BLOCKING_IDLE_S = 3.0  # for an idle node that keeps ffd from requesting what is needed
 UNCLAIMED_S = 5.0  # a pending job is cancelled when the demand has not needed it for this long
 WORKER_START_S = 600.0
 MAX_FAILURES_COUNT = 3
@@ -52,6 +54,7 @@ HOLD_FACTOR = 10  # idle nodes wait this many times `idle_ms` for the rest of a 
 MAX_LEAD_S = 3_600.0  # how early the next allocation of a checkpointing task is queued, at most
 KEEP_QUEUED_S = 300.0  # a needed job that has waited this long keeps its place when the daemon stops
 DRIFT_S = 5.0
+OUTPUT_BYTES = 8_192
 WORKER_BYTES = 512 << 20  # memory for ffd's own processes on a node
 EXCLUDE_S = 3_600.0  # for a host on which a worker has failed to start
 
@@ -131,7 +134,10 @@ class Allocations:
         self.jobs: dict[str, Job] = {}
         self.demand: Sequence[_BatchWaiting] | None = None  # None until the core has sent it
         self.problem = ""  # why the latest command failed
-        self._limit = ""
+        self.current_demand: Callable[[], Sequence[Waiting]] | None = None
+        self._limit = self._refusal = ""
+        self._refusals = planner.Refusals()
+        self._refused_until_s = self._at_site_limit_until_s = 0.0
         self._failed_hosts: dict[str, float] = {}  # the time until which each is excluded
         self._polled_at_s = -math.inf
         self._poll_at_s = self._submit_at_s = 0.0
@@ -191,23 +197,41 @@ class Allocations:
             await self._poll()
         if self.demand is None or self.problem:
             return
-        now_s = time.monotonic()
-        usable = {kind: pool for kind, pool in self._pools.items() if not self._is_paused(pool.offer.name)}
-        active = [job for job in self.jobs.values() if job.is_active]
-        free_count = self._settings.max_jobs_count - sum(not job.is_over for job in self.jobs.values())
-        plan = planner.plan(self.demand, usable, [_holding(job, now_s) for job in active], free_count)
+        if time.monotonic() > self._refused_until_s:
+            self._refusals, self._refusal = planner.Refusals(), ""
+        plan = self._plan(self.demand)
         self._limit = plan.limit
-        for job in active:
+        for job in self._active_jobs():
             self._hand_over(job)
             await self._release(job, plan)
-        if time.monotonic() >= self._submit_at_s and free_count > 0:
-            due = next((job for job in active if _needs_successor(job) and job.request.size.node.name in usable), None)
-            if due is not None:
-                count = sum(any(each.replicas.values()) for each in due.workers.values())
-                await self._submit(replace(due.request.size, nodes_count=count), due.token)
-                due.is_followed = True
-            elif plan.next_job is not None:
-                await self._submit(plan.next_job, "")
+        if time.monotonic() < self._submit_at_s or self._free_jobs_count() <= 0:
+            return
+        pools = self._usable_pools()
+        for job in self._active_jobs():
+            if _needs_successor(job) and job.request.size.node.name in pools:
+                count = sum(any(each.replicas.values()) for each in job.workers.values())
+                job.is_followed = await self._submit(replace(job.request.size, nodes_count=count), job.token, None)
+                return
+        if plan.next_job is not None and self.current_demand is not None:  # `demand` can be a second old
+            plan = self._plan(self.current_demand())
+        if plan.next_job is not None:
+            await self._submit(plan.next_job, "", plan.next_for)
+
+    def _plan(self, demand: Sequence[Waiting]) -> planner.Plan:
+        held = [_holding(job, time.monotonic()) for job in self._active_jobs()]
+        groups = [each for each in demand if isinstance(each, _BatchWaiting)]
+        return planner.plan(groups, self._usable_pools(), held, self._free_jobs_count(), self._refusals)
+
+    def _active_jobs(self) -> list[Job]:
+        return [job for job in self.jobs.values() if job.is_active]
+
+    def _usable_pools(self) -> dict[str, Pool]:
+        return {kind: pool for kind, pool in self._pools.items() if not self._is_paused(pool.offer.name)}
+
+    def _free_jobs_count(self) -> int:
+        if time.monotonic() < self._at_site_limit_until_s:
+            return 0
+        return self._settings.max_jobs_count - sum(not job.is_over for job in self.jobs.values())
 
     # --------------------------------------------------------------------------------------------------------- polling
 
@@ -222,7 +246,7 @@ class Allocations:
                 if job.is_cancelled and status.state != "COMPLETING":
                     await self._cancel(job.token)
             elif not job.is_over:
-                job.is_over = True
+                job.is_over, self._at_site_limit_until_s = True, 0.0
                 await self._judge(job)
         for token, status in statuses.items():  # its submission seemed to have failed
             if status.state != "COMPLETING":
@@ -254,15 +278,17 @@ class Allocations:
         for host in await on_shared_disk(ended_hosts, job.directory):
             if host not in job.workers or not job.workers[host].ready_at_s:
                 self._failed_hosts[host] = time.monotonic() + EXCLUDE_S
-        output = await on_shared_disk(read_tail, f"{job.directory}/{layout.OUTPUT}", commands.MAX_MESSAGE_CHARS)
+        tail = await on_shared_disk(read_tail, f"{job.directory}/{layout.OUTPUT}", OUTPUT_BYTES)
+        lines = [line for line in tail.splitlines() if not line.startswith((" ", "Traceback", "srun: cluster conf"))]
+        output = "; ".join(dict.fromkeys(lines))[: commands.MAX_MESSAGE_CHARS]
         if all(each.ready_at_s for each in job.workers.values()) and len(job.workers) == job.request.size.nodes_count:
             reason = "the pending tasks did not fit its nodes"
         elif output:
-            reason = f"its workers did not start: {'; '.join(dict.fromkeys(output.splitlines()))}"
+            reason = f"its workers did not start: {output}"
         else:
             reason = f"it ended without output; it was cancelled, or its node cannot write to {self._directory}"
         health = self._health[_pool_name(job)]
-        health.failures_count, health.reason = health.failures_count + 1, f"{job.label()} was of no use: {reason}"
+        health.failures_count, health.reason = health.failures_count + 1, f"{job.label()} failed: {reason}"
         _log.warning("%s", health.reason)
         if health.failures_count >= MAX_FAILURES_COUNT:
             self._pause(health)
@@ -276,7 +302,8 @@ class Allocations:
 
     # ------------------------------------------------------------------------------------------------------ submitting
 
-    async def _submit(self, size: Size, follows: str) -> None:
+    async def _submit(self, size: Size, follows: str, waiting: _BatchWaiting | None) -> bool:
+        """Submit a job for `waiting`, or as the successor of the job `follows`. Return whether Slurm accepted it."""
         settings, pool, token = self._settings, self._pools[size.node.name], os.urandom(4).hex()
         request = protocol.Request(size, settings.idle_ms, settings.lost_after_ms, usable_ms(size.time_ms), follows)
         job = Job(token, f"{self._directory}/{token}", request)
@@ -289,12 +316,26 @@ class Allocations:
             if error.is_temporary:  # the next listing shows whether the job exists
                 raise
             job.is_over = True
-            health = self._health[pool.offer.name]
-            health.reason, health.is_refused = f"{job.label()} was refused: {error}", True
-            _log.warning("%s", health.reason)
-            self._pause(health)
+            self._on_refusal(job, str(error), waiting)
         self._submit_at_s = time.monotonic() + SUBMIT_INTERVAL_S
         self._poll_at_s = min(self._poll_at_s, time.monotonic() + FIRST_POLL_S)
+        return not job.is_over
+
+    def _on_refusal(self, job: Job, error: str, waiting: _BatchWaiting | None) -> None:
+        """Wait if the user has too many jobs, avoid the size if the job is too large, or else pause the pool."""
+        size, reason, now_s = job.request.size, f"{job.label()} was refused: {error}", time.monotonic()
+        if reason != self._refusal:
+            _log.warning("%s", reason)
+        if commands.JOB_LIMIT.search(error):
+            self._at_site_limit_until_s = now_s + SITE_LIMIT_S
+            self._refusal, self._refused_until_s = reason, max(self._refused_until_s, now_s + 2 * SITE_LIMIT_S)
+        elif commands.TOO_LARGE.search(error) and waiting is not None:
+            self._refusals.add(waiting, size, self._pools[size.node.name])
+            self._refusal, self._refused_until_s = reason, now_s + FIRST_PAUSE_S
+        else:
+            health = self._health[_pool_name(job)]
+            health.reason, health.is_refused = reason, True
+            self._pause(health)
 
     def _sbatch_options(self, job: Job, pool: Pool) -> list[str]:
         size, node = job.request.size, job.request.size.node
@@ -367,8 +408,8 @@ class Allocations:
         idle_s, limit_s = time.monotonic() - worker.busy_at_s, self._settings.idle_ms / 1000
         if worker.name in plan.claimed:
             limit_s *= HOLD_FACTOR
-        elif plan.limit and not job.is_coming(time.monotonic()):  # it keeps ffd from requesting what is needed
-            limit_s = min(limit_s, SETTLE_S)
+        elif plan.limit and not job.is_coming(time.monotonic()):
+            limit_s = min(limit_s, BLOCKING_IDLE_S)
         return not worker.closing and idle_s < limit_s
 
     async def _shrink(self, job: Job, status: JobStatus, unneeded: list[Worker]) -> None:
@@ -411,10 +452,9 @@ class Allocations:
         The files of a job stay if the core may still ask about a replica on one of `used_nodes`.
         """
         now_s = time.monotonic()
-        active = [job for job in self.jobs.values() if job.is_active]
-        claimed = planner.plan(self.demand or (), {}, [_holding(job, now_s) for job in active], 0).claimed
+        claimed = self._plan(self.current_demand() if self.current_demand else self.demand or ()).claimed
         with suppress(SlurmError):  # workers without tasks end by themselves after `idle_ms`
-            for job in active:
+            for job in self._active_jobs():
                 keeps_place = (
                     job.token in claimed or job.request.follows
                 ) and now_s - job.submitted_at_s > KEEP_QUEUED_S
@@ -439,7 +479,7 @@ class Allocations:
                 found.append(f"the pool {name} is paused for {pause}, because {health.reason}")
             elif health.failures_count and not only_paused:
                 found.append(health.reason)
-        return found
+        return [*found, self._refusal] if self._refusal and not only_paused else found
 
     def note(self) -> str:
         """Describe the requests that are not fulfilled, for `ffd why`."""

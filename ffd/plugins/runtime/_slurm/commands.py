@@ -6,10 +6,11 @@ import asyncio
 import os
 import re
 import tempfile
+from contextlib import suppress
 from typing import NamedTuple
 
 import anyio
-from anyio.abc import ByteReceiveStream
+from anyio.abc import ByteReceiveStream, Process
 
 TIMEOUT_S = 60.0
 MAX_MESSAGE_CHARS = 400
@@ -20,8 +21,11 @@ _DROPPED = re.compile(
     r"SLURM_(?!CONF)|SLURMD_|SRUN_|SQUEUE_|SINFO_|SCANCEL_|SCONTROL_|SBATCH_(?!ACCOUNT|QOS|RESERVATION|WCKEY)"
     r"|FFD_|CUDA_VISIBLE_DEVICES$|TMPDIR$"
 )
-_OUTAGE = re.compile(r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|temporarily|standby mode")
-_JOB_LIMIT = re.compile(r"MaxSubmit|GrpSubmit|MaxJob|GrpJob")
+_OUTAGE = re.compile(r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|Resource temporarily|standby mode")
+JOB_LIMIT = re.compile(r"MaxSubmit|GrpSubmit|MaxJob|GrpJob|sleeping and retrying")
+TOO_LARGE = re.compile(
+    r"node configuration is not|violates accounting|Node count|More processors|Memory spec|CPU count"
+)
 
 
 class SlurmError(Exception):
@@ -67,7 +71,7 @@ async def run(*argv: str, stdin: str = "") -> str:
             file.write(os.fsencode(stdin))
             file.seek(0)
             async with await anyio.open_process(argv, stdin=file, env=env, cwd="/", start_new_session=True) as process:
-                stdout, stderr = await asyncio.gather(_read(process.stdout), _read(process.stderr))
+                stdout, stderr = await asyncio.gather(_read(process, process.stdout), _read(process, process.stderr))
     except TimeoutError:
         raise SlurmError(f"{argv[0]} did not answer within {TIMEOUT_S:.0f} seconds", True) from None
     except OSError as error:
@@ -76,13 +80,20 @@ async def run(*argv: str, stdin: str = "") -> str:
         lines = stderr.strip().splitlines()
         text = "; ".join(line.removeprefix(f"{argv[0]}: ").removeprefix("error: ") for line in lines)
         message = f"{argv[0]} failed: {text[-MAX_MESSAGE_CHARS:] or f'exit code {process.returncode}'}"
-        raise SlurmError(message, bool(_OUTAGE.search(text) or _JOB_LIMIT.search(text)))
+        raise SlurmError(message, bool(_OUTAGE.search(text)))
     return stdout
 
 
-async def _read(stream: ByteReceiveStream | None) -> str:
+async def _read(process: Process, stream: ByteReceiveStream | None) -> str:
+    """Read a command's output. Kill sbatch if it starts to wait for room in a full queue, which can take minutes."""
     assert stream is not None
-    return b"".join([chunk async for chunk in stream]).decode(errors="replace")
+    data = bytearray()
+    async for chunk in stream:
+        data += chunk
+        if stream is process.stderr and b"sleeping and retrying" in data:
+            with suppress(ProcessLookupError):
+                process.kill()
+    return data.decode(errors="replace")
 
 
 async def active_jobs(prefix: str) -> dict[str, JobStatus]:

@@ -85,7 +85,12 @@ def kill_descendants() -> None:
 
 def main(job_dir: str, lost_after_ms: str) -> int:
     host = os.environ.get("SLURMD_NODENAME") or socket.gethostname()
-    node_dir = tempfile.mkdtemp(prefix="ffd-", dir="/tmp")  # for sockets and locks, so it must be local and short
+    try:
+        node_dir = tempfile.mkdtemp(prefix="ffd-", dir="/tmp")  # for sockets and locks, so it must be local and short
+    except OSError as error:
+        os.write(2, f"{host}: cannot create a directory in /tmp: {error.strerror}\n".encode())
+        mark_ended(job_dir, host, "")
+        return 1
     ours, theirs = socket.socketpair()
     adopt_orphans()
     if not os.fork():

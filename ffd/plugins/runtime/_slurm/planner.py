@@ -28,7 +28,7 @@ from ffd.core.cluster._batch_pools import gpu_share, overhead_ms, pack, replicas
 from ffd.core.cluster.topology import SAME_NODE
 from ffd.core.effects import _BatchWaiting
 from ffd.core.model import Node
-from ffd.core.spec import Resources
+from ffd.core.spec import Gang, Resources
 from ffd.plugins.runtime._slurm.commands import UNLIMITED_MS
 from ffd.plugins.runtime._slurm.pools import UNKNOWN_BYTES, USUAL_TIME_MS, Pool
 from ffd.plugins.runtime._slurm.protocol import Size
@@ -61,11 +61,32 @@ class Plan:
     claimed: set[str] = field(default_factory=set)
     next_job: Size | None = None
     limit: str = ""
+    next_for: _BatchWaiting | None = None
 
 
-def plan(demand: Sequence[_BatchWaiting], pools: Mapping[str, Pool], held: Sequence[Holding], free_jobs: int) -> Plan:
+@dataclass
+class Refusals:
+    """What sbatch has found too large: whole groups, and the jobs for several gangs above a size, by kind of node."""
+
+    groups: set[tuple[str, Resources, Gang]] = field(default_factory=set)
+    max_nodes: dict[str, Fraction] = field(default_factory=dict)
+
+    def add(self, waiting: _BatchWaiting, size: Size, pool: Pool) -> None:
+        if _gangs_in(size, waiting) > 1:
+            self.max_nodes[pool.kind] = _share(size.node, pool.offer.node) * size.nodes_count / 2
+        else:
+            self.groups.add((waiting.node_kind, waiting.resources, waiting.gang))
+
+
+def plan(
+    demand: Sequence[_BatchWaiting],
+    pools: Mapping[str, Pool],
+    held: Sequence[Holding],
+    free_jobs: int,
+    refusals: Refusals | None = None,
+) -> Plan:
     """Plan for `demand`. `pools` has the pools that accept new jobs, by kind, and `free_jobs` may be submitted."""
-    result = Plan()
+    result, refusals = Plan(), refusals or Refusals()
     for waiting in demand:
         left_count = waiting.gang_count
         idle = _usable_idle(waiting, held, result.claimed)
@@ -81,17 +102,17 @@ def plan(demand: Sequence[_BatchWaiting], pools: Mapping[str, Pool], held: Seque
                     result.claimed.add(job.token)
                     left_count -= count
         pool = pools.get(waiting.node_kind)
-        if left_count <= 0 or pool is None:
+        if left_count <= 0 or pool is None or (pool.kind, waiting.resources, waiting.gang) in refusals.groups:
             continue
         result.claimed.update(idle)
         if result.next_job is not None or result.limit:  # later groups must not take the room that this one needs
             continue
         if free_jobs <= 0:
-            result.limit = "ffd has slurm.max_jobs_count jobs"
-        elif (size := _next_size(waiting, left_count, spare_count, pool, held, free_jobs == 1)) is None:
+            result.limit = "ffd has as many jobs as it may"
+        elif (size := _next_size(waiting, left_count, spare_count, pool, held, free_jobs == 1, refusals)) is None:
             result.limit = f"ffd has all the nodes that the pool {pool.offer.name} allows"
         else:
-            result.next_job = size
+            result.next_job, result.next_for = size, waiting
     return result
 
 
@@ -132,7 +153,13 @@ def _gangs_in(size: Size, waiting: _BatchWaiting, spare_count: int = 0) -> int:
 
 
 def _next_size(
-    waiting: _BatchWaiting, count: int, spare_count: int, pool: Pool, held: Sequence[Holding], is_last: bool
+    waiting: _BatchWaiting,
+    count: int,
+    spare_count: int,
+    pool: Pool,
+    held: Sequence[Holding],
+    is_last: bool,
+    refusals: Refusals,
 ) -> Size | None:
     """Size a job for up to `count` gangs, or return None if the pool has no room for even one."""
     whole = pool.offer.node
@@ -148,7 +175,8 @@ def _next_size(
         middle = (low + high) // 2
         bins = _layout(waiting, middle, spare_count, whole)
         part = _part_for(bins, whole) if bins else None
-        if part and len(bins) <= pool.offer.max_nodes_count and _share(part, whole) * len(bins) <= room:
+        most = room if middle == 1 else min(room, refusals.max_nodes.get(pool.kind, room))
+        if part and len(bins) <= pool.offer.max_nodes_count and _share(part, whole) * len(bins) <= most:
             best, low = Size(part, len(bins), *_times_ms(waiting, pool)), middle + 1
         else:
             high = middle - 1

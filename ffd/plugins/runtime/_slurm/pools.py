@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ffd.core.model import Node, _BatchPool
-from ffd.core.text import some
 from ffd.errors import WrongSettings
 from ffd.plugins.runtime._slurm.commands import UNLIMITED_MS, SlurmNode
 from ffd.plugins.runtime._slurm.settings import PoolSettings, SlurmSettings
@@ -63,7 +62,7 @@ def pools_of(settings: SlurmSettings, nodes: Sequence[SlurmNode]) -> list[Pool]:
                 f"the pool {table.name} has no nodes: sinfo lists none in the partition {partition!r}"
                 + (f" with the features {constraint}" if features else ""),
                 field="slurm.pools",
-                hint=f"the partitions are {some(partitions)}",
+                hint=f"the partitions are {', '.join(partitions)}",
             )
         pools += _kinds(table, partition, members)
     return pools

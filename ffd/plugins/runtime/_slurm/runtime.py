@@ -114,7 +114,6 @@ class SlurmRuntime:
         self._store_id = self._store_dir = self._runs_dir = ""
         self._parts: Parts | None = None
         self._workers: dict[str, Worker] = {}
-        self._current_demand: Callable[[], tuple[Waiting, ...]] | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._stop_allocating: Callable[[], object] = lambda: None
         self._failure: BaseException | None = None
@@ -185,8 +184,6 @@ class SlurmRuntime:
         allocations, replicas, listener = self._parts
         with anyio.CancelScope(shield=True):
             self._stop_allocating()
-            if self._current_demand is not None:
-                await self.demand(self._current_demand())
             with anyio.move_on_after(CLOSE_S):
                 await allocations.close(replicas.used_nodes())
             await listener.close()
@@ -198,8 +195,8 @@ class SlurmRuntime:
     # --------------------------------------------------------------------------------------------- nodes and reports
 
     def attach(self, task_address: str, current_demand: Callable[[], tuple[Waiting, ...]]) -> None:
-        self._current_demand = current_demand
-        _, replicas, listener = self._open_parts
+        allocations, replicas, listener = self._open_parts
+        allocations.current_demand = current_demand
         replicas.is_tunnelled = task_address.startswith("unix:")
         listener.api_path = task_address.removeprefix("unix:") if replicas.is_tunnelled else ""
 
@@ -251,7 +248,7 @@ class SlurmRuntime:
                 self._is_stale, nodes, pools = False, self._nodes, self._pools
                 if await self.inventory() != nodes:
                     reports.append(InventoryReported(self._nodes))
-                if self._current_demand is not None and self.batch_pools() != pools:
+                if pools.pools and self.batch_pools() != pools:
                     reports.append(self._pools)
             reports, self._reports = reports + self._reports, []
             if reports:

@@ -95,7 +95,12 @@ class Worker:
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGTERM, self._on_sigterm)
         loop.add_signal_handler(signal.SIGCONT, self._on_sigcont)
-        for number in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):  # `scancel --signal` is meant for the tasks
+        for number in (
+            signal.SIGINT,
+            signal.SIGHUP,
+            signal.SIGUSR1,
+            signal.SIGUSR2,
+        ):  # `scancel --signal` is meant for the tasks
             loop.add_signal_handler(number, lambda: None)
         self._guard.setblocking(False)
         loop.add_reader(self._guard, self._finish)  # the guard never writes, so it has died

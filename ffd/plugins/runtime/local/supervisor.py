@@ -155,7 +155,7 @@ class Supervisor:
         for fd in (self.wakeup, write_end):
             os.set_blocking(fd, False)
         signal.set_wakeup_fd(write_end, warn_on_full_buffer=False)
-        for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP):
+        for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
             signal.signal(number, lambda *_: None)  # Signals only wake the loop, which runs until all children exit.
         self.interrupted_until_s: dict[str, float] = {}  # By record name, for the replicas that ran at a SIGTERM.
         signal.signal(signal.SIGTERM, self._on_sigterm)
