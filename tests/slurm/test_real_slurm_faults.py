@@ -1,0 +1,33 @@
+"""Faults and time limits on a real Slurm. The scenarios mostly wait, so they run at once, each on its own cluster."""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+from slurm_faults import check_dead_daemon, check_expiry, check_failing_workers, check_faults
+from slurm_training import check_training
+
+SEED = int(os.environ.get("SLURM_FAULTS_SEED", "1"))
+SCENARIOS = {
+    "a_worker_without_a_task_or_a_daemon_ends_its_allocation": check_dead_daemon,
+    "the_pool_pauses_when_workers_keep_failing": check_failing_workers,
+    "an_allocation_expires_with_the_right_causes": check_expiry,
+    "every_task_ends_once_with_the_right_cause": partial(check_faults, SEED),
+    "training_crosses_three_time_limits": check_training,
+}
+
+
+@pytest.fixture(scope="module")
+def outcomes(request):
+    """Start the scenarios of the selected tests."""
+    names = [item.callspec.params["name"] for item in request.session.items if item.path == request.path]
+    with ThreadPoolExecutor(len(names)) as pool:
+        yield {name: pool.submit(SCENARIOS[name]) for name in names}
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+def test_scenario(outcomes, name):
+    outcomes[name].result()
