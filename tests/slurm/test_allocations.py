@@ -1,0 +1,98 @@
+"""Test how the runtime handles Slurm's answers, with shell scripts in place of Slurm's commands."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import pytest
+
+from ffd.core.effects import _BatchWaiting
+from ffd.core.spec import Gang, Resources
+from ffd.plugins.runtime._slurm import allocations, commands, layout
+from ffd.plugins.runtime._slurm.pools import pools_of
+from ffd.plugins.runtime._slurm.settings import SlurmSettings
+from ffd.testing._polling import next_poll
+
+NODES = "".join(f"n{index}|n{index}|main*|up|1:00:00|1-infinite|32|64000|gpu:h100:8|x\n" for index in range(4))
+
+
+class Scripts:
+    """Slurm's commands. Each records its arguments and then runs the script that the test has set."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        for name in ("sbatch", "squeue", "scancel", "scontrol"):
+            self.set(name, "")
+
+    def set(self, name, script):
+        path = self.directory / name
+        path.write_text(f'#!/bin/sh\necho "$*" >> "$0.calls"\n{script}\n')
+        path.chmod(0o700)
+
+    def calls(self, name):
+        path = self.directory / f"{name}.calls"
+        return [line.split() for line in path.read_text().splitlines()] if path.exists() else []
+
+
+@pytest.fixture
+def scripts(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    for name in ("TICK_S", "SUBMIT_INTERVAL_S", "FIRST_POLL_S", "MIN_POLL_INTERVAL_S"):
+        monkeypatch.setattr(allocations, name, 0.01)
+    return Scripts(tmp_path)
+
+
+def request_a_node(scripts, condition):
+    """Run the allocations with one pending task until `condition` is true of them, and return them."""
+
+    async def scenario():
+        settings, directory = SlurmSettings(), scripts.directory / "jobs"
+        directory.mkdir()
+        [pool] = pools_of(settings, commands.parse_nodes(NODES))
+        jobs = allocations.Allocations(settings, [pool], str(directory), "ffd-", lambda: None)
+        jobs.demand = [_BatchWaiting(Resources(gpu_count=8), Gang(), 1, 0, "main", node_kind=pool.kind)]
+        async with asyncio.timeout(30), asyncio.TaskGroup() as group:
+            running = group.create_task(jobs.run())
+            while not condition(jobs):
+                await next_poll()
+            running.cancel()
+        return jobs
+
+    return asyncio.run(scenario())
+
+
+def test_a_command_may_exit_without_reading_its_input(scripts):
+    scripts.set("sbatch", "echo 'sbatch: error: invalid partition' >&2; exit 1")
+    with pytest.raises(commands.SlurmError, match=r"^sbatch failed: invalid partition$") as raised:
+        asyncio.run(commands.run("sbatch", stdin="#" * (1 << 20)))
+    assert not raised.value.is_temporary
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "echo 'sbatch: error: Slurm job queue full, sleeping and retrying' >&2; exec sleep 600",
+        "echo 'sbatch: error: AssocMaxSubmitJobLimit' >&2; exit 1",
+    ],
+)
+def test_the_pool_waits_without_a_pause_at_the_sites_job_limit(scripts, script):
+    scripts.set("sbatch", script)
+    jobs = request_a_node(scripts, lambda jobs: "as many jobs as it may" in jobs.note())
+    assert len(scripts.calls("sbatch")) == 1
+    assert jobs.failures(only_paused=True) == []
+
+
+def test_the_pool_pauses_if_its_options_are_refused(scripts):
+    scripts.set("sbatch", "echo 'sbatch: error: Invalid account or account/partition combination' >&2; exit 1")
+    jobs = request_a_node(scripts, lambda jobs: jobs.failures(only_paused=True))
+    assert len(scripts.calls("sbatch")) == 1
+    assert "is paused for 10m" in jobs.note() and "Invalid account" in jobs.note()
+
+
+def test_a_host_whose_worker_failed_to_start_is_excluded(scripts):
+    output = 'for each; do case "$each" in --output=*) output="${each#*=}";; esac; done'
+    scripts.set("sbatch", f'{output}; touch "$(dirname "$output")/n2{layout.ENDED}"')
+    request_a_node(scripts, lambda jobs: jobs.failures(only_paused=True))
+    excluded = [[each for each in call if each.startswith("--exclude")] for call in scripts.calls("sbatch")]
+    assert excluded == [[], ["--exclude=n2"], ["--exclude=n2"]]
