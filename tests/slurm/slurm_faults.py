@@ -10,6 +10,7 @@ from __future__ import annotations
 import fcntl
 import os
 import random
+import signal
 from contextlib import contextmanager
 from typing import NamedTuple
 
@@ -231,6 +232,21 @@ def check_dead_daemon():
         assert user.causes("orphan") == {("t", 0): [""]}
         assert "last words" in user.ffd("logs", "orphan")
         assert check_marks(user) == {"t.0.1.0": ["started", "finished"]}
+
+
+def check_cgroup_signals():
+    """Check that a task gets SIGTERM if Slurm signals only the process that srun started, as proctrack/cgroup does."""
+    with slurm_user(settings("main")) as user:
+        user.start_daemon()
+        with closed_gate(user):
+            task = {"run": f"{PROLOGUE}trap 'echo saved >&9; exit 0' TERM\n{WAIT}", "retry": NO_RETRY}
+            user.submit({"name": "notice", "defaults": {"resources": SMALL}, "tasks": {"t": task}})
+            [first] = until(lambda: waiting_replicas(user), "the task")
+            os.kill(first.guard_pid, signal.SIGTERM)
+            until(lambda: waiting_replicas(user) - {first}, "the next attempt")
+        assert user.wait("notice") == "succeeded"
+        assert user.causes("notice") == {("t", 0): ["preempted", ""]}
+        assert check_marks(user) == {"t.0.1.0": ["started", "saved"], "t.0.2.0": ["started", "finished"]}
 
 
 def check_failing_workers():

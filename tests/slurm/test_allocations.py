@@ -47,7 +47,7 @@ def request_a_node(scripts, condition):
     """Run the allocations with one pending task until `condition` is true of them, and return them."""
 
     async def scenario():
-        settings, directory = SlurmSettings(), scripts.directory / "jobs"
+        settings, directory = SlurmSettings(poll_ms=1000), scripts.directory / "jobs"
         directory.mkdir()
         [pool] = pools_of(settings, commands.parse_nodes(NODES))
         jobs = allocations.Allocations(settings, [pool], str(directory), "ffd-", lambda: None)
@@ -96,3 +96,31 @@ def test_a_host_whose_worker_failed_to_start_is_excluded(scripts):
     request_a_node(scripts, lambda jobs: jobs.failures(only_paused=True))
     excluded = [[each for each in call if each.startswith("--exclude")] for call in scripts.calls("sbatch")]
     assert excluded == [[], ["--exclude=n2"], ["--exclude=n2"]]
+
+
+@pytest.mark.parametrize(
+    ("reason", "advice"),
+    [
+        ("QOSMaxWallDurationPerJobLimit", "set the pool's max_time_ms"),
+        ("AccountNotAllowed", "is paused"),
+        ("QOSMaxGRESPerJob", "was refused"),
+    ],
+)
+def test_a_job_that_can_never_start_is_cancelled(scripts, reason, advice):
+    names = 'ls "$(dirname "$0")/jobs"'
+    scripts.set("squeue", f'for token in $({names}); do echo "ffd-$token|7|PENDING|1:00:00|N/A|{reason}"; done')
+    jobs = request_a_node(scripts, lambda jobs: scripts.calls("scancel"))
+    assert reason in jobs.note() and advice in jobs.note()
+    assert len(scripts.calls("sbatch")) == 1
+
+
+@pytest.mark.parametrize(("sizes", "per_job"), [("1", 1), ("1-2", 2), ("1-1K", 4), ("1-1.50K", 4), ("1-infinite", 4)])
+def test_max_nodes_of_a_partition_limits_each_job_but_not_the_pool(sizes, per_job):
+    [pool] = pools_of(SlurmSettings(), commands.parse_nodes(NODES.replace("1-infinite", sizes)))
+    assert (pool.offer.max_nodes_count, pool.total_nodes_count) == (per_job, 4)
+
+
+def test_another_cluster_is_refused(scripts, monkeypatch):
+    monkeypatch.setenv("SLURM_CLUSTERS", "other")
+    with pytest.raises(commands.SlurmError, match="SLURM_CLUSTERS is set"):
+        asyncio.run(commands.list_nodes())

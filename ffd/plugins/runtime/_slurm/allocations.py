@@ -71,6 +71,7 @@ class Job:
         is_over: Whether Slurm no longer has the job.
         is_judged: Whether the job has been counted as a success or a failure of its pool, or never will be.
         dropped: The hosts that were given back.
+        waiting: The group for which this daemon has submitted the job, if any.
     """
 
     token: str
@@ -88,6 +89,7 @@ class Job:
     is_judged: bool = False
     is_followed: bool = False
     dropped: set[str] = field(default_factory=set)
+    waiting: _BatchWaiting | None = None
 
     @property
     def is_active(self) -> bool:
@@ -242,6 +244,9 @@ class Allocations:
         self.problem = ""
         for job in list(self.jobs.values()):
             if status := statuses.pop(job.token, None):
+                if job.is_active and _is_stuck(job.status) and _is_stuck(status):
+                    job.is_cancelled = job.is_judged = True
+                    self._on_refusal(job, f"it stayed pending with the reason {status.reason}")
                 self._update(job, status, began_at_s)
                 if job.is_cancelled and status.state != "COMPLETING":
                     await self._cancel(job.token)
@@ -306,7 +311,7 @@ class Allocations:
         """Submit a job for `waiting`, or as the successor of the job `follows`. Return whether Slurm accepted it."""
         settings, pool, token = self._settings, self._pools[size.node.name], os.urandom(4).hex()
         request = protocol.Request(size, settings.idle_ms, settings.lost_after_ms, usable_ms(size.time_ms), follows)
-        job = Job(token, f"{self._directory}/{token}", request)
+        job = Job(token, f"{self._directory}/{token}", request, waiting=waiting)
         await on_shared_disk(_save_request, job)
         self.jobs[token] = job
         try:
@@ -316,21 +321,23 @@ class Allocations:
             if error.is_temporary:  # the next listing shows whether the job exists
                 raise
             job.is_over = True
-            self._on_refusal(job, str(error), waiting)
+            self._on_refusal(job, str(error))
         self._submit_at_s = time.monotonic() + SUBMIT_INTERVAL_S
         self._poll_at_s = min(self._poll_at_s, time.monotonic() + FIRST_POLL_S)
         return not job.is_over
 
-    def _on_refusal(self, job: Job, error: str, waiting: _BatchWaiting | None) -> None:
+    def _on_refusal(self, job: Job, error: str) -> None:
         """Wait if the user has too many jobs, avoid the size if the job is too large, or else pause the pool."""
         size, reason, now_s = job.request.size, f"{job.label()} was refused: {error}", time.monotonic()
+        if is_too_long := commands.TOO_LONG.search(error):
+            reason += "; set the pool's max_time_ms to the time limit of your account or QOS"
         if reason != self._refusal:
             _log.warning("%s", reason)
         if commands.JOB_LIMIT.search(error):
             self._at_site_limit_until_s = now_s + SITE_LIMIT_S
             self._refusal, self._refused_until_s = reason, max(self._refused_until_s, now_s + 2 * SITE_LIMIT_S)
-        elif commands.TOO_LARGE.search(error) and waiting is not None:
-            self._refusals.add(waiting, size, self._pools[size.node.name])
+        elif commands.TOO_LARGE.search(error) and job.waiting is not None and not is_too_long:
+            self._refusals.add(job.waiting, size, self._pools[size.node.name])
             self._refusal, self._refused_until_s = reason, now_s + FIRST_PAUSE_S
         else:
             health = self._health[_pool_name(job)]
@@ -499,6 +506,10 @@ def _pool_name(job: Job) -> str:
     return job.request.size.node.name.partition("/")[0]
 
 
+def _is_stuck(status: JobStatus | None) -> bool:
+    return status is not None and status.state == "PENDING" and bool(commands.NEVER_STARTS.search(status.reason))
+
+
 def _dismiss(worker: Worker) -> None:
     worker.is_released = worker.is_released or not (worker.has_ended or worker.is_revoked)
     worker.send(protocol.Quit())
@@ -542,4 +553,5 @@ def _script(job: Job) -> str:
         "--kill-on-bad-exit=0",
         "--wait=0",
     )
-    return f'#!/bin/sh\nexport FFD_BATCH_HOST="$SLURMD_NODENAME"\n{shlex.join((*srun, *guard))}'
+    # One task that runs out of memory must not end the other tasks' workers. Old versions have no option for that.
+    return f'#!/bin/sh\nexport FFD_BATCH_HOST="$SLURMD_NODENAME" SLURM_OOM_KILL_STEP=0\n{shlex.join((*srun, *guard))}'

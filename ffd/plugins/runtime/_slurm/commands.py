@@ -21,11 +21,17 @@ _DROPPED = re.compile(
     r"SLURM_(?!CONF)|SLURMD_|SRUN_|SQUEUE_|SINFO_|SCANCEL_|SCONTROL_|SBATCH_(?!ACCOUNT|QOS|RESERVATION|WCKEY)"
     r"|FFD_|CUDA_VISIBLE_DEVICES$|TMPDIR$"
 )
-_OUTAGE = re.compile(r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|Resource temporarily|standby mode")
+_OUTAGE = re.compile(
+    r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|Resource temporarily|standby mode|[Rr]ate limit"
+    r"|Message (send|receive) failure|missing socket|Protocol authentication"
+)
 JOB_LIMIT = re.compile(r"MaxSubmit|GrpSubmit|MaxJob|GrpJob|sleeping and retrying")
 TOO_LARGE = re.compile(
-    r"node configuration is not|violates accounting|Node count|More processors|Memory spec|CPU count"
+    r"node configuration is not|violates accounting|Node count|More processors|Memory spec|CPU count|Max\w+PerJob"
 )
+TOO_LONG = re.compile(r"MaxWall|PartitionTimeLimit|time limit is invalid")
+# Many sites accept a job that breaks one of their rules, and then leave it pending for ever with one of these reasons.
+NEVER_STARTS = re.compile(r"PartitionConfig|PartitionTimeLimit|AccountNotAllowed|QOSNotAllowed|Max\w+PerJob|QOSMin")
 
 
 class SlurmError(Exception):
@@ -112,9 +118,13 @@ async def active_jobs(prefix: str) -> dict[str, JobStatus]:
     return jobs
 
 
-async def list_nodes() -> str:
-    """Return the input of `parse_nodes`. It omits the partitions that are hidden from the user."""
-    return await run("sinfo", "--noheader", "--Node", "--format=%N|%o|%P|%a|%l|%s|%c|%m|%G|%f")
+async def list_nodes(with_hidden: bool = False) -> str:
+    """Return the input of `parse_nodes`. Raise SlurmError if the user has chosen another cluster."""
+    for name in ("SLURM_CLUSTERS", "SBATCH_CLUSTERS"):
+        if os.environ.get(name):
+            raise SlurmError(f"{name} is set, but ffd can only use this machine's default cluster; unset it", False)
+    options = ("--noheader", "--Node", "--format=%N|%o|%P|%a|%l|%s|%c|%m|%G|%f")
+    return await run("sinfo", *options, *["--all"] * with_hidden)
 
 
 def parse_nodes(listing: str) -> list[SlurmNode]:
@@ -144,7 +154,9 @@ def parse_nodes(listing: str) -> list[SlurmNode]:
 
 
 def _number(text: str) -> int:
-    return int(match[0]) if (match := re.match(r"\d+", text)) else 0
+    """Parse a number that sinfo may have abbreviated, such as `1.50K`. Return 0 for a word such as `infinite`."""
+    match = re.match(r"(\d+(?:\.\d+)?)(K?)", text)
+    return int(float(match[1]) * (1024 if match[2] else 1)) if match else 0
 
 
 def time_ms(text: str) -> int:

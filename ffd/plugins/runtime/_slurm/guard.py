@@ -104,8 +104,14 @@ def main(job_dir: str, lost_after_ms: str) -> int:
             kill_descendants()  # in case the guard is gone
             mark_ended(job_dir, host, node_dir)
     theirs.close()
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
-        signal.signal(number, signal.SIG_IGN)  # Slurm signals the worker too
+
+    def tell_worker(*_: object) -> None:
+        with suppress(OSError):
+            ours.send(b".")
+
+    signal.signal(signal.SIGTERM, tell_worker)  # with proctrack/cgroup, Slurm signals only this process
+    for number in (signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+        signal.signal(number, signal.SIG_IGN)
     lease = Lease(f"{job_dir}/{host}{layout.LEASE}", int(lost_after_ms) / 1000)
     threading.Thread(target=lease.watch_file, daemon=True).start()
     with suppress(OSError):

@@ -163,7 +163,7 @@ def _next_size(
 ) -> Size | None:
     """Size a job for up to `count` gangs, or return None if the pool has no room for even one."""
     whole = pool.offer.node
-    room = pool.offer.max_nodes_count - sum(
+    room = pool.total_nodes_count - sum(
         _share(job.size.node, whole) * job.size.nodes_count for job in held if job.size.node.name == whole.name
     )
     if not is_last:

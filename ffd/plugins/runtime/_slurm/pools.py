@@ -30,12 +30,14 @@ class Pool(NamedTuple):
         offer: What the core knows of the pool. Its node's name identifies this kind of node.
         gres: The GRES to request for GPUs, such as `gpu:h100`.
         hosts: The names of the nodes.
+        total_nodes_count: The limit for all jobs together. The one in `offer` is for one job.
     """
 
     offer: _BatchPool
     options: tuple[str, ...]
     gres: str
     hosts: frozenset[str]
+    total_nodes_count: int
 
     @property
     def kind(self) -> str:
@@ -98,9 +100,10 @@ def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> lis
             and all(size >= least for size, least in zip(sizes, (gpu_count, cpus_count, memory_mib), strict=True))
             for each in others
         )
-        count = min(filter(None, (table.max_nodes_count, same[0].max_nodes_count, len(hosts))))
+        total_count = min(filter(None, (table.max_nodes_count, len(hosts))))
+        count = min(total_count, same[0].max_nodes_count or total_count)
         time_ms = min(table.max_time_ms or UNLIMITED_MS, same[0].max_time_ms) // 60_000 * 60_000
         options = (f"--partition={partition}", *table.sbatch)
         gres = f"gpu:{gres_type}" if gres_type else "gpu"
-        pools.append(Pool(_BatchPool(table.name, template, count, time_ms), options, gres, hosts))
+        pools.append(Pool(_BatchPool(table.name, template, count, time_ms), options, gres, hosts, total_count))
     return pools

@@ -139,7 +139,7 @@ class SlurmRuntime:
         try:
             for path in (own_dir, f"{self._state_dir}/runs", self._store_dir, self._runs_dir, jobs_dir):
                 await on_shared_disk(os.makedirs, path, 0o700, True)
-            nodes = await _nodes_of_cluster(f"{self._state_dir}/slurm/sinfo")
+            nodes = await _nodes_of_cluster(f"{self._state_dir}/slurm/sinfo", bool(self._settings.pools))
             pools = pools_of(self._settings, nodes)
             allocations = Allocations(self._settings, pools, jobs_dir, f"ffd-{self._store_id[:8]}-", self._on_change)
             await on_shared_disk(allocations.load)
@@ -341,10 +341,10 @@ class SlurmRuntime:
         return self._open_parts.replicas.live()
 
 
-async def _nodes_of_cluster(copy_path: str) -> list[commands.SlurmNode]:
+async def _nodes_of_cluster(copy_path: str, with_hidden: bool) -> list[commands.SlurmNode]:
     """Ask sinfo for the nodes. While the controller is down, use its last answer, so that a daemon can still start."""
     try:
-        listing = await commands.list_nodes()
+        listing = await commands.list_nodes(with_hidden)
         with suppress(OSError):
             replace_file(copy_path, listing.encode(), durable=False)
     except commands.SlurmError as error:

@@ -103,7 +103,7 @@ class Worker:
         ):  # `scancel --signal` is meant for the tasks
             loop.add_signal_handler(number, lambda: None)
         self._guard.setblocking(False)
-        loop.add_reader(self._guard, self._finish)  # the guard never writes, so it has died
+        loop.add_reader(self._guard, self._on_guard)
         replace_file(f"{self._files}{layout.LEASE}", msgspec.json.encode(self._hello), durable=True, mode=0o600)
         self._confirm_lease()
         server = await asyncio.start_unix_server(self._tunnel, f"{self._node_dir}/api.sock", backlog=1024)
@@ -348,11 +348,22 @@ class Worker:
     def _on_sigcont(self) -> None:
         self._hold_until_s = time.monotonic() + SIGTERM_WAIT_S
 
-    def _on_sigterm(self) -> None:
+    def _on_guard(self) -> None:
+        """Handle the guard's death, or its word that it got SIGTERM. Slurm may be about to signal this process too."""
+        with suppress(OSError):
+            if self._guard.recv(4096):
+                asyncio.get_running_loop().call_later(SIGTERM_WAIT_S / 2, self._on_sigterm, False)
+                return
+        self._finish()
+
+    def _on_sigterm(self, has_reached_tasks: bool = True) -> None:
+        if self._closing == SIGNALLED:
+            return
         self._close(SIGNALLED)
         attempts: dict[AttemptId, Interrupt] = {}
         for key, replica in self._running.items():
-            self._local.note_signalled(key, "preempted")
+            if has_reached_tasks:
+                self._local.note_signalled(key, "preempted")
             interrupt = attempts.setdefault(key[0], Interrupt(key[0], "preempted", SIGNALLED))
             if not replica.is_stopping:
                 replica.interrupt = interrupt
