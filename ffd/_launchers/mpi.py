@@ -71,6 +71,8 @@ class Mpi:
         hosts = [host.partition(".")[0] for host in os.environ["FFD_HOSTS"].split(",")]
         # On Slurm, several replicas can have the same host.
         self._hosts = [f"replica-{node}" if hosts.index(host) < node else host for node, host in enumerate(hosts)]
+        if self._hosts != hosts:  # Open MPI would give their shared memory segments the same names.
+            self._env.setdefault("OMPI_MCA_btl", "self,tcp")
 
     @asynccontextmanager
     async def leading(self) -> AsyncIterator[None]:
