@@ -261,9 +261,9 @@ class FakeApi:
             is_strategic = "strategic" in request.headers["Content-Type"]
             self.change(object_path, merged(self.objects[object_path], body, is_strategic))
         elif request.method == "DELETE":
-            expected = body.get("preconditions", {}).get("uid")
-            if expected not in (None, self.objects[object_path]["metadata"]["uid"]):
-                return error_response(409, "Conflict", "the UID in the precondition does not match")
+            for name, expected in body.get("preconditions", {}).items():
+                if expected not in (None, self.objects[object_path]["metadata"][name]):
+                    return error_response(409, "Conflict", f"the {name} in the precondition does not match")
             return web.json_response(self.delete(object_path, body.get("gracePeriodSeconds", DEFAULT_GRACE_S)))
         return web.json_response(self.objects.get(object_path, {}))
 

@@ -97,6 +97,20 @@ async def test_placeholders_follow_the_demand(world: KubernetesWorld) -> None:
 
 
 @in_cluster
+async def test_a_surplus_placeholder_stays_if_it_has_just_got_a_node(world: KubernetesWorld) -> None:
+    async def bind_first(request: Any) -> None:
+        world.api.change(request.path, merged(world.api.objects[request.path], {"spec": {"nodeName": "node-0000"}}))
+
+    with_settings(world, pools=settings_of(POOL).pools)
+    async with opened(world) as watched:
+        await watched.runtime.demand(wanting(2))
+        await until_on_nodes(world, "", "")
+        world.api.on_request("DELETE", "/ffd-autoscaling/", bind_first)
+        await watched.runtime.demand(wanting(1))
+        await until_on_nodes(world, "node-0000")
+
+
+@in_cluster
 async def test_daemons_with_the_same_name_keep_each_others_placeholders(world: KubernetesWorld) -> None:
     def stores() -> list[str]:
         return sorted(pod["metadata"]["labels"]["ffd/store"] for pod in placeholders(world).values())

@@ -226,7 +226,9 @@ class Placeholders:
                 raise
 
     async def _delete(self, pod: Pod) -> None:
-        body = {"gracePeriodSeconds": 0, "preconditions": {"uid": pod.metadata.uid}}
+        """Delete a placeholder, unless it has changed since it was last seen: it may just have got a node."""
+        unchanged = {"uid": pod.metadata.uid, "resourceVersion": pod.metadata.resource_version}
+        body = {"gracePeriodSeconds": 0, "preconditions": unchanged}
         try:
             await self._api.call("DELETE", f"{self._path}/{pod.metadata.name}", Any, body)
         except Refused as error:
