@@ -27,31 +27,28 @@ def test_conformance(failures, name):
 
 
 ALLREDUCE = """
-#include <mpi.h>
-#include <stdio.h>
-int main(void) {
-    int rank, sum;
-    MPI_Init(NULL, NULL);
-    MPI_Comm_rank(MPI_COMM_WORLD, &rank);
-    MPI_Allreduce(&rank, &sum, 1, MPI_INT, MPI_SUM, MPI_COMM_WORLD);
-    printf("sum %d\\n", sum);
-    return MPI_Finalize();
-}
+from ctypes import CDLL, RTLD_GLOBAL, byref, c_int
+from ctypes.util import find_library
+
+mpi, rank, total = CDLL(find_library("mpi"), RTLD_GLOBAL), c_int(), c_int()
+world, integer, add = (byref(c_int.in_dll(mpi, f"ompi_mpi_{name}")) for name in ("comm_world", "int", "op_sum"))
+mpi.MPI_Init(None, None)
+mpi.MPI_Comm_rank(world, byref(rank))
+mpi.MPI_Allreduce(byref(rank), byref(total), 1, integer, add, world)
+mpi.MPI_Finalize()
+assert total.value == 0 + 1 + 2 + 3, total
 """
 
 
-@pytest.mark.skipif(not shutil.which("mpicc"), reason="mpicc is not installed")
+@pytest.mark.skipif(not shutil.which("mpirun.openmpi"), reason="Open MPI is not installed")
 def test_mpi_replicas_can_share_a_host():
     gang = {"replicas": 2, "launcher": "mpi"}
     with slurm_user("") as user:
-        (user.home / "sum.c").write_text(ALLREDUCE)
-        user.cluster.run("mpicc", "-o", "sum", "sum.c")
-        task = {"command": [str(user.home / "sum")], "gang": gang, "resources": {"gpus": 2}}
+        task = {"command": [sys.executable, "-c", ALLREDUCE], "gang": gang, "resources": {"gpus": 2}}
         user.start_daemon()
         user.submit({"name": "mpi", "tasks": {"t": task | {"foreach": [*range(6)], "max_parallel": 1}}})
         assert user.wait("mpi") == "succeeded"
         assert user.causes("mpi") == {("t", item): [""] for item in range(6)}
-        assert "sum 6" in user.ffd("logs", "mpi/t", "--item", "5")
 
 
 def test_the_example_project_gives_the_same_model_as_on_the_local_runtime():
