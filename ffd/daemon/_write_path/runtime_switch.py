@@ -10,7 +10,6 @@ import os
 from functools import partial
 from pathlib import Path
 
-import anyio.to_thread
 import msgspec
 
 from ffd._atomic_file import replace_file
@@ -42,7 +41,7 @@ async def adopt_runtime(deps: Dependencies, state: State, store_id: str) -> Chan
             " or choose another state directory with --state",
         )
     if deps.settings.daemon.state_dir and optional.is_durable(deps.store):
-        await anyio.to_thread.run_sync(_save_settings, deps.settings, work_dir)
+        _save_settings(deps.settings, work_dir)  # not in a thread, during which a simulated clock would run on
     if not is_switch:
         return {}
     earlier = [period for period in periods if period.first_workflow < current.first_workflow]
