@@ -55,7 +55,9 @@ async def test_run_numbers_are_consecutive_while_names_are_unloaded():
                 group.start_soon(submitter, daemon)
     counts = Counter(handle[:2] for handle in handles)
     assert sorted(handles) == sorted((*key, number + 1) for key, count in counts.items() for number in range(count))
-    assert len([name for name in world.database.meta if name.startswith("~number/")]) == 12
+    unloaded = {(project, name) for project, name in counts if f"~number/{name}:{project}" in world.database.meta}
+    assert len(unloaded) > len(counts) / 2  # a name has a record only if it was unloaded at some time
+    assert all(f"number/{project}/{name}" in world.database.meta for project, name in counts.keys() - unloaded)
     assert await check(MemoryStore(world.database)) == []
 
 
