@@ -29,7 +29,7 @@ from ffd.daemon.clock import SystemClock
 from ffd.daemon.dependencies import Dependencies
 from ffd.errors import Unavailable
 from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins.store.postgres import schema
+from ffd.plugins.store.postgres import retention, schema
 from ffd.plugins.store.postgres.settings import PostgresSettings
 from ffd.plugins.store.postgres.store import PostgresStore
 from ffd.testing.postgres import NO_POSTGRES, new_database, programs, server
@@ -107,6 +107,26 @@ class Cutter:
         return self._random.choice(actions) if self._random.random() < self._chance else ""
 
 
+class SweepWatcher:
+    """An observer of retention. A workflow leaves the list first, and cut sweeps delete its rows some time later."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._finished_count = 0
+        self._delete = retention.delete
+        monkeypatch.setattr(retention, "delete", self._observe)
+
+    async def _observe(self, *arguments: Any) -> list[int]:
+        workflows = await self._delete(*arguments)
+        self._finished_count += not workflows  # a sweep that marked workflows returns them even if it was cut
+        return workflows
+
+    async def wait_until_finished(self) -> None:
+        """Wait for a sweep that marks no workflow and runs to its end."""
+        count = self._finished_count
+        while self._finished_count == count:
+            await HastyClock().sleep_ms(1_000)
+
+
 @pytest.mark.parametrize(
     "seed",
     [pytest.param(0, marks=pytest.mark.long), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))],
@@ -117,10 +137,10 @@ def test_every_task_runs_exactly_once_whichever_message_is_cut(
     monkeypatch.setattr(connection, "FIRST_PAUSE_S", 0.01)
     monkeypatch.setattr(connection, "LONGEST_PAUSE_S", 0.02)
     new_database("cuts")
-    anyio.run(run_with_cuts, tmp_path, Cutter(seed))
+    anyio.run(run_with_cuts, tmp_path, Cutter(seed), SweepWatcher(monkeypatch))
 
 
-async def run_with_cuts(state: Path, cutter: Cutter) -> None:
+async def run_with_cuts(state: Path, cutter: Cutter, sweeps: SweepWatcher) -> None:
     clock, starts = HastyClock(), Counter[tuple[int, str, int, int]]()
     cluster = VirtualCluster((Node("n0", cpu_millis=64_000, slot_count=100),))
 
@@ -140,8 +160,9 @@ async def run_with_cuts(state: Path, cutter: Cutter) -> None:
                 while cuts_count < (cuts_count := len(cutter.cuts)):
                     workflows.append(await run_workflow(client, f"key-{clock.weeks}"))
                     clock.weeks += 1
-                    while await retried(client.list):  # until retention has deleted the workflow
+                    while await retried(client.list):  # until retention has marked the workflow for deletion
                         await clock.sleep_ms(1_000)
+                    await sweeps.wait_until_finished()
             assert not running.daemon.stopping.is_set()
     assert starts == {(workflow, *replica): count for workflow in workflows for replica, count in STARTS.items()}
     for kind in KINDS:
