@@ -108,6 +108,7 @@ def test_ls_reports_unfinished_workflows_without_starting_them(environment: dict
     assert result.returncode == 0
     assert result.stderr == "unfinished workflows: first.1; to continue them, run: ffd daemon run\n"
     assert "waiting" in result.stdout
+    assert "the nodes that the last one saw" in ffd(environment, "nodes").stderr
 
 
 def test_params_reach_the_task(environment: dict[str, str], home: Path) -> None:

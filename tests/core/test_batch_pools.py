@@ -89,6 +89,22 @@ def test_why_passes_on_the_runtimes_note():
     assert explain(world.state, 1, "a", -1, 0).headline == "needs nodes from the batch system; job 7 is pending"
 
 
+@pytest.mark.parametrize(
+    ("timeouts", "when"),
+    [
+        (hours(1), "It should start in 1h, or sooner in a new allocation."),
+        (Timeouts(), "No start estimate: it waits for an allocation with enough room."),
+    ],
+)
+def test_why_counts_on_a_new_allocation_instead_of_advising_more_nodes(timeouts, when):
+    world = cluster(replace(GPU_NODE, name="n0.job"))
+    for name in "ab":
+        world.send(submit(spec(task(name, resources=gpus(8), timeouts=timeouts))))
+    answer = explain(world.state, 2, "b", -1, world.now_ms).answer
+    assert answer.when == when
+    assert not any("add nodes" in action for action in answer.actions)
+
+
 def test_the_demand_names_closed_nodes_after_their_job_has_ended():
     world = cluster(replace(GPU_NODE, name="n0.job"))
     world.send(Cordon(nodes=("n0.job",)), InventoryReported(()), submit(spec(task("a"))))

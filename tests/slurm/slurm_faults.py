@@ -12,6 +12,7 @@ import os
 import random
 import signal
 from contextlib import contextmanager
+from pathlib import Path
 from typing import NamedTuple
 
 from servers.slurm import LOGIN, kill
@@ -247,6 +248,34 @@ def check_cgroup_signals():
         assert user.wait("notice") == "succeeded"
         assert user.causes("notice") == {("t", 0): ["preempted", ""]}
         assert check_marks(user) == {"t.0.1.0": ["started", "saved"], "t.0.2.0": ["started", "finished"]}
+
+
+def check_suspension():
+    """Check that a task outlives a user's signal and a short suspension, and is requeued after a long one."""
+    with slurm_user(settings("main")) as user:
+        user.start_daemon()
+        with closed_gate(user):
+            task = {"run": f"trap '' USR1\n{PROLOGUE}{WAIT}", "retry": NO_RETRY, "resources": SMALL}
+            user.submit({"name": "frozen", "tasks": {"t": task}})
+            [first] = until(lambda: waiting_replicas(user), "the task")
+            job = user.jobs()[first.job]
+            user.cluster.run("scancel", "--signal=USR1", job)
+            user.cluster.run("scontrol", "suspend", job, as_root=True)
+            until(lambda: is_stopped(first.pid), "the suspension")
+            user.cluster.run("scontrol", "resume", job, as_root=True)
+            until(lambda: not is_stopped(first.pid), "the resumption")
+            assert user.ffd("exec", "frozen/t", "--", "echo", "awake") == "awake\n"
+            assert waiting_replicas(user) == {first}
+            user.cluster.run("scontrol", "suspend", job, as_root=True)
+            until(lambda: waiting_replicas(user) - {first}, "the next attempt")
+        assert user.wait("frozen") == "succeeded"
+        assert user.causes("frozen") == {("t", 0): ["preempted", ""]}
+        assert check_marks(user) == {"t.0.1.0": ["started"], "t.0.2.0": ["started", "finished"]}
+        user.wait_until_nothing_is_left()
+
+
+def is_stopped(pid):
+    return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
 
 
 def check_failing_workers():

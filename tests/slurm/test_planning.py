@@ -64,6 +64,12 @@ def test_each_kind_of_node_in_a_partition_is_a_pool_and_the_default_partition_co
     assert offers[2].node.memory_bytes == UNKNOWN_BYTES
 
 
+@pytest.mark.parametrize("restriction", ["down|2-00:00:00|1-infinite", "up|2-00:00:00|2-infinite"])
+def test_a_partition_that_is_down_or_only_for_large_jobs_comes_last(restriction):
+    nodes = commands.parse_nodes(SINFO.replace("up|2-00:00:00|1-infinite", restriction))
+    assert [pool.offer.name for pool in pools_of(SlurmSettings(), nodes)] == ["cpu", "old", "gpu", "gpu"]
+
+
 def test_a_pool_of_the_settings_narrows_its_partition():
     table = PoolSettings(name="a", sbatch=("--constraint=old",), max_time_ms=HOUR_MS, gpu_memory_bytes=5)
     (pool,) = pools_of(SlurmSettings(pools=(table,)), NODES)

@@ -16,6 +16,8 @@ from ffd.plugins.runtime._slurm import journal, protocol, tls
 from ffd.plugins.runtime._slurm.guard import Lease
 from ffd.plugins.runtime._slurm.log_copy import LogCopies, read_log
 from ffd.plugins.runtime._slurm.node_runtime import has_shared_locks
+from ffd.plugins.runtime._slurm.replicas import Replicas
+from ffd.plugins.runtime._slurm.workers import Worker
 from ffd.plugins.runtime.log_truncation import MIN_LIMIT_BYTES, trim
 
 KEY = (AttemptId(1, "a", 0, 1), 0)
@@ -117,3 +119,22 @@ def test_a_lease_ends_when_its_file_is_deleted(tmp_path):
 def test_environments_are_shared_only_where_locks_exclude_other_nodes(mount, expected):
     mounts = f"/dev/a / ext4 rw 0 0\nserver /shared {mount} 0 0\n/dev/b /shared2 gpfs rw 0 0\n"
     assert has_shared_locks("/shared/u/runs", mounts) == expected
+
+
+def test_a_restarted_daemon_learns_from_the_worker_which_tasks_can_move(tmp_path):
+    other = (AttemptId(1, "b", 0, 1), 0)
+    worker = Worker("job", "n0", str(tmp_path / "n0"), None)
+    journal.Journal(str(tmp_path / "replicas"), str).update({KEY: worker.name, other: worker.name})
+    worker.link = object()  # nothing has to be sent again
+
+    async def reconnect():
+        replicas = Replicas(str(tmp_path), str(tmp_path), {worker.name: worker}, None, print)
+        replicas.recover()
+        worker.inbox.put_nowait(protocol.Status(is_complete=True, checkpointing=[(KEY, True), (other, False)]))
+        is_ready = asyncio.Event()
+        following = asyncio.create_task(replicas.follow(worker, is_ready.set))
+        await asyncio.wait_for(is_ready.wait(), 30)
+        following.cancel()
+
+    asyncio.run(reconnect())
+    assert worker.replicas == {KEY: True, other: False}

@@ -29,6 +29,7 @@ from ffd.core.text import counted, some
 
 NEEDS_ACTION = "It will not start by itself."
 SEE_QUEUE = "see the other pending work: ffd queue"
+SCALE_UP_REASONS = ("cluster", "space", "reservation")  # reasons that more nodes can remove
 RESOURCE_NAMES = {"gpus": "GPU", "cpus": "CPU"}
 BASES = {"declared": "its timeout", "learnt": "from earlier runs", "stopping": "being stopped", "": "estimated"}
 # What the user does to apply a what-if change, by the change's key.
@@ -230,7 +231,7 @@ def queued_answer(
         item=it.number,
         state="ready",
         summary=summary,
-        when=_when(it, results, blocker, now_ms),
+        when=_batch_when(state, results, now_ms) or _when(it, results, blocker, now_ms),
         actions=tuple(actions),
         details=tuple(dict.fromkeys((*details, *notes))),
     )
@@ -242,6 +243,15 @@ def _fits_smaller(it: PendingItem, results: CheckResults) -> bool:
     if space is None or results.reason != "space" or not results.findings.shrinks_at_ms:
         return False
     return bool(space.facts["fit_count"] >= it.task.gang.min_replicas)
+
+
+def _batch_when(state: State, results: CheckResults, now_ms: int) -> str:
+    """Say when the item starts if a new allocation of a batch system would end its wait, or else return ""."""
+    if not state.capacity.batch_pools or results.reason not in SCALE_UP_REASONS:
+        return ""
+    if results.start_at_ms and not results.is_lower_bound:
+        return f"It should start {time_until_text(results.start_at_ms, now_ms)}, or sooner in a new allocation."
+    return "No start estimate: it waits for an allocation with enough room."
 
 
 def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int) -> str:

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from ffd.core.event_text import any_of
 from ffd.core.explain import answers
 from ffd.core.explain.checks import CheckResults, examine
-from ffd.core.explain.queued_answer import Blocker, blocker_of, holder_line, nodes_text, queued_answer
+from ffd.core.explain.queued_answer import SCALE_UP_REASONS, Blocker, blocker_of, holder_line, nodes_text, queued_answer
 from ffd.core.explain.what_if import parse_changes, suggest_changes, try_changes
 from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Cause, Item, Workflow
 from ffd.core.pages import AnswerPage, Check, Explain, HolderPage, WaitPage, WhatIfPage
@@ -37,7 +37,6 @@ CONTENTION_REASONS = (
     "preemption",
     "reservation",
 )  # reasons caused by other attempts holding resources
-SCALE_UP_REASONS = ("cluster", "space", "reservation")  # reasons that more nodes can remove
 BASIS_TEXTS = {
     "declared": "based on its declared duration",
     "learnt": "based on earlier attempts",

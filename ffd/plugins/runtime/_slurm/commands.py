@@ -65,6 +65,7 @@ class SlurmNode(NamedTuple):
     memory_mib: int
     gpus: tuple[tuple[str, int], ...]  # (GRES type or "", count)
     features: frozenset[str]
+    is_restricted: bool  # whether the partition is down, or starts no job of one node
 
 
 async def run(*argv: str, stdin: str = "") -> str:
@@ -134,7 +135,7 @@ def parse_nodes(listing: str) -> list[SlurmNode]:
         fields = line.strip().split("|", 9)
         if len(fields) < 10 or fields[3] in ("drain", "inact", "inactive"):
             continue
-        name, address, partition, _, limit, sizes, cpus, memory, gres, features = fields
+        name, address, partition, availability, limit, sizes, cpus, memory, gres, features = fields
         gpus = re.findall(r"(?:^|,)gpu:(?:([^:,]+):)?(\d+)(?=$|,)", re.sub(r"\([^)]*\)", "", gres))
         found.append(
             SlurmNode(
@@ -148,6 +149,7 @@ def parse_nodes(listing: str) -> list[SlurmNode]:
                 _number(memory),
                 tuple((kind, int(count)) for kind, count in gpus),
                 frozenset(features.split(",")),
+                availability == "down" or _number(sizes) > 1,
             )
         )
     return found

@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 PROGRAMS = ("sbatch", "squeue", "sinfo", "scancel", "scontrol")
 WAIT_S = 90.0
 CONNECT_MS = 15_000
+MAX_POOLS_SHOWN = 20
 WORKER = "slurm worker"
 # What to do about a failed test job, by a part of the failure's description.
 HINTS = {
@@ -51,7 +52,8 @@ async def check_cluster(settings: SlurmSettings, runtime_type: type[SlurmRuntime
         try:
             await runtime.list()
             pools = runtime._open_parts.allocations.pools()
-            return [Finding("slurm pools", "ok", some([*map(_describe, pools)])), await _try_worker(runtime, pools[0])]
+            described = some(map(_describe, pools), MAX_POOLS_SHOWN)
+            return [Finding("slurm pools", "ok", described), await _try_worker(runtime, pools[0])]
         except FfdError as error:
             return [Finding("slurm", "fail", error.message, error.hint)]
         finally:
@@ -74,7 +76,7 @@ def _describe(pool: Pool) -> str:
     node, time_ms = pool.offer.node, pool.offer.max_time_ms
     size = f"{node.gpu_count} {node.gpu_type or 'GPUs'}" if node.gpu_count else f"{node.slot_count} CPUs"
     limit = f", up to {duration_text(time_ms)}" if time_ms < UNLIMITED_MS else ""
-    return f"{pool.offer.name} ({counted(pool.offer.max_nodes_count, 'node')} with {size}{limit})"
+    return f"{pool.offer.name} ({counted(pool.total_nodes_count, 'node')} with {size}{limit})"
 
 
 async def _try_worker(runtime: SlurmRuntime, pool: Pool) -> Finding:

@@ -50,9 +50,10 @@ def pools_of(settings: SlurmSettings, nodes: Sequence[SlurmNode]) -> list[Pool]:
     default = os.environ.get("SBATCH_PARTITION", "").partition(",")[0]
     if default not in partitions:
         default = next((node.partition for node in nodes if node.is_default), next(iter(partitions), ""))
+    restricted = {node.partition for node in nodes if node.is_restricted}
     tables = settings.pools or [
         PoolSettings(name=re.sub(r"^\W|[^\w.-]|^_", "0", name[:63], flags=re.ASCII), sbatch=(f"--partition={name}",))
-        for name in sorted(partitions, key=lambda name: name != default)
+        for name in sorted(partitions, key=lambda name: (name in restricted, name != default))
     ]
     pools = []
     for table in tables:
