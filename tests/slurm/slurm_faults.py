@@ -269,6 +269,7 @@ def check_suspension():
             user.cluster.run("scontrol", "suspend", job, as_root=True)
             until(lambda: waiting_replicas(user) - {first}, "the next attempt")
         assert user.wait("frozen") == "succeeded"
+        assert "Slurm suspended the job" in user.events("frozen", "attempt.ended")[0]["data"]["cause"]["message"]
         assert user.causes("frozen") == {("t", 0): ["preempted", ""]}
         assert check_marks(user) == {"t.0.1.0": ["started"], "t.0.2.0": ["started", "finished"]}
         user.wait_until_nothing_is_left()

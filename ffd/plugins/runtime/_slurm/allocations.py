@@ -252,6 +252,7 @@ class Allocations:
                     await self._cancel(job.token)
             elif not job.is_over:
                 job.is_over, self._at_site_limit_until_s = True, 0.0
+                _log.info("%s has ended", job.label())
                 await self._judge(job)
         for token, status in statuses.items():  # its submission seemed to have failed
             if status.state != "COMPLETING":
@@ -265,8 +266,11 @@ class Allocations:
             if job.workers:  # it has started since squeue was asked
                 self.poll_soon()
             return
-        for worker in job.workers.values():  # a suspended worker is silent, but its node has not failed
-            worker.has_notice |= status.state in ("SUSPENDED", "STOPPED")
+        for worker in job.workers.values():
+            if status.state in ("SUSPENDED", "STOPPED"):
+                worker.suspended_at_s = time.monotonic()
+            elif worker.is_ready and worker.heard_at_s > worker.suspended_at_s:
+                worker.suspended_at_s = 0.0
         job.running_at_s = min(job.running_at_s, asked_at_s)
         ends_at_s = asked_at_s + status.left_ms / 1000
         if abs(ends_at_s - job.ends_at_s) > DRIFT_S or not job.ends_at_s:  # an administrator can change the limit
@@ -322,6 +326,8 @@ class Allocations:
                 raise
             job.is_over = True
             self._on_refusal(job, str(error))
+        else:
+            _log.info("submitted %s as %s%s", job.label(), self._prefix, token)
         self._submit_at_s = time.monotonic() + SUBMIT_INTERVAL_S
         self._poll_at_s = min(self._poll_at_s, time.monotonic() + FIRST_POLL_S)
         return not job.is_over
@@ -438,6 +444,7 @@ class Allocations:
             _log.warning("%s keeps its unused nodes: %s", job.label(), error)
 
     async def _end(self, job: Job) -> None:
+        _log.info("releasing %s", job.label())
         job.is_cancelled = True
         for worker in job.workers.values():
             _dismiss(worker)

@@ -306,6 +306,9 @@ def _left_by(worker: Worker, key: Key) -> ReplicaExited:
     """Return the exit of a replica whose worker has ended or was released."""
     if key in worker.saved_exits:
         return worker.saved_exits[key]
+    if worker.suspended_at_s:
+        message = "Slurm suspended the job for longer than slurm.lost_after_ms allows"
+        return ReplicaExited(*key, kind="preempted", message=message, at_ms=_now_ms())
     if worker.has_notice or worker.is_released:
         return ReplicaExited(*key, kind="preempted", message="Slurm ended the allocation", at_ms=_now_ms())
     problem = "stopped answering" if worker.is_revoked else "ended unexpectedly"

@@ -54,6 +54,8 @@ class Worker:
         is_ready: Whether the worker has reported all that it knows on its current connection.
         closing: Why the node gets no new tasks, or "".
         has_notice: Whether the allocation's end, and not a failure, is what ends the worker.
+        suspended_at_s: When its job was last seen suspended, or 0 if the worker has answered since. A suspended worker
+            is silent, but its node has not failed.
     """
 
     def __init__(self, token: str, host: str, files: str, hello: protocol.Hello | None) -> None:
@@ -66,6 +68,7 @@ class Worker:
         self.closing = "" if hello is None or hello.version == ffd.__version__ else "it runs another version of ffd"
         self.heard_at_s = self.busy_at_s = self.connected_at_s = self._checked_at_s = time.monotonic()
         self.ready_at_s = 0.0  # when this daemon could first use the node
+        self.suspended_at_s = 0.0
         self.revoked_at_s = math.inf if hello else time.monotonic()
         self.is_refused = hello is None  # whether the worker may no longer connect
         self.saved_exits: dict[Key, ReplicaExited] = {}
@@ -82,7 +85,7 @@ class Worker:
 
     @property
     def is_open(self) -> bool:
-        return self.is_alive and self.is_ready and not self.closing
+        return self.is_alive and self.is_ready and not self.closing and not self.suspended_at_s
 
     def node(self, ends_at_ms: int) -> Node | None:
         if self.hello is None or not self.is_alive:
@@ -91,6 +94,8 @@ class Worker:
         if self.is_open:
             return node
         condition = f"cordoned: {self.closing}" if self.is_ready else "lost: its worker is not connected"
+        if self.suspended_at_s:
+            condition = "cordoned: Slurm has suspended its job"
         return replace(node, taints=(TAINT,), conditions={TAINT: condition})
 
     def send(self, message: protocol.AnyMessage) -> None:
