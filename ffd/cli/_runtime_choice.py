@@ -30,7 +30,8 @@ RUNTIME = click.option(
     "--runtime",
     type=click.Choice(("local", SLURM)),
     default=None,
-    help="Run tasks on this machine or on Slurm. The default is slurm if the state directory was last used with it.",
+    help="Run tasks on this machine or on Slurm. The default is slurm if FFD_CONFIG selects it, or if the state "
+    "directory was last used with it.",
 )
 
 

@@ -52,8 +52,9 @@ def shell(session: Session, /, target: Target | None, detach: bool, **options: A
     Without REF, the shell has the code and the Python environment of the project in the current directory. With a
     task, it has that task's code, environment, resources and inputs, and a copy of its checkpoint.
 
-    The shell survives lost connections. Press ctrl+] to leave it running, or type `exit` to end it. Its new and
-    changed files are kept. You need the `write` permission and, by default, `exec`.
+    The shell survives lost connections. Press ctrl+] to leave it running, or type `exit` to end it. The new and
+    changed files in its working directory are kept, unless it is killed or its node is lost. You need the `write`
+    permission and, by default, `exec`.
 
     \b
       ffd shell --gpus 1

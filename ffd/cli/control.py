@@ -150,8 +150,8 @@ def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, re
 def set_(session: Session, target: refs.Target, changes: tuple[str, ...], key: str) -> int:
     """Change the priority of an unfinished workflow.
 
-    The only supported KEY is `priority`, with a value from 0 to 1000. The new priority applies to tasks that have not
-    started yet.
+    The only supported KEY is `priority`, with a value from 0 to 1000, or to the project's maximum. The new priority
+    applies to tasks that have not started yet.
 
     \b
     Example:
@@ -187,9 +187,9 @@ def set_(session: Session, target: refs.Target, changes: tuple[str, ...], key: s
 def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wanted: str) -> int:
     """Wait for workflows to finish, or to reach the state given by --for.
 
-    The exit code is 0 if all workflows succeed or reach the requested state, 1 if a workflow fails, 9 if a workflow is
-    cancelled, and 8 on timeout. If several workflows are unsuccessful, the first one on the command line determines the
-    code.
+    The exit code is 0 if all workflows succeed or, with --for, reach the requested state. Otherwise it is 8 on
+    timeout, 9 if a workflow is cancelled, and 1 if it ends in another state. If several workflows are unsuccessful, the
+    first one on the command line determines the code.
     """
     import anyio
 

@@ -75,10 +75,12 @@ def retry(
     Downstream tasks, including `finally` tasks, run again even if they already succeeded, so their side effects are
     repeated. All other tasks keep their results. Use --dry-run to see which tasks would run again.
 
-    With REF/TASK, only that task and its downstream tasks run again, even if the task succeeded. Other failures remain.
+    With REF/TASK, the retry starts from that task, even if it succeeded, and from the tasks that its failure cancelled.
+    Other failures remain.
 
     Use --with to supply an updated workflow file. Changed tasks and their downstream tasks then run again too, and you
-    are asked before their results or checkpoints are discarded.
+    are asked before their results or checkpoints are discarded. Without a terminal, discarding results requires --yes,
+    but discarding only checkpoints does not.
 
     A workflow with `code` reruns its original snapshot. --with sends a new one, and asks before it keeps results that
     the older code made.
