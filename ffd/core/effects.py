@@ -46,6 +46,7 @@ class Artifact(msgspec.Struct, frozen=True, gc=False):
     is_literal: bool = False  # the task names the path literally, so it is verified only if it is a regular file
     changed_by: str = ""  # the upstream task that last changed it, and that `size` and `sha256` come from
     is_enclosing: bool = False  # the task names only a path inside it, so other tasks may write there at the same time
+    claimed_as: str = ""  # the path as its writer claimed it, if that has a variable such as `$HOME`
 
 
 class Staging(msgspec.Struct, frozen=True, gc=False):

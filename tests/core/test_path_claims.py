@@ -55,6 +55,54 @@ def test_second_run_fails_only_if_it_shares_a_path(fields: str, base_dir: str, c
     )
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize(
+    ("path", "registered", "collide"),
+    [
+        ("/out/m", "/out/m", True),
+        ("$HOME/m", "/home/me/m", True),
+        ("${TMPDIR}/m-${{ params.size }}", "/tmp/m-3", True),
+        ("/scratch/$USER/$FFD_TASK", "/scratch/me/train", True),
+        ("$HOME/m-${{ run.id }}", "/home/me/m-1", False),
+    ],
+)
+def test_a_reader_keeps_out_the_writer_of_another_run(
+    path: str, registered: str, collide: bool, restarts: bool
+) -> None:
+    def behave(attempt: AttemptId, rank: int) -> Behaviour:
+        is_writer = attempt.task == "train"
+        return Behaviour(outputs={"m": {"uri": registered, "size": 1}}) if is_writer else Behaviour(run_ms=60_000)
+
+    train = f"train: {{run: a, artifacts: {{m: {{path: '{path}'}}}}}}"
+    spec = from_yaml(
+        f"name: w\nparams: {{size: 3}}\ntasks:\n  {train}\n  test: {{run: 'a ${{{{ tasks.train.artifacts.m.uri }}}}'}}"
+    )
+    cluster = Cluster(nodes(), behave)
+    cluster.send(submit(spec))
+    cluster.run(10_000)
+    if restarts:
+        cluster.restart()
+    cluster.send(submit(spec))
+    cluster.run()
+    assert ["w.1/test[0] is running and reads" in text for text in failures(cluster)] == [True] * collide
+
+
+def test_a_task_can_still_write_below_home_what_another_task_of_its_run_reads() -> None:
+    def behave(attempt: AttemptId, rank: int) -> Behaviour:
+        return Behaviour(outputs={"m": {"uri": "/home/me/out", "size": 1}} if attempt.task != "test" else {})
+
+    writes = "artifacts: {m: {path: $HOME/out}}"
+    tasks = (
+        f"train: {{run: a, {writes}}}",
+        "test: {run: 'a ${{ tasks.train.artifacts.m.uri }}'}",
+        f"more: {{run: a, needs: [train], {writes}}}",
+    )
+    cluster = Cluster(nodes(), behave)
+    cluster.send(submit(from_yaml(f"tasks: {{{', '.join(tasks)}}}")))
+    cluster.run()
+    assert not failures(cluster)
+
+
 @pytest.mark.parametrize("seed", range(30))
 def test_runs_that_replace_each_other_never_write_at_once_and_the_last_succeeds(seed: int) -> None:
     random = Random(seed)

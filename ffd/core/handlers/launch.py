@@ -28,6 +28,7 @@ from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
 from ffd.core.workflow._artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
+from ffd.core.workflow._claimed_inputs import with_claimed_paths
 from ffd.core.workflow._skipped_attempts import checkpoint_generation
 from ffd.core.workflow._upstream_run_dirs import upstream_run_dirs
 from ffd.core.workflow.dag import has_queue_timer
@@ -225,7 +226,7 @@ def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.La
     changes = upstream_changes(live, task)
     return replace(
         request,
-        inputs=tuple([with_changes(live, artifact, changes) for artifact in request.inputs]),
+        inputs=tuple([with_changes(live, artifact, changes) for artifact in with_claimed_paths(live, request)]),
         rewritten_artifacts=tuple(changes.values())[:MAX_REWRITTEN_COUNT] if request.upstream_artifacts else (),
         watches_inputs=bool(task.vertex.children or (live.dag.finally_names and not task.vertex.is_final)),
     )

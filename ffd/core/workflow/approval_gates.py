@@ -19,6 +19,7 @@ from ffd.core.model import Cause
 from ffd.core.spec import Task
 from ffd.core.workflow.dag import Dag
 from ffd.core.workflow.live import LiveWorkflow
+from ffd.core.workflow.outcomes import SATISFYING_OUTCOMES
 
 PROTECTING_CONDITIONS: Final = ("success", "not-failed")  # the dependency conditions that a rejection never satisfies
 
@@ -56,7 +57,11 @@ def weakened_gates(old: Dag, new: Dag) -> list[str]:
         name
         for name, task in old.tasks.items()
         if task.approve
-        and (_is_weakened(task, new.tasks.get(name)) or (name in suspects and _is_bypassed(name, old, new)))
+        and (
+            _is_weakened(task, new.tasks.get(name))
+            or _can_be_skipped_from_upstream(name, old, new)
+            or (name in suspects and _is_bypassed(name, old, new))
+        )
     ]
 
 
@@ -65,7 +70,27 @@ def _is_weakened(old: Task, new: Task | None) -> bool:
     if new is None or not new.approve or not set(new.approve) <= set(old.approve):
         return True
     has_items = new.foreach is None or (isinstance(new.foreach, tuple) and bool(new.foreach))
-    return new.when not in ("", old.when) or not (has_items or new.foreach == old.foreach)
+    loses_combinations = all(old.matrix.values()) and not all(new.matrix.values())
+    return new.when not in ("", old.when) or loses_combinations or not (has_items or new.foreach == old.foreach)
+
+
+def _can_be_skipped_from_upstream(gate: str, old: Dag, new: Dag) -> bool:
+    """Return whether a new condition upstream can skip the gate, and so let a `not-failed` dependent start."""
+    lets_skip_pass = any(outcomes == SATISFYING_OUTCOMES["not-failed"] for _, outcomes in new.vertices[gate].children)
+    return lets_skip_pass and not _skip_conditions(new, gate) <= _skip_conditions(old, gate)
+
+
+def _skip_conditions(dag: Dag, gate: str) -> set[tuple[str, str]]:
+    """Return each `when` and each dependency on a failure that can skip the gate, with the name of its task."""
+    conditions, seen, stack = set[tuple[str, str]](), {gate}, [gate]
+    while stack:
+        task = dag.tasks[stack.pop()]
+        texts = [task.when, *[f"{need.task}: failed" for need in task.needs if need.outcome == "failed"]]
+        conditions.update((task.name, text) for text in texts if text)
+        parents = [need.task for need in task.needs if need.outcome == "success" and need.task not in seen]
+        seen.update(parents)
+        stack += parents
+    return conditions
 
 
 def _is_bypassed(gate: str, old: Dag, new: Dag) -> bool:

@@ -15,6 +15,9 @@ An attempt whose claim conflicts fails before it starts, so the attempt that cam
 if the other is being cancelled (`core.handlers._path_waits`). The claims are not stored. After a restart, they are
 derived again from the launch requests of the active attempts.
 
+The core does not know the value of `$HOME`, so a writer claims `$HOME/m.bin` as it is. A reader of `/home/me/m.bin`
+therefore claims that text too, against the writers of other workflows.
+
 Paths are compared as text, because the core cannot access files. If two paths turn out to be the same file, for example
 through a symlink, the runtime's check of the reader's inputs still detects an overwritten artifact.
 """
@@ -46,6 +49,7 @@ class Claim(NamedTuple):
         label: The task's name in messages, e.g. `sweep.3/train[0]`.
         use: "writes", "reads" or "files".
         content: For "files", the content that the attempt was given. For "writes", the group that may share the path.
+        is_alias: Whether a reader claims the path in the form in which its writer claimed it.
     """
 
     label: str
@@ -54,6 +58,7 @@ class Claim(NamedTuple):
     path: str
     use: str
     content: str = ""
+    is_alias: bool = False
 
 
 class PathClaims:
@@ -75,12 +80,14 @@ class PathClaims:
     def conflict(self, claims: dict[str, Claim], ignored: Container[AttemptId] = ()) -> str:
         """Return an error message if an active attempt that is not `ignored` conflicts with a claim, or else ""."""
         for location, claim in claims.items():
-            other = next(self._holders_of(location, ignored), None)  # all holders agree with each other
-            if other is not None and (
-                (claim.use == "writes" and not claim.content)
-                or (claim.use, claim.content) != (other.use, other.content)
-            ):
-                return _conflict_message(claim, other)
+            for other in self._holders_of(location, ignored):
+                if other.workflow == claim.workflow and (claim.is_alias or other.is_alias):
+                    continue
+                is_exclusive = claim.use == "writes" and not claim.content
+                if is_exclusive or (claim.use, claim.content) != (other.use, other.content):
+                    return _conflict_message(claim, other)
+                if "$" not in location:  # without aliases, all holders agree
+                    break
             for nested in (f"{location}/", *_parents(location)) if claim.use != "files" else ():
                 for other in self._holders_of(nested, ignored):
                     if other.workflow != claim.workflow and other.use != "files" and "writes" in (claim.use, other.use):
@@ -139,7 +146,9 @@ def _conflict_message(claim: Claim, other: Claim) -> str:
 def claims_of(launch: Launch) -> dict[str, Claim]:
     """Return an attempt's claims, keyed by a location that is equal for all attempts that use the same file."""
     holder = f"{launch.handle}/{launch.attempt.task}[{launch.attempt.item}]", launch.attempt.workflow, launch.project
-    claims = [Claim(*holder, artifact.path, "reads") for artifact in launch.inputs if not artifact.is_enclosing]
+    inputs = [artifact for artifact in launch.inputs if not artifact.is_enclosing]
+    claims = [Claim(*holder, artifact.path, "reads") for artifact in inputs]
+    claims += [Claim(*holder, each.claimed_as, "reads", is_alias=True) for each in inputs if each.claimed_as]
     files = {name: content for role in launch.roles for name, content in role.files.items()} or launch.files
     for name, content in files.items():
         path = _absolute(launch, name)
