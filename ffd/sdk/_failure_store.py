@@ -52,6 +52,8 @@ class FailureStore:
         self._setup, self._rank = setup, int(setup.env["FFD_RANK"])
         self._artifacts = list[Artifact]()
         self._grace_s, self._upload_s = setup.plan.get("grace_s", 0.0), setup.plan.get("upload_s", 0.0)
+        # A shell has no checkpoint from which a new attempt could recover its user's files.
+        self._not_failures = () if setup.plan.get("shell") else NOT_FAILURES
         self._pid = 0
         self._stopped_s: float | None = None
         self._is_stopped = threading.Event()
@@ -79,7 +81,7 @@ class FailureStore:
                 reason = self._stop_reason() if self._pid else ""
             except FfdError:
                 return
-            if not self._pid or reason in NOT_FAILURES:
+            if not self._pid or reason in self._not_failures:
                 return
             if reason:
                 notice(f"killing the program, because it is still running {self._grace_s:g} s after SIGTERM")
@@ -116,7 +118,7 @@ class FailureStore:
         status = {"code": str(code)} if self._stopped_s is None else {}  # The runtime knows better why it was stopped.
         ended = {"rank": self._rank, "phase": "program-ended", "parts": status}
         have_all_ended = daemon.post("phase", ended)["proceed"]
-        if self._stop_reason() in NOT_FAILURES:
+        if self._stop_reason() in self._not_failures:
             return
         follow_moved_link(self._setup)
         for artifact in self._artifacts:

@@ -7,6 +7,7 @@ import os
 import select
 import sys
 import termios
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from subprocess import Popen
@@ -90,6 +91,23 @@ def check_shell(daemon: RealDaemon, project: Path) -> None:
     assert os.listdir(project / "kept") == ["notes"]
     assert cli.run("retry", "llm")[0] == 0 and cli.run("wait", "llm")[0] == 1
     assert b"step 10 of" in cli.run("logs", "llm/train")[1], "the shells must not have changed the original checkpoint"
+
+
+def check_drained_shell(daemon: RealDaemon, target: Path) -> None:
+    """Check that a shell's files are stored when its node is drained."""
+    cli = Cli(daemon.address)
+    with ExitStack() as stack:
+        stack.callback(stop_shells, daemon.address)
+        terminal = Terminal(stack, daemon.address, "llm")
+        terminal.expect("", "A copy of the checkpoint")
+        terminal.expect("echo idea >draft; echo $((6 * 7))\r", "42\r\n")
+        node = cli.run("nodes", "-o", "name")[1].decode().strip()
+        assert cli.run("nodes", "drain", node)[0] == 0
+        deadline_s = time.monotonic() + WAIT_S
+        while b"preempted" not in cli.run("events", "shell.3", "--export")[1].partition(b"attempt.ended")[2]:
+            assert time.monotonic() < deadline_s
+        assert cli.run("artifact", "get", "shell.3/shell#1", "files", str(target))[0] == 0
+    assert (target / "draft").read_text() == "idea\n"
 
 
 def stop_shells(address: str) -> None:

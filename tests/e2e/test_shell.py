@@ -7,7 +7,7 @@ import sys
 import anyio
 import pytest
 from harness import RealDaemon
-from shell_scenario import check_shell
+from shell_scenario import check_drained_shell, check_shell
 
 
 @pytest.mark.long
@@ -19,6 +19,7 @@ def test_shell(tmp_path_factory: pytest.TempPathFactory) -> None:
     anyio.run(daemon.start)
     try:
         check_shell(daemon, directory / "project")
+        check_drained_shell(daemon, directory / "drained")
     finally:
         daemon.stop()
     assert not [line for line in daemon.lines if "Traceback" in line]
