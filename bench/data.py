@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-DATA = Path(os.environ.get("FFD_BENCH_DATA", Path(__file__).resolve().parents[2] / "shared" / "data"))
+DATA = Path(os.environ.get("FFD_BENCH_DATA", Path(__file__).resolve().parents[1] / "build" / "traces"))
 
 
 class Dataset(NamedTuple):

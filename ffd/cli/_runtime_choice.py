@@ -70,6 +70,19 @@ def with_slurm(settings: Settings) -> Settings:
     return replace(settings, daemon=daemon, local=source.local, plugins={SLURM: source.of_plugin(SLURM)})
 
 
+def has_other_settings() -> bool:
+    """Return whether FFD_CONFIG sets anything that `with_slurm` leaves out."""
+    from msgspec.structs import replace
+
+    from ffd import settings
+
+    if (source := _configured()) is None:
+        return False
+    empty = settings.load("", "")
+    rest = replace(source, daemon=replace(source.daemon, runtime=empty.daemon.runtime), local=empty.local, plugins={})
+    return rest != replace(empty, plugins={}) or bool(source.plugins.keys() - {SLURM})
+
+
 def _saved(state_dir: str) -> Settings | None:
     import msgspec
 

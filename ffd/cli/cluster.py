@@ -77,10 +77,8 @@ def nodes(ctx: click.Context, form: str) -> None:
     With NODE, show the details of that node and the tasks running on it.
     """
     if ctx.invoked_subcommand is None:
-        session = ctx.ensure_object(Session)
-        pages = session.read(lambda client: client.nodes())
-        if pages and session.has_no_daemon():
-            terminal.say("no daemon is running, so these are the nodes that the last one saw; they may be gone")
+        notice = "no daemon is running, so these are the nodes that the last one saw; they may be gone"
+        pages = ctx.ensure_object(Session).read(lambda client: client.nodes(), notice)
         output.emit_list(pages, node_columns(), form, lambda page: str(page.name), "no nodes")
 
 

@@ -22,6 +22,7 @@ from ffd.view import terminal
 from ffd.view.document import readable, to_yaml
 
 if TYPE_CHECKING:
+    from ffd.client.client import Client
     from ffd.core.document import Compiled, Fault, Summary
     from ffd.core.pages import NodePage
     from ffd.core.spec import Spec
@@ -174,7 +175,7 @@ def explain(session: Session, file: str, pairs: tuple[str, ...], form: str) -> i
     spec = _compile_or_report(read_source(file), parse_params(pairs))
     if spec is None:
         return exit_codes.INVALID
-    totals, verdict = summary(spec), fit_check.verdict(spec, _fetch_nodes(session))
+    totals, verdict = summary(spec), fit_check.verdict(spec, *_fetch_cluster(session))
     if form == "text":
         lines = [*_summary_lines(totals), f"fits: {verdict}"]
         output.write(to_yaml(readable(msgspec.to_builtins(spec))))
@@ -217,12 +218,16 @@ def _compile_or_report(source: Source, params: dict[str, str] | None = None) -> 
     return compiled.spec
 
 
-def _fetch_nodes(session: Session) -> list[NodePage] | None:
-    """Fetch the cluster's nodes. Return None if no daemon is running or the request fails."""
+def _fetch_cluster(session: Session) -> tuple[list[NodePage] | None, str]:
+    """Fetch the cluster's nodes and the name of its runtime. The nodes are None if no daemon answers."""
+
+    async def fetch(client: Client) -> tuple[list[NodePage], str]:
+        return await client.nodes(), (await client.status()).runtime
+
     if not embedded.is_listening(session.config.address.text):
-        return None
+        return None, ""
     try:
-        return session.call(lambda client: client.nodes())
+        return session.call(fetch)
     except FfdError as error:
         terminal.say(f"warning: {error.message}")
-        return None
+        return None, ""

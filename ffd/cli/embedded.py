@@ -82,9 +82,9 @@ async def daemon(config: Config, pretend: str, runtime: str = "local") -> AsyncI
     async with running(_runtime_choice.with_slurm(settings) if is_slurm else settings):
         kind = "daemon for Slurm" if is_slurm else "daemon"
         terminal.say(f"no daemon is running; started a temporary {kind} with its state in {config.state.text}")
-        if os.environ.get("FFD_CONFIG") and is_slurm:
+        if is_slurm and _runtime_choice.has_other_settings():
             terminal.say("warning: the temporary daemon uses only the tables [slurm] and [local] of FFD_CONFIG")
-        elif os.environ.get("FFD_CONFIG"):
+        elif not is_slurm and os.environ.get("FFD_CONFIG"):
             terminal.say(
                 "warning: the temporary daemon ignores FFD_CONFIG and runs tasks on this machine; "
                 "to use those settings, start `ffd daemon run` and set FFD_ADDRESS"

@@ -24,7 +24,7 @@ UNLIMITED = sys.maxsize
 UNSCHEDULABLE_STATES = ("cordoned", "draining", "quarantined", "lost")
 
 
-def verdict(spec: Spec, nodes: Sequence[NodePage] | None) -> str:
+def verdict(spec: Spec, nodes: Sequence[NodePage] | None, runtime: str = "") -> str:
     """Describe whether the workflow's tasks fit on the nodes now, later or never.
 
     Each task is checked independently. `nodes` is None if no daemon is running.
@@ -34,8 +34,13 @@ def verdict(spec: Spec, nodes: Sequence[NodePage] | None) -> str:
     tasks = spec.tasks + spec.finally_tasks
     empty, current = _build_capacity(nodes, is_empty=True), _build_capacity(nodes, is_empty=False)
     infeasible = [task.name for task in tasks if _can_never_fit(task, empty)]
+    if infeasible and runtime == "slurm":
+        return "unknown: ffd requests nodes from Slurm when it needs them, and checks the pools at submission"
+    if infeasible and not nodes:
+        return "unknown: the cluster has no nodes at the moment"
     if infeasible:
-        return f"never: no set of nodes in this cluster is large enough for {', '.join(infeasible)}"
+        unless = ", unless an autoscaler adds nodes" if runtime == "kubernetes" else ""
+        return f"never: no set of nodes in this cluster is large enough for {', '.join(infeasible)}{unless}"
     blocked = [task.name for task in tasks if not _fits(task, current)]
     return f"yes, but there is currently not enough free capacity for {', '.join(blocked)}" if blocked else "yes, now"
 

@@ -80,10 +80,11 @@ class Session:
 
         return run_async(lambda: self._with_fallback(body, _no_daemon))
 
-    def read(self, work: Callable[[Client], Awaitable[T]]) -> T:
+    def read(self, work: Callable[[Client], Awaitable[T]], saved_notice: str = "") -> T:
         """Call `work` with a client for read-only requests.
 
-        If no daemon is running, the client reads the data that the last daemon saved on disk.
+        If no daemon is running, the client reads the data that the last daemon saved on disk, and `saved_notice` is
+        printed.
         """
 
         async def body() -> T:
@@ -92,11 +93,14 @@ class Session:
 
         async def read_saved_state() -> T:
             from ffd.cli import embedded
+            from ffd.view import terminal
 
             if not embedded.has_state(self.config):
                 await _no_daemon()
             async with embedded.serve_saved_state(self.config) as config, self.client(config) as client:
                 result = await work(client)
+                if saved_notice:
+                    terminal.say(saved_notice)
                 await embedded.report_unfinished(client, self.config)
                 return result
 

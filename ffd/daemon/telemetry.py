@@ -143,7 +143,7 @@ class LibraryLogHandler(logging.Handler):
     """
 
     def __init__(self, log: Any, clock: Clock) -> None:
-        super().__init__(logging.WARNING)
+        super().__init__(logging.INFO)  # a logger passes on only warnings and errors unless it sets its own level
         self._log = log
         self._clock = clock
         self._recent: dict[str, tuple[float, int]] = {}  # message -> (suppressed until, number of suppressed repeats)

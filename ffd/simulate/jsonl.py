@@ -204,6 +204,8 @@ class _TraceFields:
 def _suggest_trace_field(error: Fault) -> Fault:
     """Add a "did you mean" hint if an unknown field looks like a misspelled trace field, such as `duration_s`."""
     field = error.path.rpartition(".")[2]
+    if error.code == "unknown_field" and field in TRACE_FIELDS:
+        return replace(error, hint="only the entries of `tasks` can have this field")
     hint = did_you_mean(field, TRACE_FIELDS)
     if error.code == "unknown_field" and error.hint.startswith("known") and hint.startswith("did you mean"):
         return replace(error, hint=hint)

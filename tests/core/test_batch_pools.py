@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from ffd.cli.fit_check import verdict
 from ffd.core.commands import Accepted, Cordon
 from ffd.core.model import Node, _BatchPool
 from ffd.core.reports import InventoryReported, _BatchPoolsReported
@@ -63,6 +64,7 @@ def test_a_task_asks_the_first_pool_that_is_large_and_long_enough(fields, kind, 
         ({"resources": gpus(8), "gang": Gang(5)}, "long: it needs 5 nodes, but the limit is 4"),
         ({"resources": gpus(1, "A100")}, "short, long: a node with 8 GPUs and 32 CPUs has H100"),
         ({"resources": gpus(8), "gang": Gang(2, topology="same-rack")}, "no label for the topology same-rack"),
+        ({"resources": gpus(8), "gang": Gang(2, topology="same-node")}, "do not fit on one node"),
     ],
 )
 def test_a_task_that_fits_no_allocation_is_refused_unless_it_can_be_skipped(fields, reason):
@@ -109,3 +111,9 @@ def test_the_demand_names_closed_nodes_after_their_job_has_ended():
     world = cluster(replace(GPU_NODE, name="n0.job"))
     world.send(Cordon(nodes=("n0.job",)), InventoryReported(()), submit(spec(task("a"))))
     assert demand(world.state)[0].closed_nodes == ("n0.job",)
+
+
+@pytest.mark.parametrize(("runtime", "reason"), [("slurm", "requests nodes from Slurm"), ("kubernetes", "no nodes")])
+def test_explain_does_not_rule_a_task_out_because_there_are_no_nodes_yet(runtime, reason):
+    text = verdict(spec(task("a")), [], runtime)
+    assert text.startswith("unknown: ") and reason in text

@@ -32,6 +32,9 @@ done
 WAIT = 'flock --shared "$HOME/gate" true "$FFD_TASK" "$FFD_ITEM" "$FFD_ATTEMPT" "$FFD_RANK"\necho finished >&9'
 NO_RETRY = {"max": 0, "backoff": "100ms", "max_backoff": "100ms"}
 SMALL = {"cpus": 1, "memory": "100Mi"}
+# The trainer takes a while to save, and needs the server for that.
+SERVER = {"run": 'trap "echo stopped >> $HOME/order; exit" TERM; sleep 600 & wait', "service": True}
+TRAINER = {"run": f'trap "sleep 2; echo saved >> $HOME/order; exit" TERM\n{WAIT.splitlines()[0]} & wait $!'}
 CAUSES = {
     "kill_daemon": None,
     "restart_controller": None,
@@ -197,6 +200,7 @@ def check_expiry():
     tasks = {
         "resumable": {"run": PROLOGUE + WAIT, "checkpoint": {"grace": "2s"}},
         "endless": {"run": f"{PROLOGUE}sleep 600", "allow_failure": True},
+        "roles": {"roles": {"server": SERVER, "trainer": TRAINER}, "checkpoint": {"grace": "10s"}},
         "early": {"run": "sleep 18"},
         "late": {"run": PROLOGUE + WAIT, "needs": ["early"]},  # gets less than the 40 usable seconds of an allocation
     }
@@ -204,13 +208,15 @@ def check_expiry():
         user.start_daemon()
         with closed_gate(user):
             user.submit({"name": "expiry", "defaults": {"retry": NO_RETRY, "resources": SMALL}, "tasks": tasks})
-            until(lambda: len(waiting_replicas(user)) == 2, "the tasks")
+            until(lambda: len(waiting_replicas(user)) == 3, "the tasks")
             user.kill_daemon()
             user.wait_until_nothing_is_left()
         user.start_daemon()
         assert user.wait("expiry") == "succeeded"
         causes = user.causes("expiry")
         assert causes["resumable", 0] == ["preempted", ""]
+        assert causes["roles", 0] == ["preempted", ""]
+        assert (user.home / "order").read_text().split()[:2] == ["saved", "stopped"]
         assert causes["late", 0] == ["evicted", ""]
         *evictions, last = causes["endless", 0]  # an attempt that starts late does not get a whole allocation
         assert last == "timeout" and set(evictions) <= {"evicted"}, causes
@@ -277,6 +283,24 @@ def check_suspension():
 
 def is_stopped(pid):
     return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "T"
+
+
+def check_site_rules():
+    """Check that jobs fit a limit on memory per CPU, and that a drained node finishes its task but gets no other."""
+    with slurm_user(settings("main"), ["MaxMemPerCPU=1000"]) as user:
+        user.start_daemon()
+        with closed_gate(user):
+            task = {"run": f'{PROLOGUE}{WAIT}\nhostname >> "$HOME/hosts"', "resources": {"gpus": 8}}
+            user.submit({"name": "rules", "tasks": {"first": task, "second": task | {"needs": ["first"]}}})
+            [first] = until(lambda: waiting_replicas(user), "the task")
+            user.cluster.run("scontrol", "update", f"nodename={first.host}", "state=drain", "reason=test", as_root=True)
+            until(lambda: "draining its host" in user.ffd("nodes", "-o", "json"), "ffd to notice")
+        assert user.wait("rules") == "succeeded"
+        assert user.causes("rules") == {("first", 0): [""], ("second", 0): [""]}
+        hosts = (user.home / "hosts").read_text().split()
+        assert hosts[0] == first.host != hosts[1]
+        assert "submitted a Slurm job" in (user.home / "daemon.log").read_text()
+        user.wait_until_nothing_is_left()
 
 
 def check_failing_workers():

@@ -70,6 +70,40 @@ def test_a_partition_that_is_down_or_only_for_large_jobs_comes_last(restriction)
     assert [pool.offer.name for pool in pools_of(SlurmSettings(), nodes)] == ["cpu", "old", "gpu", "gpu"]
 
 
+def limited_pool(text, *sbatch):
+    table = PoolSettings(name="gpu", sbatch=("--partition=gpu", *sbatch))
+    return pools_of(SlurmSettings(pools=(table,)), commands.parse_nodes(f"{SINFO}\n{text}"))[0]
+
+
+@pytest.mark.parametrize(
+    ("text", "ask", "size"),
+    [
+        ("PartitionName=gpu MaxCPUsPerNode=UNLIMITED MaxMemPerNode=UNLIMITED", gpus(4), (14, 28_000)),
+        ("PartitionName=gpu MaxCPUsPerNode=8", gpus(4), (4, 28_000)),
+        ("PartitionName=gpu MaxMemPerNode=20000", gpus(4), (14, 8_750)),
+        ("PartitionName=gpu MaxMemPerCPU=1000", gpus(8), (29, 28_000)),
+        ("PartitionName=gpu MaxMemPerNode=UNLIMITED\nMaxMemPerCPU            = 1000", gpus(8), (29, 28_000)),
+        ("PartitionName=gpu MaxMemPerNode=20000\nMaxMemPerCPU = 100", gpus(4), (14, 8_750)),
+        ("PartitionName=gpu MaxMemPerCPU=1000", Resources(memory_bytes=10_000 << 20), (11, 10_000)),
+        ("PartitionName=old MaxMemPerCPU=1000", gpus(8), (28, 56_000)),
+    ],
+)
+def test_a_job_stays_within_the_sites_limits_on_cpus_and_memory(text, ask, size):
+    pool = limited_pool(text)
+    node = plan([replace(waiting(ask), node_kind=pool.kind)], {pool.kind: pool}, [], 10).next_job.node
+    assert (node.slot_count, node.memory_bytes >> 20) == size
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [("PartitionName=gpu OverSubscribe=EXCLUSIVE",), ("SelectType    = select/linear",), ("", "--exclusive")],
+)
+def test_tasks_share_a_node_that_is_billed_as_a_whole(arguments):
+    pools, demand = {POOL.kind: limited_pool(*arguments)}, [waiting(gpus(1), count=8)]
+    job = Holding("job", plan(demand, pools, [], 10).next_job, True)
+    assert shapes([job]) == [(1, 8)] and plan(demand, pools, [job], 9).next_job is None
+
+
 def test_a_pool_of_the_settings_narrows_its_partition():
     table = PoolSettings(name="a", sbatch=("--constraint=old",), max_time_ms=HOUR_MS, gpu_memory_bytes=5)
     (pool,) = pools_of(SlurmSettings(pools=(table,)), NODES)
@@ -78,7 +112,9 @@ def test_a_pool_of_the_settings_narrows_its_partition():
         pools_of(SlurmSettings(pools=(PoolSettings(name="a", sbatch=("--partition=gpus",)),)), NODES)
 
 
-@pytest.mark.parametrize("option", ["-p", "--time=5", "--gres=gpu:1", "--partition=a,b", "--requeue"])
+@pytest.mark.parametrize(
+    "option", ["-p", "--time=5", "--gres=gpu:1", "--partition=a,b", "--requeue", "--hold", "--nodel=a"]
+)
 def test_options_that_would_contradict_ffd_are_refused(option):
     with pytest.raises(ValueError, match="sbatch: "):
         PoolSettings(name="a", sbatch=(option,))

@@ -13,6 +13,7 @@ from slurm_faults import (
     check_expiry,
     check_failing_workers,
     check_faults,
+    check_site_rules,
     check_suspension,
 )
 from slurm_training import check_training
@@ -22,6 +23,7 @@ SCENARIOS = {
     "a_worker_without_a_task_or_a_daemon_ends_its_allocation": check_dead_daemon,
     "a_signal_to_the_guard_alone_reaches_the_tasks": check_cgroup_signals,
     "only_a_long_suspension_requeues_a_task": check_suspension,
+    "jobs_follow_the_sites_limits_and_drains": check_site_rules,
     "the_pool_pauses_when_workers_keep_failing": check_failing_workers,
     "an_allocation_expires_with_the_right_causes": check_expiry,
     "every_task_ends_once_with_the_right_cause": partial(check_faults, SEED),

@@ -97,13 +97,13 @@ async def check_staging(
         raise Refusal(
             "this daemon's runtime does not support gang roles",
             code="unsupported",
-            hint="use `gang` instead of `roles`, or submit to a daemon with the local or kubernetes runtime",
+            hint="use `gang` instead of `roles`, or submit to a daemon with the local, kubernetes or slurm runtime",
         )
     if (needs.is_staged or has_code) and not capabilities.stages_tasks:
         raise Refusal(
             "this daemon's runtime does not support `code`, `python`, `inputs`, `metrics` or stored artifacts",
             code="unsupported",
-            hint="remove these fields, or submit to a daemon with the local or kubernetes runtime",
+            hint="remove these fields, or submit to a daemon with the local, kubernetes or slurm runtime",
         )
     uris = needs.uris | {uri: f"parameter {name}" for name, value in params.items() for uri in _stored_uris(value)}
     if len(uris) > MAX_NAMED_ARTIFACTS:

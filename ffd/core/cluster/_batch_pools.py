@@ -165,8 +165,12 @@ def _size_problem(capacity: ClusterCapacity, pool: _BatchPool, ask: Resources, g
     simple = _simplified(capacity, pool, gang, gang.min_replicas or gang.replicas)
     for request, _ in groups_of(ask, simple.replicas):
         if reason := mismatch_reason(pool.node, request):
-            return f"a node with {counted(pool.node.gpu_count, 'GPU')} and {pool.node.slot_count} CPUs {reason}"
+            size = f"{counted(pool.node.gpu_count, 'GPU')} and {pool.node.slot_count} CPUs"
+            memory = f" ({pool.node.memory_bytes >> 20:,} MiB)" if reason.endswith("little memory") else ""
+            return f"a node with {size} {reason}{memory}"
     count = len(pack(pool.node, ask, simple))
+    if not count and gang.topology == SAME_NODE:
+        return "its replicas do not fit on one node"
     if not count:
         return f"it needs several nodes, but they have no label for the topology {gang.topology}"
     return f"it needs {count} nodes, but the limit is {pool.max_nodes_count}"

@@ -98,11 +98,11 @@ def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     checked.
     """
     tenant, warnings = state.tenancy.tenant(project), []
-    for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT) if state.nodes else ():
+    for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT):
         if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
             continue
         block = permanent_quota_block(state.tenancy, tenant, gang_ask(ask, gang), gang.min_replicas or gang.replicas)
-        reason = block.text() if block else infeasible_reason(state, tasks[0])
+        reason = block.text() if block else infeasible_reason(state, tasks[0]) if state.nodes else ""
         if reason:
             names = some([task.name for task in tasks])
             warnings.append(f"task{'s' if len(tasks) > 1 else ''} {names} will never run here: {reason}")

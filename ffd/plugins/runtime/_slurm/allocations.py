@@ -1,8 +1,8 @@
 """Submit, watch and release the Slurm jobs of one database.
 
-One loop runs all of Slurm's commands, one at a time, so a listing never overtakes a submission. It calls squeue once
-for all jobs, and sbatch at most once a second. A job's request is saved before it is submitted, so that a restarted
-daemon finds the job by its name.
+One loop runs all of Slurm's commands, one at a time, so a listing never overtakes a submission. It calls squeue and
+sinfo once for all jobs, and sbatch at most once a second. A job's request is saved before it is submitted, so that a
+restarted daemon finds the job by its name.
 
 A pool pauses if sbatch refuses its options, or if three jobs in a row run nothing, e.g. because their workers fail.
 """
@@ -31,7 +31,7 @@ from ffd.core.text import counted, duration_text, some
 from ffd.installation import module_command
 from ffd.plugins.runtime._slurm import commands, layout, planner, protocol
 from ffd.plugins.runtime._slurm.commands import JobStatus, SlurmError
-from ffd.plugins.runtime._slurm.planner import MINUTE_MS, Holding
+from ffd.plugins.runtime._slurm.planner import MINUTE_MS, WORKER_BYTES, Holding
 from ffd.plugins.runtime._slurm.pools import UNKNOWN_BYTES, Pool
 from ffd.plugins.runtime._slurm.protocol import Size
 from ffd.plugins.runtime._slurm.settings import SlurmSettings
@@ -55,10 +55,10 @@ MAX_LEAD_S = 3_600.0  # how early the next allocation of a checkpointing task is
 KEEP_QUEUED_S = 300.0  # a needed job that has waited this long keeps its place when the daemon stops
 DRIFT_S = 5.0
 OUTPUT_BYTES = 8_192
-WORKER_BYTES = 512 << 20  # memory for ffd's own processes on a node
 EXCLUDE_S = 3_600.0  # for a host on which a worker has failed to start
 
 _log = logging.getLogger(__name__)
+_log.setLevel(logging.INFO)  # `telemetry.log_level` still applies
 
 
 @dataclass(eq=False)
@@ -141,7 +141,7 @@ class Allocations:
         self._refusals = planner.Refusals()
         self._refused_until_s = self._at_site_limit_until_s = 0.0
         self._failed_hosts: dict[str, float] = {}  # the time until which each is excluded
-        self._polled_at_s = -math.inf
+        self._polled_at_s = self._hosts_polled_at_s = -math.inf
         self._poll_at_s = self._submit_at_s = 0.0
         self._wakeup = asyncio.Event()
 
@@ -259,6 +259,18 @@ class Allocations:
                 await self._cancel(token)
         if self.jobs:
             self._poll_at_s = min(self._poll_at_s, time.monotonic() + self._settings.poll_ms / 1000)
+        if began_at_s - self._hosts_polled_at_s >= self._settings.poll_ms / 1000:
+            await self._close_draining_nodes(began_at_s)
+
+    async def _close_draining_nodes(self, now_s: float) -> None:
+        """Start no more tasks on the hosts that Slurm drains. Like a Slurm job, a running task may finish there."""
+        workers = [each for job in self._active_jobs() for each in job.workers.values() if each.is_open]
+        if workers:
+            self._hosts_polled_at_s = now_s
+            hosts = await commands.draining_hosts()
+            for worker in workers:
+                if worker.host in hosts and not worker.closing:
+                    worker.closing = "Slurm is draining its host"
 
     def _update(self, job: Job, status: JobStatus, asked_at_s: float) -> None:
         job.status, job.is_over = status, False
@@ -343,6 +355,8 @@ class Allocations:
             self._at_site_limit_until_s = now_s + SITE_LIMIT_S
             self._refusal, self._refused_until_s = reason, max(self._refused_until_s, now_s + 2 * SITE_LIMIT_S)
         elif commands.TOO_LARGE.search(error) and job.waiting is not None and not is_too_long:
+            memory = "" if size.node.memory_bytes == UNKNOWN_BYTES else f" and {size.node.memory_bytes >> 20:,} MiB"
+            reason += f"; it asked for {counted(size.node.slot_count, 'CPU')}{memory} on each node"
             self._refusals.add(job.waiting, size, self._pools[size.node.name])
             self._refusal, self._refused_until_s = reason, now_s + FIRST_PAUSE_S
         else:
@@ -490,7 +504,7 @@ class Allocations:
         for name, health in self._health.items():
             if self._is_paused(name):
                 pause = duration_text(int(1000 * min(FIRST_PAUSE_S * 2 ** (health.pauses_count - 1), MAX_PAUSE_S)))
-                found.append(f"the pool {name} is paused for {pause}, because {health.reason}")
+                found.append(f"the pool {name} is paused for {pause} or until a restart, because {health.reason}")
             elif health.failures_count and not only_paused:
                 found.append(health.reason)
         return [*found, self._refusal] if self._refusal and not only_paused else found

@@ -25,13 +25,17 @@ _OUTAGE = re.compile(
     r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|Resource temporarily|standby mode|[Rr]ate limit"
     r"|Message (send|receive) failure|missing socket|Protocol authentication"
 )
+_CLUSTER_SETTING = re.compile(r"(?m)^(MaxMemPerCPU|MaxMemPerNode|SelectType) += (\S+)")
 JOB_LIMIT = re.compile(r"MaxSubmit|GrpSubmit|MaxJob|GrpJob|sleeping and retrying")
 TOO_LARGE = re.compile(
     r"node configuration is not|violates accounting|Node count|More processors|Memory spec|CPU count|Max\w+PerJob"
+    r"|MaxMemPerLimit"
 )
 TOO_LONG = re.compile(r"MaxWall|PartitionTimeLimit|time limit is invalid")
 # Many sites accept a job that breaks one of their rules, and then leave it pending for ever with one of these reasons.
-NEVER_STARTS = re.compile(r"PartitionConfig|PartitionTimeLimit|AccountNotAllowed|QOSNotAllowed|Max\w+PerJob|QOSMin")
+NEVER_STARTS = re.compile(
+    r"PartitionConfig|PartitionTimeLimit|AccountNotAllowed|QOSNotAllowed|Max\w+PerJob|QOSMin|MaxMemPerLimit"
+)
 
 
 class SlurmError(Exception):
@@ -53,7 +57,7 @@ class JobStatus(NamedTuple):
 
 
 class SlurmNode(NamedTuple):
-    """One line of sinfo: a node as a member of one partition."""
+    """A node as a member of one partition. Its CPUs and memory are those that the partition lets a job use."""
 
     name: str
     address: str
@@ -66,6 +70,8 @@ class SlurmNode(NamedTuple):
     gpus: tuple[tuple[str, int], ...]  # (GRES type or "", count)
     features: frozenset[str]
     is_restricted: bool  # whether the partition is down, or starts no job of one node
+    is_exclusive: bool  # whether every job gets, and pays for, whole nodes
+    max_mib_per_cpu: int  # 0 if there is no limit
 
 
 async def run(*argv: str, stdin: str = "") -> str:
@@ -125,18 +131,38 @@ async def list_nodes(with_hidden: bool = False) -> str:
         if os.environ.get(name):
             raise SlurmError(f"{name} is set, but ffd can only use this machine's default cluster; unset it", False)
     options = ("--noheader", "--Node", "--format=%N|%o|%P|%a|%l|%s|%c|%m|%G|%f")
-    return await run("sinfo", *options, *["--all"] * with_hidden)
+    parts = [await run("sinfo", *options, *["--all"] * with_hidden)]
+    try:  # sinfo does not show the limits on CPUs and memory
+        parts.append(await run("scontrol", "--oneliner", *["--all"] * with_hidden, "show", "partition"))
+        parts += [match[0] for match in _CLUSTER_SETTING.finditer(await run("scontrol", "show", "config"))]
+    except SlurmError as error:
+        if error.is_temporary:
+            raise
+    return "\n".join(parts)
+
+
+async def draining_hosts() -> set[str]:
+    """Return the nodes on which Slurm starts no more jobs, e.g. because a health check has failed."""
+    return set((await run("sinfo", "--noheader", "--all", "--Node", "--states=drain,fail", "--format=%N")).split())
 
 
 def parse_nodes(listing: str) -> list[SlurmNode]:
-    """Parse the output of sinfo, leaving out the partitions that accept no jobs."""
-    found = []
+    """Parse the output of `list_nodes`, leaving out the partitions that accept no jobs."""
+    cluster = dict(_CLUSTER_SETTING.findall(listing))
+    rows = (dict(re.findall(r"(\w+)=(\S*)", row)) for row in re.findall(r"(?m)^PartitionName=.*", listing))
+    partitions, found = {row["PartitionName"]: row for row in rows}, []
     for line in listing.splitlines():
         fields = line.strip().split("|", 9)
         if len(fields) < 10 or fields[3] in ("drain", "inact", "inactive"):
             continue
         name, address, partition, availability, limit, sizes, cpus, memory, gres, features = fields
         gpus = re.findall(r"(?:^|,)gpu:(?:([^:,]+):)?(\d+)(?=$|,)", re.sub(r"\([^)]*\)", "", gres))
+        own = partitions.get(partition.removesuffix("*"), {})
+        # A partition's memory limit replaces the cluster's, even if only one of them is per CPU.
+        limits = own if any(_number(own.get(key, "")) for key in ("MaxMemPerCPU", "MaxMemPerNode")) else cluster
+        cpus_count = min(_number(cpus), _number(own.get("MaxCPUsPerNode", "")) or _number(cpus))
+        per_cpu_mib = _number(limits.get("MaxMemPerCPU", ""))
+        max_mib = per_cpu_mib * cpus_count or _number(limits.get("MaxMemPerNode", ""))
         found.append(
             SlurmNode(
                 name,
@@ -145,11 +171,13 @@ def parse_nodes(listing: str) -> list[SlurmNode]:
                 partition.endswith("*"),
                 time_ms(limit),
                 _number(sizes.rpartition("-")[2]),
-                _number(cpus),
-                _number(memory),
+                cpus_count,
+                min(_number(memory), max_mib or _number(memory)),
                 tuple((kind, int(count)) for kind, count in gpus),
                 frozenset(features.split(",")),
                 availability == "down" or _number(sizes) > 1,
+                own.get("OverSubscribe") == "EXCLUSIVE" or cluster.get("SelectType") == "select/linear",
+                per_cpu_mib,
             )
         )
     return found

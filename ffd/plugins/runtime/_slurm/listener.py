@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 import time
@@ -72,7 +73,9 @@ class Listener:
             listener = socket.create_server(address, family=family)
         except OSError as error:
             hint = "set slurm.listen to an address of this machine that the compute nodes can reach"
-            message = f"cannot listen for Slurm workers on {host}: {error.strerror}"
+            if error.errno in (errno.EACCES, errno.EADDRINUSE):
+                hint = "choose a free port above 1023 in slurm.listen, or leave the port out"
+            message = f"cannot listen for Slurm workers on {self._settings.listen or host}: {error.strerror}"
             raise WrongSettings(message, field="slurm.listen", hint=hint) from None
         self._server = await asyncio.start_server(
             self._accept, sock=listener, ssl=context, ssl_handshake_timeout=tls.HANDSHAKE_S, backlog=4096

@@ -30,6 +30,7 @@ from ffd.plugins.runtime.local.prepare import HostContext, inherited, replica_pa
 from ffd.plugins.runtime.local.records import name_of
 from ffd.plugins.runtime.local.runtime import LocalRuntime
 
+COMMAND_VARIABLES = ("SLURM_CONF", "SLURM_CONF_SERVER")  # Slurm's commands need them, and they describe no job
 # File systems on which flock does not exclude other nodes: the type, and a pattern for the mount options.
 NODE_LOCAL_LOCKS = {
     "nfs": r"\b(nolock|local_lock=(all|flock))\b",
@@ -106,7 +107,7 @@ class NodeRuntime(LocalRuntime):
         shares_locks = has_shared_locks(runs_dir, Path("/proc/mounts").read_text(errors="replace"))
         self._host = self._context = NodeContext(
             self._directories,
-            inherited(),
+            inherited() | {name: os.environ[name] for name in COMMAND_VARIABLES if name in os.environ},
             devices,
             envs_dir=f"{os.path.dirname(runs_dir) if shares_locks else node_dir}/envs",
             ip_address=ip_address,

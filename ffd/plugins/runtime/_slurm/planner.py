@@ -37,6 +37,7 @@ GROWTH = 3  # a new job adds this many times the capacity that ffd already has
 FIRST_SHARE = Fraction(1, 4)  # the part of a node that the first job of a sweep takes
 # A replica that omits `cpus` or `memory` gets its share of the node, less what sites reserve for the system.
 DEFAULT_SHARE = Fraction(7, 8)
+WORKER_BYTES = 512 << 20  # memory for ffd's own processes on a node
 MINUTE_MS = 60_000
 
 
@@ -73,7 +74,7 @@ class Refusals:
 
     def add(self, waiting: _BatchWaiting, size: Size, pool: Pool) -> None:
         if _gangs_in(size, waiting) > 1:
-            self.max_nodes[pool.kind] = _share(size.node, pool.offer.node) * size.nodes_count / 2
+            self.max_nodes[pool.kind] = _share(size.node, pool) * size.nodes_count / 2
         else:
             self.groups.add((waiting.node_kind, waiting.resources, waiting.gang))
 
@@ -164,7 +165,7 @@ def _next_size(
     """Size a job for up to `count` gangs, or return None if the pool has no room for even one."""
     whole = pool.offer.node
     room = pool.total_nodes_count - sum(
-        _share(job.size.node, whole) * job.size.nodes_count for job in held if job.size.node.name == whole.name
+        _share(job.size.node, pool) * job.size.nodes_count for job in held if job.size.node.name == whole.name
     )
     if not is_last:
         per_node = _gangs_in(Size(whole, 1, 0), waiting)
@@ -174,9 +175,9 @@ def _next_size(
     while low <= high:  # find the largest job that has room
         middle = (low + high) // 2
         bins = _layout(waiting, middle, spare_count, whole)
-        part = _part_for(bins, whole) if bins else None
+        part = _part_for(bins, pool) if bins else None
         most = room if middle == 1 else min(room, refusals.max_nodes.get(pool.kind, room))
-        if part and len(bins) <= pool.offer.max_nodes_count and _share(part, whole) * len(bins) <= most:
+        if part and len(bins) <= pool.offer.max_nodes_count and _share(part, pool) * len(bins) <= most:
             best, low = Size(part, len(bins), *_times_ms(waiting, pool)), middle + 1
         else:
             high = middle - 1
@@ -195,14 +196,19 @@ def _layout(waiting: _BatchWaiting, count: int, spare_count: int, whole: Node) -
     return [[ask] * (gang.replicas * math.ceil(count / nodes_count)) for _ in range(nodes_count)]
 
 
-def _part_for(bins: list[list[Resources]], whole: Node) -> Node:
+def _part_for(bins: list[list[Resources]], pool: Pool) -> Node:
     """Return the part of a node that can hold any one of the bins. All nodes of a job have the same size."""
-    gpus = cpus = memory_mib = 0
+    whole, gpus, cpus, memory_mib = pool.offer.node, 0, 0, 0
+    if pool.is_exclusive:  # the job pays for all of it
+        gpus, cpus = whole.gpu_count, math.ceil(whole.slot_count * DEFAULT_SHARE)
+        memory_mib = math.floor(whole.memory_bytes * DEFAULT_SHARE) >> 20
     for replicas in set(map(tuple, bins)):
         needs = [_need(each, whole) for each in replicas]
         gpus = max(gpus, math.ceil(sum(map(gpu_share, replicas))))
         cpus = max(cpus, math.ceil(sum(cpus_count for cpus_count, _ in needs)))
         memory_mib = max(memory_mib, math.ceil(sum(size_bytes for _, size_bytes in needs) / (1 << 20)))
+    if pool.max_mib_per_cpu and whole.memory_bytes != UNKNOWN_BYTES:
+        cpus = max(cpus, math.ceil((memory_mib + (WORKER_BYTES >> 20)) / pool.max_mib_per_cpu))
     cpus = min(cpus, whole.slot_count)
     memory_bytes = whole.memory_bytes if whole.memory_bytes == UNKNOWN_BYTES else memory_mib << 20
     return replace(
@@ -222,8 +228,11 @@ def _need(ask: Resources, whole: Node) -> tuple[Fraction, Fraction]:
     return cpus, Fraction(ask.held_memory_bytes) if ask.memory_bytes else default_bytes + ask.shm_bytes
 
 
-def _share(part: Node, whole: Node) -> Fraction:
+def _share(part: Node, pool: Pool) -> Fraction:
     """Return the part of a node that counts against the pool's size: its GPUs if it has any, or else its CPUs."""
+    whole = pool.offer.node
+    if pool.is_exclusive:
+        return Fraction(1)
     return Fraction(part.gpu_count, whole.gpu_count) if part.gpu_count else Fraction(part.slot_count, whole.slot_count)
 
 

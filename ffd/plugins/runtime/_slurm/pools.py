@@ -31,6 +31,8 @@ class Pool(NamedTuple):
         gres: The GRES to request for GPUs, such as `gpu:h100`.
         hosts: The names of the nodes.
         total_nodes_count: The limit for all jobs together. The one in `offer` is for one job.
+        is_exclusive: Whether every job gets whole nodes.
+        max_mib_per_cpu: The site's limit, or 0.
     """
 
     offer: _BatchPool
@@ -38,6 +40,8 @@ class Pool(NamedTuple):
     gres: str
     hosts: frozenset[str]
     total_nodes_count: int
+    is_exclusive: bool
+    max_mib_per_cpu: int
 
     @property
     def kind(self) -> str:
@@ -106,5 +110,7 @@ def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> lis
         time_ms = min(table.max_time_ms or UNLIMITED_MS, same[0].max_time_ms) // 60_000 * 60_000
         options = (f"--partition={partition}", *table.sbatch)
         gres = f"gpu:{gres_type}" if gres_type else "gpu"
-        pools.append(Pool(_BatchPool(table.name, template, count, time_ms), options, gres, hosts, total_count))
+        offer = _BatchPool(table.name, template, count, time_ms)
+        is_exclusive = same[0].is_exclusive or "--exclusive" in table.sbatch
+        pools.append(Pool(offer, options, gres, hosts, total_count, is_exclusive, same[0].max_mib_per_cpu))
     return pools

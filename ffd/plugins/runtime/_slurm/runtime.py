@@ -317,7 +317,7 @@ class SlurmRuntime:
             worker.send(protocol.AddNote((attempt, rank), text))
 
     def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[Sender]:
-        return LocalFiles(self._runs_dir, self._secrets_dir).send_files(request)
+        return LocalFiles(self._runs_dir, self._secrets_dir, self._state_dir).send_files(request)
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
         return await on_shared_disk(tuple, filter(None, (secret_warning(self._secrets_dir, name) for name in names)))

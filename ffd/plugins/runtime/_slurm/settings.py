@@ -13,6 +13,12 @@ RESERVED_OPTIONS = (
     "gpus-per-task", "gres", "job-name", "mem", "mem-per-cpu", "mem-per-gpu", "nodes", "ntasks", "ntasks-per-node",
     "ntasks-per-gpu", "output", "requeue", "test-only", "time", "time-min", "tres-per-task", "wait", "wrap",
 )  # fmt: skip
+# Options that sbatch accepts, but that keep a job from starting.
+UNUSABLE_OPTIONS = {
+    "hold": "nothing would release the job",
+    "nodefile": "every job would need all of these nodes; use --exclude or --constraint",
+    "nodelist": "every job would need all of these nodes; use --exclude or --constraint",
+}
 READ_OPTIONS = ("constraint", "exclude", "partition")
 MIN_TIME_MS = 60_000  # Slurm counts in minutes
 MIN_INTERVAL_MS = 1_000
@@ -40,6 +46,8 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
                 errors.append(f"sbatch: write the full name of --{match[1]}")
             elif any(each.startswith(match[1]) for each in RESERVED_OPTIONS):  # sbatch accepts abbreviations
                 errors.append(f"sbatch: remove --{match[1]}; ffd derives a job's size, time and files from the tasks")
+            elif problems := [text for name, text in UNUSABLE_OPTIONS.items() if name.startswith(match[1])]:
+                errors.append(f"sbatch: remove --{match[1]}; {problems[0]}")
         if "," in self.option("partition"):
             errors.append("sbatch: name one partition in each pool")
         if self.max_time_ms and self.max_time_ms < MIN_TIME_MS:

@@ -8,6 +8,8 @@ before the allocation ends:
     the time limit is near              preempted, a grace period      evicted; or timeout, if no allocation
                                         before the end                 would be long enough
 
+The services of a task with `checkpoint` are stopped last, by the core, or else just before the end.
+
 A worker ends when the daemon releases it, when its allocation ends, or when it has had no task and no daemon for
 `idle_ms`.
 """
@@ -61,10 +63,20 @@ class Running:
     keeps_checkpoint: bool
     grace_ms: int
     began_at_s: float
+    is_service: bool = False
     has_started: bool = False
     is_stopping: bool = False
     interrupt: Interrupt | None = None
     log_bytes: int = 0  # the size that the daemon knows
+
+    @property
+    def stops_last(self) -> bool:
+        """Whether it is a service that the other gang roles may need to save their checkpoint."""
+        return self.is_service and self.keeps_checkpoint and self.has_started
+
+    @property
+    def saves_checkpoint(self) -> bool:
+        return self.keeps_checkpoint and not self.stops_last
 
 
 class Worker:
@@ -244,8 +256,10 @@ class Worker:
             self._send(Status(ended))
         new = [key for key in keys if key not in self._exits and key not in self._running]
         for key in new:
-            self._running[key] = Running(launch.keeps_checkpoint, launch.grace_ms, time.monotonic())
-        if new and (self._closing == SIGNALLED or self._is_due(self._running[new[0]])) and not launch.report_only:
+            is_service = any(role.is_service and key[1] in role.ranks for role in launch.roles)
+            self._running[key] = Running(launch.keeps_checkpoint, launch.grace_ms, time.monotonic(), is_service)
+        is_too_late = self._closing == SIGNALLED or any(self._is_due(self._running[key]) for key in new)
+        if new and is_too_late and not launch.report_only:
             await self._interrupt(Interrupt(launch.attempt, "preempted", "the allocation ended before it started"))
         env = {**start.env, "FFD_ADDRESS": f"unix:{self._node_dir}/api.sock"} if start.is_tunnelled else start.env
         ranks = [rank for attempt, rank in keys if (attempt, rank) in self._running]
@@ -277,9 +291,9 @@ class Worker:
             replica.interrupt = interrupt
         if fresh:
             self._send(interrupt)
-        if replicas:
+        if ranks := [rank for rank, each in replicas.items() if not each.stops_last or self._is_due(each)]:
             grace_ms = max(each.grace_ms for each in replicas.values()) if max_grace_ms is None else max_grace_ms
-            await self._stop(interrupt.attempt, list(replicas), grace_ms, interrupt.kind)
+            await self._stop(interrupt.attempt, ranks, grace_ms, interrupt.kind)
 
     async def _forget(self, keys: list[Key]) -> None:
         with suppress(OSError):  # at worst, the exits are reported again
@@ -381,7 +395,7 @@ class Worker:
 
     def _is_due(self, replica: Running) -> bool:
         """Return whether a replica must be stopped now. Only one with checkpoints gains from its grace period."""
-        early_ms = END_MARGIN_MS + (replica.grace_ms if replica.keeps_checkpoint else 0)
+        early_ms = END_MARGIN_MS + (replica.grace_ms if replica.saves_checkpoint else 0)
         return time.monotonic() >= self._ends_at_s - early_ms / 1000
 
     def _at_time_limit(self, attempt: AttemptId, replica: Running) -> Interrupt:
@@ -402,7 +416,7 @@ class Worker:
             for (attempt, _), replica in list(self._running.items()):
                 if not replica.is_stopping and self._is_due(replica):
                     self._close("its allocation is about to end")
-                    grace_ms = replica.grace_ms if replica.keeps_checkpoint else min(replica.grace_ms, LAST_GRACE_MS)
+                    grace_ms = replica.grace_ms if replica.saves_checkpoint else min(replica.grace_ms, LAST_GRACE_MS)
                     await self._interrupt(self._at_time_limit(attempt, replica), grace_ms)
             if self._link is not None and now_s - self._heard_at_s > self._request.lost_after_ms / 2000:
                 self._link.abort()

@@ -32,14 +32,15 @@ class LocalFiles(NamedTuple):
 
     root: str
     secrets_dir: Path | None
+    state_dir: str = ""  # if `root` is not inside it
 
     def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[LocalSender]:
-        return _start_sender(self.root, self.secrets_dir, request)
+        private = (os.path.dirname(self.root), self.state_dir, user_path().parent, self.secrets_dir)
+        return _start_sender(self.root, [str(each) for each in private if each], request)
 
 
 @asynccontextmanager
-async def _start_sender(root: str, secrets_dir: Path | None, request: FileRequest) -> AsyncIterator[LocalSender]:
-    hidden = [os.path.dirname(root), str(user_path().parent), *([str(secrets_dir)] if secrets_dir else ())]
+async def _start_sender(root: str, hidden: list[str], request: FileRequest) -> AsyncIterator[LocalSender]:
     base, roots = await anyio.to_thread.run_sync(directories_of, root, request)
     roots = await anyio.to_thread.run_sync(_safe_roots, roots, f"{root}/{request.launch.attempt.workflow}", hidden)
     pipe = asyncio.subprocess.PIPE
