@@ -98,13 +98,15 @@ def check_exec_and_port_forward(
 
 async def wait_for_port(daemon: RealDaemon) -> int:
     """Return the port of rank 1, once both ranks listen."""
-    ports = {}
+    logs = [b"", b""]  # a line can arrive in several pieces
     with anyio.fail_after(WAIT_S):
         async with daemon.client() as client:
             async for batch in client.follow_log("hung"):
-                ports |= {each.rank: int(each.data.split()[-1]) for each in batch.lines if b"port " in each.data}
-                if len(ports) == 2:
-                    return ports[1]
+                for each in batch.lines:
+                    logs[each.rank] += each.data
+                ports = [re.search(rb"port (\d+)\n", log) for log in logs]
+                if all(ports):
+                    return int(ports[1][1])
     raise AssertionError("the task ended")
 
 
