@@ -115,6 +115,8 @@ async def report_unfinished(client: Client, config: Config) -> None:
     if unfinished:
         handles = formatting.truncated_list([page.handle for page in unfinished], OTHERS_SHOWN)
         terminal.say(f"unfinished workflows: {handles}; to continue them, run: {daemon_start_command(config)}")
+        if _runtime_choice.was_slurm(config.state.text):
+            terminal.say("until then, their states and logs stay as the last daemon saw them")
 
 
 def daemon_start_command(config: Config) -> str:

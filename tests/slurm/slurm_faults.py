@@ -234,6 +234,7 @@ def check_dead_daemon():
             until(lambda: waiting_replicas(user), "the task")
             user.kill_daemon()
         user.wait_until_nothing_is_left()
+        assert "as the last daemon saw them" in user.cluster.run("ffd", "logs", "orphan", env=user.env).stderr
         user.start_daemon()
         assert user.wait("orphan") == "succeeded"
         assert user.causes("orphan") == {("t", 0): [""]}

@@ -70,6 +70,12 @@ def test_a_partition_that_is_down_or_only_for_large_jobs_comes_last(restriction)
     assert [pool.offer.name for pool in pools_of(SlurmSettings(), nodes)] == ["cpu", "old", "gpu", "gpu"]
 
 
+def test_the_work_directory_cannot_depend_on_the_current_directory():
+    assert SlurmSettings(work_dir="~/work").work_path.endswith("/work")
+    with pytest.raises(ValueError, match="expected an absolute path"):
+        SlurmSettings(work_dir="work")
+
+
 def limited_pool(text, *sbatch):
     table = PoolSettings(name="gpu", sbatch=("--partition=gpu", *sbatch))
     return pools_of(SlurmSettings(pools=(table,)), commands.parse_nodes(f"{SINFO}\n{text}"))[0]

@@ -82,6 +82,8 @@ class SlurmSettings(msgspec.Struct, frozen=True, kw_only=True):
             errors.append(f"listen: expected one address of this machine as HOST or HOST:PORT, got {self.listen!r}")
         if re.search(r"[%\\\0]", self.work_dir):
             errors.append("work_dir: Slurm cannot write to a path that contains % or a backslash")
+        if self.work_dir and not os.path.isabs(os.path.expanduser(self.work_dir)):
+            errors.append(f"work_dir: expected an absolute path or one that starts with ~/, got {self.work_dir[:80]!r}")
         if errors:
             raise ValueError("\n".join(errors))
 

@@ -405,7 +405,7 @@ class Worker:
         if 1000 * (time.monotonic() - replica.began_at_s) < self._request.longest_ms:
             return Interrupt(attempt, "evicted", message)
         limit = duration_text(self._request.size.time_ms)
-        advice = "add `checkpoint`, or set `timeout.run` so that ffd requests a longer allocation"
+        advice = "add `checkpoint`, or, if a pool allows longer jobs, set `timeout.run` so that ffd requests one"
         return Interrupt(attempt, "timeout", f"the task needed more than a whole allocation of {limit}; {advice}")
 
     async def _keep_time(self) -> None:
