@@ -16,6 +16,7 @@ from ffd.core._roles import role_tasks
 from ffd.core.cache.cache_key import _render
 from ffd.core.cluster.node_health import longest_ms, quarantine_timer
 from ffd.core.expr import ExprError
+from ffd.core.handlers._claimed_inputs import with_claimed_paths
 from ffd.core.handlers._path_waits import claim_paths, launch_waiting
 from ffd.core.handlers._role_launch import join_launches
 from ffd.core.handlers._role_start import start_timeout_ms
@@ -28,7 +29,6 @@ from ffd.core.quota.tenant_rules import max_run_ms, run_timeout_ms
 from ffd.core.reports import Recovered
 from ffd.core.spec import Retry, Task
 from ffd.core.workflow._artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
-from ffd.core.workflow._claimed_inputs import with_claimed_paths
 from ffd.core.workflow._skipped_attempts import checkpoint_generation
 from ffd.core.workflow._upstream_run_dirs import upstream_run_dirs
 from ffd.core.workflow.dag import has_queue_timer
