@@ -12,6 +12,7 @@ import os
 import random
 import signal
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -294,14 +295,20 @@ def check_site_rules():
             task = {"run": f'{PROLOGUE}{WAIT}\nhostname >> "$HOME/hosts"', "resources": {"gpus": 8}}
             user.submit({"name": "rules", "tasks": {"first": task, "second": task | {"needs": ["first"]}}})
             [first] = until(lambda: waiting_replicas(user), "the task")
-            user.cluster.run("scontrol", "update", f"nodename={first.host}", "state=drain", "reason=test", as_root=True)
-            until(lambda: "draining its host" in user.ffd("nodes", "-o", "json"), "ffd to notice")
+            for state in ("drain", "resume", "drain"):
+                update = f"nodename={first.host}", f"state={state}", "reason=test"
+                user.cluster.run("scontrol", "update", *update, as_root=True)
+                until(partial(shows_drain, user, state == "drain"), "ffd to notice")
         assert user.wait("rules") == "succeeded"
         assert user.causes("rules") == {("first", 0): [""], ("second", 0): [""]}
         hosts = (user.home / "hosts").read_text().split()
         assert hosts[0] == first.host != hosts[1]
         assert "submitted a Slurm job" in (user.home / "daemon.log").read_text()
         user.wait_until_nothing_is_left()
+
+
+def shows_drain(user, is_expected):
+    return ("draining its host" in user.ffd("nodes", "-o", "json")) == is_expected
 
 
 def check_failing_workers():

@@ -9,9 +9,10 @@ import pytest
 
 from ffd.core.effects import _BatchWaiting
 from ffd.core.spec import Gang, Resources
-from ffd.plugins.runtime._slurm import allocations, commands, layout
+from ffd.plugins.runtime._slurm import allocations, commands, layout, protocol
 from ffd.plugins.runtime._slurm.pools import pools_of
 from ffd.plugins.runtime._slurm.settings import SlurmSettings
+from ffd.plugins.runtime._slurm.workers import Worker
 from ffd.testing._polling import next_poll
 
 NODES = "".join(f"n{index}|n{index}|main*|up|1:00:00|1-infinite|32|64000|gpu:h100:8|x\n" for index in range(4))
@@ -124,3 +125,12 @@ def test_another_cluster_is_refused(scripts, monkeypatch):
     monkeypatch.setenv("SLURM_CLUSTERS", "other")
     with pytest.raises(commands.SlurmError, match="SLURM_CLUSTERS is set"):
         asyncio.run(commands.list_nodes())
+
+
+def test_a_checkpointing_task_on_a_drained_host_still_gets_its_next_allocation_early():
+    [pool] = pools_of(SlurmSettings(), commands.parse_nodes(NODES))
+    request = protocol.Request(protocol.Size(pool.offer.node, 1, 3_600_000), 1000, 1000, 0, "")
+    worker = Worker("job", "n0", "", None)
+    worker.replicas, worker.is_ready, worker.is_draining = {("attempt", 0): True}, True, True
+    assert not worker.is_open
+    assert allocations._needs_successor(allocations.Job("job", "", request, {"n0": worker}, ends_at_s=-1e9))

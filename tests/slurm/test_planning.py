@@ -102,7 +102,12 @@ def test_a_job_stays_within_the_sites_limits_on_cpus_and_memory(text, ask, size)
 
 @pytest.mark.parametrize(
     "arguments",
-    [("PartitionName=gpu OverSubscribe=EXCLUSIVE",), ("SelectType    = select/linear",), ("", "--exclusive")],
+    [
+        ("PartitionName=gpu OverSubscribe=EXCLUSIVE",),
+        ("PartitionName=gpu Exclusive=NODE OverSubscribe=NO",),
+        ("SelectType    = select/linear",),
+        ("", "--exclusive"),
+    ],
 )
 def test_tasks_share_a_node_that_is_billed_as_a_whole(arguments):
     pools, demand = {POOL.kind: limited_pool(*arguments)}, [waiting(gpus(1), count=8)]

@@ -264,13 +264,17 @@ class Allocations:
 
     async def _close_draining_nodes(self, now_s: float) -> None:
         """Start no more tasks on the hosts that Slurm drains. Like a Slurm job, a running task may finish there."""
-        workers = [each for job in self._active_jobs() for each in job.workers.values() if each.is_open]
-        if workers:
-            self._hosts_polled_at_s = now_s
+        workers = [each for job in self._active_jobs() for each in job.workers.values()]
+        if not workers:
+            return
+        self._hosts_polled_at_s = now_s
+        try:
             hosts = await commands.draining_hosts()
-            for worker in workers:
-                if worker.host in hosts and not worker.closing:
-                    worker.closing = "Slurm is draining its host"
+        except SlurmError as error:  # jobs can still be submitted and released
+            _log.warning("cannot check for drained nodes: %s", error)
+            return
+        for worker in workers:
+            worker.is_draining = worker.host in hosts
 
     def _update(self, job: Job, status: JobStatus, asked_at_s: float) -> None:
         job.status, job.is_over = status, False
@@ -437,7 +441,7 @@ class Allocations:
             limit_s *= HOLD_FACTOR
         elif plan.limit and not job.is_coming(time.monotonic()):
             limit_s = min(limit_s, BLOCKING_IDLE_S)
-        return not worker.closing and idle_s < limit_s
+        return not (worker.closing or worker.is_draining) and idle_s < limit_s
 
     async def _shrink(self, job: Job, status: JobStatus, unneeded: list[Worker]) -> None:
         """Give nodes back. The one that runs the batch script has to stay, and so do all if the site forbids this."""
@@ -552,7 +556,7 @@ def _needs_successor(job: Job) -> bool:
     size = job.request.size
     lead_s = min(MAX_LEAD_S, (size.min_time_ms or size.time_ms) / 1000 / 5)
     is_due = bool(job.ends_at_s) and time.monotonic() > job.ends_at_s - lead_s and not job.is_followed
-    return is_due and any(any(each.replicas.values()) and each.is_open for each in job.workers.values())
+    return is_due and any(any(each.replicas.values()) and each.is_working for each in job.workers.values())
 
 
 def _save_request(job: Job) -> None:

@@ -26,6 +26,13 @@ _OUTAGE = re.compile(
     r"|Message (send|receive) failure|missing socket|Protocol authentication"
 )
 _CLUSTER_SETTING = re.compile(r"(?m)^(MaxMemPerCPU|MaxMemPerNode|SelectType) += (\S+)")
+# The settings that give every job whole nodes. Slurm 26.05 has replaced the first by the next two.
+_WHOLE_NODES = (
+    ("OverSubscribe", "EXCLUSIVE"),
+    ("Exclusive", "NODE"),
+    ("Exclusive", "TOPO"),
+    ("SelectType", "select/linear"),
+)
 JOB_LIMIT = re.compile(r"MaxSubmit|GrpSubmit|MaxJob|GrpJob|sleeping and retrying")
 TOO_LARGE = re.compile(
     r"node configuration is not|violates accounting|Node count|More processors|Memory spec|CPU count|Max\w+PerJob"
@@ -176,7 +183,7 @@ def parse_nodes(listing: str) -> list[SlurmNode]:
                 tuple((kind, int(count)) for kind, count in gpus),
                 frozenset(features.split(",")),
                 availability == "down" or _number(sizes) > 1,
-                own.get("OverSubscribe") == "EXCLUSIVE" or cluster.get("SelectType") == "select/linear",
+                any((cluster | own).get(key) == value for key, value in _WHOLE_NODES),
                 per_cpu_mib,
             )
         )

@@ -56,6 +56,7 @@ class Worker:
         has_notice: Whether the allocation's end, and not a failure, is what ends the worker.
         suspended_at_s: When its job was last seen suspended, or 0 if the worker has answered since. A suspended worker
             is silent, but its node has not failed.
+        is_draining: Whether Slurm starts no more jobs on its host.
     """
 
     def __init__(self, token: str, host: str, files: str, hello: protocol.Hello | None) -> None:
@@ -68,7 +69,7 @@ class Worker:
         self.closing = "" if hello is None or hello.version == ffd.__version__ else "it runs another version of ffd"
         self.heard_at_s = self.busy_at_s = self.connected_at_s = self._checked_at_s = time.monotonic()
         self.ready_at_s = 0.0  # when this daemon could first use the node
-        self.suspended_at_s = 0.0
+        self.suspended_at_s, self.is_draining = 0.0, False
         self.revoked_at_s = math.inf if hello else time.monotonic()
         self.is_refused = hello is None  # whether the worker may no longer connect
         self.saved_exits: dict[Key, ReplicaExited] = {}
@@ -85,6 +86,11 @@ class Worker:
 
     @property
     def is_open(self) -> bool:
+        """Whether the node accepts new tasks."""
+        return self.is_working and not self.is_draining
+
+    @property
+    def is_working(self) -> bool:
         return self.is_alive and self.is_ready and not self.closing and not self.suspended_at_s
 
     def node(self, ends_at_ms: int) -> Node | None:
@@ -93,7 +99,8 @@ class Worker:
         node = replace(self.hello.node, name=self.name, ends_at_ms=ends_at_ms)
         if self.is_open:
             return node
-        condition = f"cordoned: {self.closing}" if self.is_ready else "lost: its worker is not connected"
+        reason = self.closing or "Slurm is draining its host"
+        condition = f"cordoned: {reason}" if self.is_ready else "lost: its worker is not connected"
         if self.suspended_at_s:
             condition = "cordoned: Slurm has suspended its job"
         return replace(node, taints=(TAINT,), conditions={TAINT: condition})
