@@ -73,7 +73,8 @@ def _lint_text(source: Source, compiled: Compiled) -> None:
         output.write(terminal.accented(text, sys.stdout) + "\n")
     for text in render_diagnostics(source, compiled.warnings):
         output.write(terminal.accented(f"warning: {text}", sys.stdout) + "\n")
-    verdict = counted(len(compiled.faults), "error") if compiled.faults else "valid"
+    count = sum(fault.code != "more" for fault in compiled.faults)
+    verdict = f"{'more than ' * (count < len(compiled.faults))}{counted(count, 'error')}" if count else "valid"
     terminal.say(f"{source.filename}: {verdict}")
 
 

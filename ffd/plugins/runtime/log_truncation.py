@@ -16,7 +16,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import time
+from itertools import pairwise
 
 import anyio.to_thread
 import msgspec
@@ -30,6 +32,7 @@ BLOCK_BYTES = 4096
 MIN_LIMIT_BYTES = 16 * BLOCK_BYTES  # Smaller limits are raised to this value.
 INDEX_INTERVAL_MS = 1_000  # Minimum interval between entries in a timestamp index.
 TIMES_BYTES = 32 << 10  # Maximum size of a timestamp index (about 1,000 entries).
+_GAPS_PER_AGE, _GAPS_PER_LOG = 20, 200  # A gap in an index is at most these fractions of its age and of the whole log.
 
 
 class Log(msgspec.Struct):
@@ -123,11 +126,22 @@ def record_timestamp(log: str, at_ms: int, size_bytes: int) -> bool:
 
 
 def _downsample(path: str) -> None:
-    """Shrink a log's timestamp index by deleting every second entry in its older half."""
+    """Shrink a log's timestamp index by deleting the entries that leave only a small gap.
+
+    In a log of 24 hours, the gaps are at most 7 minutes, and at most 30 seconds around ten minutes before its end.
+    """
     with open(path, encoding="ascii") as file:
-        lines = file.readlines()
-    half = len(lines) // 2
-    replace_file(path, "".join(lines[:half:2] + lines[half:]).encode(), durable=False)
+        entries = [(int(line.split()[0]), line) for line in file if re.fullmatch(r"\d+ \d+\n", line)]
+    kept = entries[:1]
+    for entry, (next_at_ms, _) in pairwise(entries[1:]):
+        last_at_ms = entries[-1][0]
+        max_gap_ms = min((last_at_ms - next_at_ms) // _GAPS_PER_AGE, (last_at_ms - entries[0][0]) // _GAPS_PER_LOG)
+        if next_at_ms - kept[-1][0] > max_gap_ms:
+            kept.append(entry)
+    lines = [line for _, line in kept]
+    if sum(map(len, lines)) > TIMES_BYTES * 3 // 4:  # e.g. because the clock was set back
+        lines = lines[::2]
+    replace_file(path, "".join(lines + [line for _, line in entries[1:][-1:]]).encode(), durable=False)
 
 
 def trim(log: str, log_bytes: int) -> int:
