@@ -143,12 +143,14 @@ class LibraryLogHandler(logging.Handler):
     """
 
     def __init__(self, log: Any, clock: Clock) -> None:
-        super().__init__(logging.INFO)  # a logger passes on only warnings and errors unless it sets its own level
+        super().__init__(logging.INFO)
         self._log = log
         self._clock = clock
         self._recent: dict[str, tuple[float, int]] = {}  # message -> (suppressed until, number of suppressed repeats)
 
     def emit(self, record: logging.LogRecord) -> None:
+        if record.levelno < logging.WARNING and not record.name.startswith("ffd."):
+            return
         text, now_ms = record.getMessage(), self._clock.monotonic_ms()
         until_ms, suppressed_count = self._recent.get(text, (0.0, 0))
         if now_ms < until_ms:
