@@ -103,7 +103,7 @@ def needed_ms(capacity: ClusterCapacity, task: Task, duration_ms: int) -> int:
     return min(duration_ms, usable_ms(fit.pool.max_time_ms)) if fit else duration_ms
 
 
-def misfit_reason(capacity: ClusterCapacity, task: Task) -> str:
+def no_pool_reason(capacity: ClusterCapacity, task: Task) -> str:
     """Explain why no pool can ever run the task, or return ""."""
     ask = ask_of(task)
     fits = _large_enough(capacity, ask, task.gang)

@@ -12,7 +12,7 @@ import msgspec
 import numpy as np
 
 from ffd.core._role_request import RoleRequest, ask_of, parts_of
-from ffd.core.cluster._batch_pools import misfit_reason
+from ffd.core.cluster._batch_pools import no_pool_reason
 from ffd.core.cluster.capacity import NodeCapacity, could_host, mismatch_reason
 from ffd.core.cluster.failure_history import SUSPECT_REASON
 from ffd.core.cluster.node_capacity import condition_text, without_others
@@ -50,7 +50,7 @@ def infeasible_reason(state: State, task: Task) -> str:
     For a gang with unequal roles, "" can also mean that the search for a placement gave up.
     """
     if state.capacity.batch_pools:
-        return misfit_reason(state.capacity, task)
+        return no_pool_reason(state.capacity, task)
     if type(ask_of(task)) is RoleRequest:
         return _reason_with_all_nodes(state, task)
     return "" if needs_new_nodes(state, task) else _cached_reason(state, task, (task.resources, task.gang), ())
@@ -86,7 +86,7 @@ def _refuse_roles(state: State, spec: Spec, only: Container[str] | None = None) 
     names the tasks to check, if not all of them will run.
     """
     if state.capacity.batch_pools:
-        return _refuse_batch_misfits(state, spec, only)
+        return _refuse_without_pool(state, spec, only)
     checked_count = 0
     for task in (*spec.tasks, *spec.finally_tasks) if state.nodes else ():
         if not task.gang.roles or (only is not None and task.name not in only):
@@ -103,14 +103,14 @@ def _refuse_roles(state: State, spec: Spec, only: Container[str] | None = None) 
     return None
 
 
-def _refuse_batch_misfits(state: State, spec: Spec, only: Container[str] | None) -> Refusal | None:
+def _refuse_without_pool(state: State, spec: Spec, only: Container[str] | None) -> Refusal | None:
     """Refuse a workflow with a task that fits no pool of the batch system, with the exceptions of `_refuse_roles`."""
     checked = set()
     for task in (*spec.tasks, *spec.finally_tasks):
         key = task.resources, task.gang, task.timeouts.run_ms, task.checkpoint and task.checkpoint.grace_ms
         if key in checked or task.request_fields or task.is_workflow or (only is not None and task.name not in only):
             continue
-        reason = misfit_reason(state.capacity, task)
+        reason = no_pool_reason(state.capacity, task)
         if not reason:
             checked.add(key)
         elif not _is_conditional(spec, task):

@@ -70,7 +70,7 @@ class Job:
         ends_at_ms: The Unix time by which its tasks must have ended.
         is_over: Whether Slurm no longer has the job.
         is_judged: Whether the job has been counted as a success or a failure of its pool, or never will be.
-        dropped: The hosts that were given back.
+        dropped: The hosts that were released.
         waiting: The group for which this daemon has submitted the job, if any.
     """
 
@@ -415,7 +415,7 @@ class Allocations:
     # ------------------------------------------------------------------------------------------------------- releasing
 
     async def _release(self, job: Job, plan: planner.Plan) -> None:
-        """Cancel a job that is not needed, or give back those of its nodes that are not."""
+        """Cancel a job that is not needed, or release those of its nodes that are not."""
         now_s = time.monotonic()
         if job.token in plan.claimed:
             job.claimed_at_s = now_s
@@ -444,7 +444,7 @@ class Allocations:
         return not (worker.closing or worker.is_draining) and idle_s < limit_s
 
     async def _shrink(self, job: Job, status: JobStatus, unneeded: list[Worker]) -> None:
-        """Give nodes back. The one that runs the batch script has to stay, and so do all if the site forbids this."""
+        """Release nodes. The one that runs the batch script has to stay, and so do all if the site forbids this."""
         leaving = [each for each in unneeded if each.host not in job.dropped and each.hello and not each.hello.is_first]
         if not leaving:
             return

@@ -39,7 +39,7 @@ TOO_LARGE = re.compile(
     r"|MaxMemPerLimit"
 )
 TOO_LONG = re.compile(r"MaxWall|PartitionTimeLimit|time limit is invalid")
-# Many sites accept a job that breaks one of their rules, and then leave it pending for ever with one of these reasons.
+# Many sites accept a job that breaks one of their rules, and then leave it pending forever with one of these reasons.
 NEVER_STARTS = re.compile(
     r"PartitionConfig|PartitionTimeLimit|AccountNotAllowed|QOSNotAllowed|Max\w+PerJob|QOSMin|MaxMemPerLimit"
 )
@@ -105,7 +105,7 @@ async def run(*argv: str, stdin: str = "") -> str:
 
 
 async def _read(process: Process, stream: ByteReceiveStream | None) -> str:
-    """Read a command's output. Kill sbatch if it starts to wait for room in a full queue, which can take minutes."""
+    """Read a command's output. Kill sbatch if it starts to retry because the queue is full, which can take minutes."""
     assert stream is not None
     data = bytearray()
     async for chunk in stream:

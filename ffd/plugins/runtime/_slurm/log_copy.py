@@ -1,6 +1,6 @@
 """Copy the replicas' logs from the shared file system into the daemon's log store.
 
-The copy has the same offsets as the original, so its size says where to go on, even after a restart of the daemon. The
+The copy has the same offsets as the original, so its size says where to resume, even after a restart of the daemon. The
 bytes come from the worker while it is connected, because other machines may see its writes only much later.
 """
 

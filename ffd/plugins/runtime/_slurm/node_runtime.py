@@ -52,7 +52,7 @@ class PlainDirectories(DirectoryPool):
 
 
 class ProvidedFiles(SharedFiles):
-    """Leaves the `files` in shared directories to the daemon, which alone knows what runs on the other nodes."""
+    """Leaves the `files` in shared directories to the daemon, which alone knows the tasks on the other nodes."""
 
     def provide(self, launch: Launch, prefix: str, cwd: str) -> None:
         for name in launch.files:

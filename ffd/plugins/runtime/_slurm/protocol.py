@@ -130,7 +130,7 @@ class Welcome(Message, frozen=True):
 
 
 class Heartbeat(Message, frozen=True):
-    """A sign of life, with the time until the job's limit if it is known. The worker answers with a `Status`."""
+    """A periodic message, with the time until the job's limit if it is known. The worker answers with a `Status`."""
 
     left_ms: int | None
 

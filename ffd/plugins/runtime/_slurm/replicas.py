@@ -254,7 +254,7 @@ class Replicas:
             self._drop(worker, key)
             self._report(report)
         else:
-            if self._places.values[key] == NOWHERE:  # its exit has been reported, so it must not go on
+            if self._places.values[key] == NOWHERE:  # its exit has been reported, so it must stop
                 worker.send(protocol.Stop(key[0], [key[1]], 0, "cancelled"))
                 return
             worker.replicas.setdefault(key, False)

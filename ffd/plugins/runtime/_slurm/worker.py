@@ -1,6 +1,6 @@
 """The worker on an allocated node: it connects to the daemon, and runs replicas with the local runtime.
 
-A worker needs no daemon to go on. It saves each exit in its journal before it reports it, and stops its tasks by itself
+A worker can run without a daemon. It saves each exit in its journal before it reports it, and stops its tasks by itself
 before the allocation ends:
 
     event                               the task has `checkpoint`      it has not
