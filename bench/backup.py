@@ -19,8 +19,8 @@ import anyio
 
 from bench.daemon import Daemon, daemon, document, scratch
 from bench.table import show, verdict
-from ffd.client.client import Client
-from ffd.testing.postgres import new_database, programs
+from ffd.client._client import Client
+from ffd.testing._postgres import new_database, programs
 
 SOURCE = document("w", {"t": {"run": "seq 500; echo v=1 >> $FFD_OUTPUT", "outputs": {"v": "int"}}})
 BATCH_COUNT = 1_000
@@ -69,7 +69,16 @@ class Took(NamedTuple):
 
 async def back_up(server: Daemon, destination: Path) -> tuple[Took, float]:
     """Return how long a backup took, and the slowest `status` call meanwhile in milliseconds."""
-    command = [sys.executable, "-m", "ffd.cli.main", "backup", "create", str(destination), "--state", str(server.state)]
+    command = [
+        sys.executable,
+        "-m",
+        "ffd._cli.main",
+        "backup",
+        "create",
+        str(destination),
+        "--state",
+        str(server.state),
+    ]
     latencies_ms = []
 
     async def poll(client: Client) -> None:

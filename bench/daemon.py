@@ -15,10 +15,10 @@ from typing import Any
 
 import anyio
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.core.pages import EventPage
 from ffd.errors import FfdError
-from ffd.plugins.runtime.local.supervisor import LOCK
+from ffd.plugins._runtime.local.supervisor import LOCK
 
 WARMUP_PAUSE_S = 1.0  # Idle time after a warm-up run, during which the daemon preallocates files.
 
@@ -33,7 +33,7 @@ class Daemon:
         self.process: subprocess.Popen[bytes] | None = None
 
     def spawn(self) -> None:
-        command = [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(self.state)]
+        command = [sys.executable, "-m", "ffd._cli.main", "daemon", "run", "--state", str(self.state)]
         with (self.state / "daemon.err").open("ab") as err:
             self.process = subprocess.Popen([*command, "--listen", self.address, *self.args], stderr=err, stdout=err)
 

@@ -28,12 +28,12 @@ import msgspec
 
 from bench.daemon import Daemon, document, follow, scratch
 from bench.table import show, verdict
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Resources
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
 sys.path.append(str(Path(__file__).parents[1] / "tests" / "kubernetes"))
 

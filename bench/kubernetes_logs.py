@@ -25,8 +25,8 @@ from aiohttp import web
 from bench.daemon import Daemon, document, follow, scratch
 from bench.kubernetes import PODS, TOKEN, WAIT, ControlPlane, FakeNodes, Life, NotInstalled
 from bench.table import show, verdict
-from ffd.client.client import Client
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.client._client import Client
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
 WINDOW_S, STATUS_INTERVAL_S = 10.0, 0.05
 BASELINE_COUNT = 200  # The number of logs that the baseline streams.

@@ -16,15 +16,15 @@ from pathlib import Path
 
 from bench.daemon import daemon, document, scratch
 from bench.table import show, verdict
+from ffd._daemon.execution.measured_use import MeasuredUse
 from ffd.core.model import AttemptId
-from ffd.daemon._execution.measured_use import MeasuredUse
-from ffd.plugins._use_samples import GpuUse, UseSample
+from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
 
 sys.path.append(str(Path(__file__).parents[1] / "tests" / "sampling"))
 
 import nvml_stand_in
 
-RELAY = "import sys; sys.path.append(%r); from ffd._sidecar import relay; %s; relay.main(sys.argv[1:])"
+RELAY = "import sys; sys.path.append(%r); from ffd._runner.sidecar import relay; %s; relay.main(sys.argv[1:])"
 WITHOUT_SAMPLING = "relay._sample_use = len"
 LOCAL_REPLICAS_COUNT, STARTS_COUNT = 16, 40
 SETTLE_S = 11  # until the programs have been imported and the first samples taken

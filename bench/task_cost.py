@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from bench.table import verdict
-from ffd.plugins.runtime.local.supervisor import descendants
+from ffd.plugins._runtime.local.supervisor import descendants
 
 REPETITIONS = 9
 BASELINE, FFD = "baseline", "ffd"

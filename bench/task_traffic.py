@@ -35,10 +35,10 @@ from bench.daemon import Daemon, document, scratch
 from bench.failover import until_role
 from bench.stand_in import StandIn, task_token
 from bench.table import show, verdict
-from ffd._open_files import raise_limit
+from ffd._host.open_files import raise_limit
 from ffd.core.model import AttemptId
 from ffd.sdk.http1 import Http
-from ffd.testing.postgres import PostgresServer
+from ffd.testing._postgres import PostgresServer
 
 GANGS_COUNT, REPLICAS_COUNT, LOCAL_COUNT = 16, 32, 8
 BASELINE_REPLICAS_COUNT = 4  # in each of two gangs

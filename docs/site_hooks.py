@@ -4,7 +4,8 @@ The navigation is the order of the links in docs/README.md, with a section for e
 README.md in docs/, such as that of the decision records, becomes a subsection with the pages of that directory.
 
 A linked file outside docs/ is copied into the site. For example, `../CHANGELOG.md` becomes the page
-`repository/CHANGELOG.md`, and `../ffd/moved.py` becomes `repository/ffd/moved.py.txt`, which a browser displays.
+`repository/CHANGELOG.md`, and `../ffd/_compat/moved.py` becomes `repository/ffd/_compat/moved.py.txt`, which a browser
+displays.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ This package exports three groups of functions:
 `ffd.aio` has asyncio versions. Each group is loaded on first use, so `import ffd` is fast.
 """
 
-from __future__ import annotations
+from ffd import _compat  # noqa: F401 (keeps old module paths importable)
 
 TYPE_CHECKING = False  # type checkers treat this name as True; defining it here avoids the slow import of `typing`
 if TYPE_CHECKING:
@@ -29,11 +29,11 @@ if TYPE_CHECKING:
         should_stop,
         stop_reason,
     )
-    from ffd.sdk.authoring import File, step, task, workflow
+    from ffd.sdk._authoring.builder import File, step, task, workflow
     from ffd.sdk.run_calls import RunFailed
     from ffd.sdk.runs import Daemon, Run, Task, connect, run, runs, submit
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "Context",
@@ -78,14 +78,14 @@ def __getattr__(name: str) -> object:
     if name == "aio":
         value: object = importlib.import_module("ffd.aio")
     elif name in ("File", "step", "task", "workflow"):
-        value = getattr(importlib.import_module("ffd.sdk.authoring"), name)
+        value = getattr(importlib.import_module("ffd.sdk._authoring.builder"), name)
     else:
         value = getattr(importlib.import_module("ffd.sdk.runs" if name in _WORKFLOW_CLIENT_NAMES else "ffd.sdk"), name)
     globals()[name] = value
     return value
 
 
-def __dir__() -> list[str]:
+def __dir__() -> "list[str]":
     return sorted({*globals(), *__all__})
 
 
@@ -95,7 +95,7 @@ def _enable_stack_dumps() -> None:
     import sys
 
     if "FFD_ATTEMPT" in os.environ and not (sys.flags.isolated and sys.flags.no_site):
-        from ffd.stack_signal import register
+        from ffd._portable.stack_signal import register
 
         register()
 

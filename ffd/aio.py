@@ -14,9 +14,9 @@ import asyncio
 import copy
 from typing import TYPE_CHECKING, Any
 
-from ffd.sdk._lead_role import require_lead_role
-from ffd.sdk.artifacts import verify_artifacts
-from ffd.sdk.masking import hide_secrets, mask_output, restore_secrets
+from ffd.sdk._masking import hide_secrets, mask_output, restore_secrets
+from ffd.sdk._reporting.lead_role import require_lead_role
+from ffd.sdk._results.artifacts import verify_artifacts
 from ffd.sdk.session import current_session
 from ffd.sdk.task import current, log, pick_input, progress, should_stop, stop_reason
 from ffd.sdk.values import check_name, encode, encode_object

@@ -1,6 +1,6 @@
 """A pytest plugin that runs `ffd` commands in processes that are forked from one that has already imported ffd.
 
-`run_ffd("ls", env=env)` gives the same result as `subprocess.run` with `python -W error -m ffd.cli.main ls`, but saves
+`run_ffd("ls", env=env)` gives the same result as `subprocess.run` with `python -W error -m ffd._cli.main ls`, but saves
 the second that the imports take. Start a new interpreter instead if a test needs a pipe, a terminal, a signal, or a
 variable that Python reads at startup, such as PYTHONPATH.
 
@@ -24,8 +24,9 @@ from pathlib import Path
 
 TIMEOUT_S = 120
 PRELOADED = (
-    "ffd.cli.main", "ffd.cli.run", "ffd.client.client", "ffd.daemon.bootstrap", "ffd.plugins.runtime.local.runtime",
-    "ffd.plugins.store.sqlite", "ffd.source",
+    "ffd._cli.main", "ffd._cli.running.run", "ffd.client._client", "ffd._daemon.bootstrap",
+    "ffd.plugins._runtime.local.runtime",
+    "ffd.plugins._store.sqlite", "ffd._source",
 )  # fmt: skip
 SERVER_ENV = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[1])}  # a copy from before any test changes it
 idle_servers: list[subprocess.Popen[str]] = []
@@ -94,7 +95,7 @@ def become_command(directory: Path) -> None:
     time.tzset()
     tempfile.tempdir = None
     signal.alarm(TIMEOUT_S)
-    sys.modules["ffd.cli.main"].main()
+    sys.modules["ffd._cli.main"].main()
 
 
 if __name__ == "__main__":

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from ffd import extensions
-from ffd.core.expr import ExprError
+from ffd._config import extensions
+from ffd._source import compile_source
+from ffd.core._expr import ExprError
 from ffd.errors import PluginError
-from ffd.plugins.runtime.exit_report import read_outputs
-from ffd.source import compile_source
+from ffd.plugins._runtime.exit_report import read_outputs
 
 
 def test_two_packages_cannot_define_the_same_plugin(monkeypatch: pytest.MonkeyPatch) -> None:

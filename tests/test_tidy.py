@@ -15,37 +15,38 @@ from typing import get_args
 
 import pytest
 
+from ffd._compat.importer import current_path
+from ffd._compat.moved import MOVED, NOW_PACKAGES, RENAMED
 from ffd.core import commands, effects, events, model, reports
-from ffd.core.event_text import EVENT_FORMATTERS
-from ffd.core.lifecycle import ITEM, TASK, WORKFLOW
-from ffd.core.state.apply import _APPLY
-from ffd.core.step import EFFECT, HANDLE, REACT
-from ffd.core.workflow.live import LiveTask
-from ffd.moved import MOVED, NOW_PACKAGES, RENAMED
-from ffd.testing import cluster
+from ffd.core._event_text import EVENT_FORMATTERS
+from ffd.core._lifecycle import ITEM, TASK, WORKFLOW
+from ffd.core._state.apply import APPLY
+from ffd.core._step import EFFECT, HANDLE, REACT
+from ffd.core._workflow.live import LiveTask
+from ffd.testing import _cluster
 
 ROOT = Path(__file__).parents[1]
 FFD = ROOT / "ffd"
 FILE_LINES, FUNCTION_LINES = 600, 70
-LONG_FILES = {"ffd/moved.py"}  # exceptions to FILE_LINES
+LONG_FILES = {"ffd/_compat/moved.py"}  # exceptions to FILE_LINES
 FORBIDDEN_NAMES = {"util", "utils", "common", "helper", "helpers", "base", "manager", "service", "services", "misc"}
 # Modules that may modify the state: `State.apply` and the data structures that it maintains.
 WRITERS = {
-    "core/state/apply.py",
-    "core/state/_apply_numbers.py",
-    "core/state/_apply_recovery.py",
-    "core/state/apply_tenants.py",
-    "core/state/indexes.py",
-    "core/state/persistence.py",
-    "core/workflow/live.py",
-    "core/queue/ready_queue.py",
-    "core/queue/groups.py",
-    "core/state/dry_run.py",
-    "core/state/allocations.py",
-    "core/workflow/duration_estimates.py",
-    "core/cluster/capacity.py",
-    "core/quota/tenant_tree.py",
-    "core/cluster/node_health.py",
+    "core/_state/apply.py",
+    "core/_state/apply_numbers.py",
+    "core/_state/apply_recovery.py",
+    "core/_state/apply_tenants.py",
+    "core/_state/indexes.py",
+    "core/_state/persistence.py",
+    "core/_workflow/live.py",
+    "core/_queue/ready_queue.py",
+    "core/_queue/groups.py",
+    "core/_state/dry_run.py",
+    "core/_state/allocations.py",
+    "core/_workflow/duration_estimates.py",
+    "core/_cluster/capacity.py",
+    "core/_quota/tenant_tree.py",
+    "core/_cluster/node_health.py",
 }
 CALLED_BY_NAME = ("__", "test_", "pytest_", "do_")  # prefixes of functions that a dispatcher looks up
 UNREFERENCED = {
@@ -54,11 +55,12 @@ UNREFERENCED = {
     "_restart",
     "run_dashboard",  # called by a benchmark's child process
 }
-CATCH_ALL = {"daemon/error_boundary.py"}  # the error handler for the daemon's top-level tasks
+CATCH_ALL = {"_daemon/error_boundary.py"}  # the error handler for the daemon's top-level tasks
 VIRTUAL_TIME = {"daemon", "sim"}  # these tests use a virtual clock, so sleeping takes no real time
 
 
 def sources(*directories: Path) -> list[Path]:
+    assert all(directory.is_dir() for directory in directories)
     found = [path for directory in directories for path in sorted(directory.rglob("*.py"))]
     return [path for path in found if "proto" not in path.relative_to(ROOT).parts]
 
@@ -173,12 +175,12 @@ def test_there_is_no_dead_code() -> None:
 
 
 def test_the_product_uses_its_own_functions() -> None:
-    """A released function that only tests or old programs call belongs in `ffd/compat/removed.py`."""
-    legacy = [FFD / "moved.py", *sources(FFD / "compat")]
+    """A released function that only tests or old programs call belongs in `ffd/_compat/removed.py`."""
+    legacy = sources(FFD / "_compat")
     product = [path for path in sources(FFD) if path not in legacy]
     users = (*product, *sources(ROOT / "bench", ROOT / "docs"))
     used = {name for path in users for name in references(path)}
-    used.add("retry_page")  # its adapter in OLD_CALLS would load `compat.removed` whenever the core is imported
+    used.add("retry_page")  # its adapter in OLD_CALLS would load `_compat.removed` whenever the core is imported
     used.add("is_audited")  # states the rule that the permission tests check for every operation
     unused = [
         f"{where(path, node)} {node.name}"
@@ -254,11 +256,11 @@ def test_tests_and_core_never_sleep_in_real_time() -> None:
 def test_ffd_itself_imports_no_old_names() -> None:
     uses = []
     for path in ALL_SOURCES:
-        for node in nodes(path) if path.parent.name != "compat" else ():
+        for node in nodes(path) if path.parent.name not in ("compat", "_compat") else ():
             for alias in node.names if isinstance(node, ast.ImportFrom) else ():
                 full = f"{node.module}.{alias.name}"
                 is_forwarded = node.module in NOW_PACKAGES and not importlib.util.find_spec(full)
-                if is_forwarded or node.module in MOVED or full in MOVED or alias.name in RENAMED.get(node.module, ()):
+                if is_forwarded or current_path(full, MOVED) != full or alias.name in RENAMED.get(node.module, ()):
                     uses.append(f"{path.relative_to(ROOT)}: {full}")
     assert not uses
 
@@ -278,9 +280,9 @@ def loaded_by(code: str) -> set[str]:
 def test_core_imports_no_io_modules() -> None:
     names = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in CORE]
     code = "\n".join(f"import {name.removesuffix('.__init__')}" for name in names)
-    code += "\nfrom ffd.core.expr import Scope, compile_expr, evaluate"
+    code += "\nfrom ffd.core._expr import Scope, compile_expr, evaluate"
     code += "\nassert evaluate(compile_expr('1 + params.n', Scope(params={'n': 'int'})), {'params.n': 2}) == 3"
-    assert not loaded_by(code) & {"asyncio", "anyio", "socket", "sqlite3", "aiohttp", "yaml", "ffd.daemon"}
+    assert not loaded_by(code) & {"asyncio", "anyio", "socket", "sqlite3", "aiohttp", "yaml", "ffd._daemon"}
 
 
 def test_sdk_imports_no_heavy_modules() -> None:
@@ -291,9 +293,9 @@ def test_sdk_imports_no_heavy_modules() -> None:
         "click",
         "rich",
         "ffd.core",
-        "ffd.daemon",
+        "ffd._daemon",
         "ffd.plugins",
-        "ffd.api",
+        "ffd._api",
     }
     assert not loaded_by("import ffd.sdk, ffd; ffd.current") & heavy
 
@@ -378,8 +380,8 @@ def test_rows_change_only_through_the_single_write_path() -> None:
     fields = row_fields()
     violations = [
         f"{where(path, target)} writes {ast.unparse(target)}"
-        for path in (*CORE, *sources(FFD / "daemon"))
-        if str(path.relative_to(FFD)) not in WRITERS and path.parent.name not in ("document", "expr")
+        for path in (*CORE, *sources(FFD / "_daemon"))
+        if str(path.relative_to(FFD)) not in WRITERS and path.parent.name not in ("_document", "_expr")
         for target in written(parsed(path))
         if target.attr in fields
     ]
@@ -389,15 +391,15 @@ def test_rows_change_only_through_the_single_write_path() -> None:
 def test_events_are_applied_by_the_step_and_by_replays_only() -> None:
     applying = {
         str(path.relative_to(FFD))
-        for path in sources(FFD / "core", FFD / "daemon", FFD / "testing")
+        for path in sources(FFD / "core", FFD / "_daemon", FFD / "testing")
         for node in nodes(path)
         if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "apply"
     }
     assert applying == {
-        "core/handlers/step_context.py",
-        "core/state/dry_run.py",
-        "daemon/_offline/fsck.py",
-        "testing/ledger.py",
+        "core/_handlers/step_context.py",
+        "core/_state/dry_run.py",
+        "_daemon/offline/fsck.py",
+        "testing/_ledger.py",
     }
 
 
@@ -408,9 +410,9 @@ EVENTS = set(get_args(events.AnyEvent))
 
 def test_dispatch_tables_are_complete() -> None:
     assert set(HANDLE) == {*get_args(commands.AnyCommand), *get_args(reports.AnyReport)}
-    assert set(_APPLY) == EVENTS and set(EVENT_FORMATTERS) == EVENTS
+    assert set(APPLY) == EVENTS and set(EVENT_FORMATTERS) == EVENTS
     assert set(REACT) <= EVENTS and set(EFFECT) <= EVENTS
-    assert set(cluster._EFFECT_HANDLERS) == set(get_args(effects.AnyEffect))
+    assert set(_cluster._EFFECT_HANDLERS) == set(get_args(effects.AnyEffect))
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Mapping
 from ffd._backup.layout import BLOBS, Entry
 from ffd._backup.repository import PieceReader
 from ffd.errors import Refusal
-from ffd.plugins.blob_store import BlobInfo, missing_object
+from ffd.plugins._interfaces.blob_store import BlobInfo, missing_object
 
 READ_ONLY = "a backup cannot be changed"
 

@@ -26,13 +26,13 @@ from ffd._backup.database import Contents
 from ffd._backup.layout import BLOBS, RUNS, Entry, Manifest
 from ffd._backup.repository import PackWriter, Repository, writing_packs
 from ffd._backup.sources import Listing, Source, by_unit, unit_of, workflow_of
-from ffd.core.text import counted, some
-from ffd.daemon._offline.unfinished_restore import refuse_unfinished_restore
-from ffd.daemon.token_keys import KEY_FILE
+from ffd._config.settings import Settings
+from ffd._daemon.offline.unfinished_restore import refuse_unfinished_restore
+from ffd._daemon.token_keys import KEY_FILE
+from ffd.core._text import counted, some
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins.concurrency import for_each
-from ffd.plugins.store.statedir import MARKS, HighWater
-from ffd.settings import Settings
+from ffd.plugins._store.statedir import MARKS, HighWater
+from ffd.plugins._support.concurrency import for_each
 
 DATABASE_PIECE_BYTES = 256 << 10  # small, because a few changed pages make a whole piece new
 DATA_TABLES = ("blobs", "cold_logs")  # the settings that say where data is

@@ -14,16 +14,16 @@ from typing import NamedTuple
 
 import msgspec
 
-from ffd.daemon._write_path import restores
-from ffd.daemon._write_path.cleanup import POLICY, Policy
+from ffd._config.settings import Settings
+from ffd._daemon.write_path import restores
+from ffd._daemon.write_path.cleanup import POLICY, Policy
 from ffd.errors import PluginError, Refusal
-from ffd.plugins import registry
+from ffd.plugins import _registry
+from ffd.plugins._interfaces.records import LAST_CHAR, ROW_PREFIX
+from ffd.plugins._secrets.stored import SECRETS, decode
+from ffd.plugins._store.sqlite import errors
+from ffd.plugins._store.sqlite.snapshot import check_format
 from ffd.plugins.ports import Head
-from ffd.plugins.records import LAST_CHAR, ROW_PREFIX
-from ffd.plugins.store.sqlite import errors
-from ffd.plugins.store.sqlite._snapshot import check_format
-from ffd.plugins.stored_secrets import SECRETS, decode
-from ffd.settings import Settings
 
 FILE = "ffd.db"
 STORES = ("sqlite", "postgres")
@@ -61,14 +61,14 @@ class Contents(NamedTuple):
 def require_supported(settings: Settings) -> None:
     if (name := settings.daemon.store) not in STORES:
         raise Refusal(f"backups need the sqlite or postgres store, not {name}", code="unsupported")
-    registry.find("store", name)  # explains a missing driver
+    _registry.find("store", name)  # explains a missing driver
 
 
 async def take_snapshot(settings: Settings, path: Path) -> None:
     """Copy the latest commit to a new file, without blocking a daemon. Raise Refusal (not_found) if there is none."""
     try:
         if settings.daemon.store == "postgres":
-            from ffd.plugins.store.postgres._export import export
+            from ffd.plugins._store.postgres.export import export
 
             await export(settings.of_plugin("postgres"), path)
         else:

@@ -10,23 +10,23 @@ from pathlib import Path
 import anyio
 import msgspec
 
+from ffd._config.settings import Settings
+from ffd._daemon.clock import SystemClock, SystemEntropy
+from ffd._daemon.offline.offline_lease import hold_offline_lease
+from ffd._daemon.write_path import restores
+from ffd._daemon.write_path.marks import Mark, read_mark, storage_places
+from ffd._daemon.write_path.records import read_record, rows_of
+from ffd._daemon.write_path.restores import Loss
 from ffd.core.model import Rows
-from ffd.daemon._offline.offline_lease import hold_offline_lease
-from ffd.daemon._write_path import restores
-from ffd.daemon._write_path.marks import Mark, read_mark, storage_places
-from ffd.daemon._write_path.records import read_record, rows_of
-from ffd.daemon._write_path.restores import Loss
-from ffd.daemon.clock import SystemClock, SystemEntropy
 from ffd.errors import FfdError
-from ffd.plugins import registry
-from ffd.plugins._marks import MarkPlace
-from ffd.plugins._runtime_history import period_of, read_periods
-from ffd.plugins.blobs import open_blob_store
+from ffd.plugins import _registry
+from ffd.plugins._blobs import open_blob_store
+from ffd.plugins._interfaces.marks import MarkPlace
+from ffd.plugins._runtime.local.mark_file import MarkFile
+from ffd.plugins._store import statedir
+from ffd.plugins._support.runtime_history import period_of, read_periods
 from ffd.plugins.ports import Batch, Store
-from ffd.plugins.runtime.local._mark_file import MarkFile
-from ffd.plugins.store import statedir
-from ffd.protocol.address import default_state_dir
-from ffd.settings import Settings
+from ffd.protocol._address import default_state_dir
 
 
 def begin_restore(state_dir: Path) -> None:
@@ -59,7 +59,7 @@ async def finish_restore(settings: Settings, intact: Collection[int] = ()) -> Lo
     places += storage_places(settings, open_blob_store(settings.of_plugin("blobs"), state_dir), None)
     clock, entropy = SystemClock(), SystemEntropy()
     async with AsyncExitStack() as stack:
-        store: Store = await stack.enter_async_context(registry.make("store", name, arguments))
+        store: Store = await stack.enter_async_context(_registry.make("store", name, arguments))
         owner = f"restore {entropy.random_bytes(4).hex()}"
         held = await stack.enter_async_context(hold_offline_lease(store, owner, settings.daemon.lease_ttl_ms, clock))
         loaded = await store.load(held.lease)

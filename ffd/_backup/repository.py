@@ -20,10 +20,10 @@ from ffd._backup import layout
 from ffd._backup.layout import Entry, Manifest, Piece
 from ffd._backup.settings import BackupSettings
 from ffd.errors import FfdError, PluginError, Refusal, only_error
-from ffd.plugins.blob_store import BlobInfo, BlobStore
-from ffd.plugins.blobs import open_blob_store
-from ffd.plugins.blobs.directory import INCOMING, DirectoryBlobStore
-from ffd.plugins.concurrency import for_each
+from ffd.plugins._blobs import open_blob_store
+from ffd.plugins._blobs.directory import INCOMING, DirectoryBlobStore
+from ffd.plugins._interfaces.blob_store import BlobInfo, BlobStore
+from ffd.plugins._support.concurrency import for_each
 
 PACK_BYTES = 8 << 20  # a pack is stored once it has this size
 REQUESTS_COUNT = 4

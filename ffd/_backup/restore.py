@@ -18,7 +18,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from ffd._atomic_file import replace_file
 from ffd._backup import database, layout, sources
 from ffd._backup.database import Contents
 from ffd._backup.layout import BLOBS, Entry, Manifest
@@ -27,21 +26,22 @@ from ffd._backup.repository import PieceReader, Repository, in_stored_order
 from ffd._backup.restore_files import RunsPlan, plan_runs, restore_runs, sync_file_system
 from ffd._backup.sources import Listing
 from ffd._backup.verify import describe_damage, fetch_database, find_damaged
-from ffd.core.storage_format import FORMAT
-from ffd.core.text import counted, some
-from ffd.daemon._offline import store_copy
-from ffd.daemon._offline.offline_lease import OfflineLease, hold_offline_lease
-from ffd.daemon._offline.unfinished_restore import RESTORING
-from ffd.daemon.clock import SystemClock
-from ffd.daemon.token_keys import KEY_FILE
+from ffd._config.settings import Settings
+from ffd._daemon.clock import SystemClock
+from ffd._daemon.offline import store_copy
+from ffd._daemon.offline.offline_lease import OfflineLease, hold_offline_lease
+from ffd._daemon.offline.unfinished_restore import RESTORING
+from ffd._daemon.token_keys import KEY_FILE
+from ffd._host.atomic_file import replace_file
+from ffd.core._storage_format import FORMAT
+from ffd.core._text import counted, some
 from ffd.errors import FfdError, Refusal
-from ffd.plugins import registry
-from ffd.plugins.blobs import open_blob_store
-from ffd.plugins.concurrency import for_each
+from ffd.plugins import _registry
+from ffd.plugins._blobs import open_blob_store
+from ffd.plugins._secrets.keys import Keyring
+from ffd.plugins._store import statedir
+from ffd.plugins._support.concurrency import for_each
 from ffd.plugins.ports import CopiedStore, Head
-from ffd.plugins.secret_keys import Keyring
-from ffd.plugins.store import statedir
-from ffd.settings import Settings
 
 DATABASE_FILES = (database.FILE, f"{database.FILE}-wal", f"{database.FILE}-shm")
 UPLOADS_COUNT = 16
@@ -285,6 +285,6 @@ async def _replace_postgres(settings: Settings, scratch: Path, head: Head | None
 async def _leased(name: str, settings: Settings, state_dir: Path) -> AsyncIterator[tuple[CopiedStore, OfflineLease]]:
     async with AsyncExitStack() as stack:
         arguments = {"state_dir": state_dir, "settings": settings.of_plugin(name)}
-        store = await stack.enter_async_context(registry.make("store", name, arguments))
+        store = await stack.enter_async_context(_registry.make("store", name, arguments))
         holding = hold_offline_lease(store, f"restore {layout.new_name()}", settings.daemon.lease_ttl_ms, SystemClock())
         yield store, await stack.enter_async_context(holding)

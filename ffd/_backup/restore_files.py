@@ -25,8 +25,8 @@ from ffd._backup.database import Contents
 from ffd._backup.layout import RUNS
 from ffd._backup.repository import PieceReader, in_stored_order
 from ffd._backup.sources import DirectorySource, Listing, by_unit, workflow_of
-from ffd.daemon._write_path.marks import read_mark
-from ffd.plugins.runtime.local._mark_file import MarkFile
+from ffd._daemon.write_path.marks import read_mark
+from ffd.plugins._runtime.local.mark_file import MarkFile
 
 STAGING = ".restoring"
 

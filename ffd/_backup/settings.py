@@ -6,7 +6,7 @@ from typing import Annotated
 
 import msgspec
 
-from ffd.plugins.blobs.settings import BlobSettings
+from ffd.plugins._blobs.settings import BlobSettings
 
 
 class BackupSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

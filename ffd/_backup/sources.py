@@ -16,11 +16,11 @@ from typing import Protocol
 
 from ffd._backup.layout import BLOBS, MAX_PIECE_BYTES, RUNS, Entry, Piece
 from ffd._backup.repository import PackWriter
+from ffd._config.settings import Settings
 from ffd.errors import Refusal
-from ffd.plugins.blob_store import BlobStore, check_key
-from ffd.plugins.blobs import open_blob_store
-from ffd.plugins.secret_keys import SECRET_KEYS_FILE
-from ffd.settings import Settings
+from ffd.plugins._blobs import open_blob_store
+from ffd.plugins._interfaces.blob_store import BlobStore, check_key
+from ffd.plugins._secrets.keys import SECRET_KEYS_FILE
 
 # A listing describes each file by an entry that has no pieces yet.
 Listing = dict[bytes, Entry]

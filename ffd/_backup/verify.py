@@ -10,18 +10,17 @@ from typing import NamedTuple
 
 import msgspec
 
-from ffd import _blob_check
-from ffd._backup import database
+from ffd._backup import blob_check, database
 from ffd._backup.blob_view import BlobView
 from ffd._backup.layout import DATABASE, RUNS, Entry, Manifest
 from ffd._backup.repository import PieceReader, Repository, in_stored_order
-from ffd.core.limits import Limits
-from ffd.core.text import counted
-from ffd.daemon._offline import fsck
+from ffd._daemon.offline import fsck
+from ffd.core._limits import Limits
+from ffd.core._text import counted
 from ffd.errors import PluginError
-from ffd.plugins.logs.cold_blobs import BlobColdLogs
-from ffd.plugins.store._references import read_references
-from ffd.plugins.store.sqlite._snapshot import open_snapshot
+from ffd.plugins._logs.cold_blobs import BlobColdLogs
+from ffd.plugins._store.references import read_references
+from ffd.plugins._store.sqlite.snapshot import open_snapshot
 
 
 class Verified(NamedTuple):
@@ -61,13 +60,13 @@ async def _find_missing(scratch: Path, manifest: Manifest, files: dict[bytes, En
     rows, blobs = await read_references("sqlite", scratch, None), BlobView(files, reader)
     assert rows is not None
     try:
-        check = _blob_check.Check(rows, blobs, lambda path: RUNS + path.encode() in files)
+        check = blob_check.Check(rows, blobs, lambda path: RUNS + path.encode() in files)
     except msgspec.DecodeError as error:
         return [f"a row of the database is damaged: {error}"]
     await check.check_blobs()
     if not manifest.omits_cold_logs:
         await check.check_logs(BlobColdLogs(blobs))
-    return [f"in this backup, {line}" for line in _blob_check.describe(check.problems)]
+    return [f"in this backup, {line}" for line in blob_check.describe(check.problems)]
 
 
 async def find_damaged(reader: PieceReader, entries: Iterable[Entry]) -> dict[bytes, str]:

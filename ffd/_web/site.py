@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from ffd import oauth
+from ffd._portable import oauth
 from ffd.errors import FfdError
 
 STATIC_DIR = Path(__file__).with_name("static")

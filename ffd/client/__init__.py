@@ -3,10 +3,10 @@
 For scripts and notebooks, `ffd.submit` and `ffd.connect` are simpler and have no dependencies.
 """
 
-from ffd import moved
+from ffd._compat import moved
 
 moved.install()
 
-from ffd.client.client import Client  # noqa: E402 (the import hook must come first)
+from ffd.client._client import Client  # noqa: E402 (the import hook must come first)
 
 __all__ = ["Client"]

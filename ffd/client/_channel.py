@@ -25,12 +25,12 @@ from h2.events import StreamEnded
 from hpack import Encoder
 from hyperframe.frame import GoAwayFrame
 
-from ffd._addresses import Endpoint, forward_proxy, open_tunnel
-from ffd.contexts import add_authority
+from ffd._portable.addresses import Endpoint, forward_proxy, open_tunnel
+from ffd._portable.contexts import add_authority
 from ffd.protocol import _heartbeats
-from ffd.protocol.address import Address
-from ffd.protocol.problem import DetailsCodec
-from ffd.protocol.write_coalescing import CoalescingProtocol
+from ffd.protocol._address import Address
+from ffd.protocol._problem import DetailsCodec
+from ffd.protocol._write_coalescing import CoalescingProtocol
 
 
 class StreamRefused(StreamTerminatedError):

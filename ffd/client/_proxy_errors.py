@@ -8,8 +8,8 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable
+from ffd.protocol._address import Address
 from ffd.protocol._heartbeats import CUT_OFF
-from ffd.protocol.address import Address
 
 LONG_TOKEN_CHARS = 4_000  # proxies commonly limit a header to 4 or 8 KiB
 ROUTE_HINT = "check the address, and that the proxy forwards paths that start with /ffd.v1. with gRPC"

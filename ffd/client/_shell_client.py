@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ffd.client.client import Client, _result
+from ffd.client._client import Client, submit_result
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.protocol.shapes import Submission, SubmitResult
 
@@ -20,4 +20,4 @@ async def submit_shell(
         item=item if item >= 0 else None,
     )
     request.submission.source = submission.source
-    return _result(await client._call_workflows("SubmitShell", request))
+    return submit_result(await client._call_workflows("SubmitShell", request))

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from ffd.client.connection import Connection
+from ffd.client._connection import Connection
 from ffd.proto.ffd.v1 import storage_pb2 as pb
 from ffd.proto.ffd.v1.storage_grpc import StorageStub
-from ffd.protocol.codec import from_proto
+from ffd.protocol._codec import from_proto
 from ffd.protocol.shapes import CacheDropped, StoragePage
 
 

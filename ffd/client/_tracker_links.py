@@ -26,7 +26,7 @@ from ffd.errors import FfdError, Refusal
 from ffd.protocol._gang_roles import lead_ranks
 
 if TYPE_CHECKING:
-    from ffd.client.client import Client
+    from ffd.client._client import Client
     from ffd.protocol.shapes import LogChunk
 
 MAX_ITEMS = 1_000  # a larger workflow or task is not searched, because the daemon may have to load it for each read

@@ -8,6 +8,6 @@ See docs/invariants.md for the design rules that this package must follow. See d
 suggested reading order.
 """
 
-from ffd import moved
+from ffd._compat import moved
 
 moved.install()

@@ -1,6 +1,6 @@
 """Effects: actions, such as launching a task, that the daemon executes after committing the core's events.
 
-The handlers in `core.step.EFFECT` emit effects, and `daemon._execution` executes them. Every effect
+The handlers in `core._step.EFFECT` emit effects, and `_daemon.execution` executes them. Every effect
 identifies its target and is idempotent, so the daemon can safely repeat it after a crash.
 """
 
@@ -63,7 +63,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     upload_ms: int = 0  # the time for that, which a stop adds to `Launch.grace_ms`
     # The task's `metrics`: its `regex`, its `tensorboard` split at variables, and the `outputs` that take last values.
     metrics: dict[str, Any] | None = None
-    shell: dict[str, Any] | None = None  # the settings of `ffd shell` (see `core.views._shell_source`)
+    shell: dict[str, Any] | None = None  # the settings of `ffd shell` (see `core._views.shell_source`)
 
     @property
     def is_private(self) -> bool:
@@ -296,7 +296,7 @@ class Again(Effect, frozen=True, gc=False):
 class Waiting(msgspec.Struct, frozen=True, gc=False):
     """A group of pending gangs with the same resource request that could start if the cluster had more capacity.
 
-    The daemon sends these groups to runtimes that support autoscaling (see `core.scheduler.demand`). Unlike the other
+    The daemon sends these groups to runtimes that support autoscaling (see `core._scheduler.demand`). Unlike the other
     classes in this module, this class is not an `Effect`.
     """
 

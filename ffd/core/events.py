@@ -400,7 +400,7 @@ class ItemReady(Event, frozen=True, gc=False):
 
 
 class RequestsComputed(Event, frozen=True, gc=False):
-    """The resource requests of some ready items were computed. See `handlers.item_requests`."""
+    """The resource requests of some ready items were computed. See `_handlers.item_requests`."""
 
     workflow: int
     task: str

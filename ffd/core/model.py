@@ -99,7 +99,7 @@ _HANGS = (IDLE_TIMEOUT, _IDLE_GPUS)  # the timeouts that stop a program that has
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The reason why an attempt, task or workflow did not succeed.
 
-    For a gang, the cause describes the replica whose failure explains the others (see `handlers._root_cause`).
+    For a gang, the cause describes the replica whose failure explains the others (see `_handlers.root_cause`).
 
     Attributes:
         tail: The last lines of that replica's log, limited in size. Remove control characters before printing them.
@@ -234,7 +234,7 @@ class RuntimeQuota(msgspec.Struct, frozen=True):
 
 
 class Quota(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A tenant's quota for one resource, in the resource's unit (see `core.resources`).
+    """A tenant's quota for one resource, in the resource's unit (see `core._resources`).
 
     Attributes:
         nominal: The amount that the tenant can use without borrowing.
@@ -322,7 +322,7 @@ class Attempt(msgspec.Struct, omit_defaults=True, gc=False):
     max_run_ms: int = 0  # the project's maximum run time when the attempt was admitted, or 0
     queued_ms: int = 0  # how much of `timeout.queue` was used before the attempt was admitted
     failed_at_ms: int = 0  # when the replica in `stop_cause` failed, by the runtime's clock; 0 if unknown
-    # For each output, the lowest exited rank that read its metric, and the last value (`workflow._metric_outputs`).
+    # For each output, the lowest exited rank that read its metric, and the last value (`_workflow.metric_outputs`).
     metric_values: dict[str, tuple[int, str]] | None = None
 
 
@@ -335,7 +335,7 @@ class Recovery(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _TimeTotals(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """How an item has spent its time, without its current state or active attempt (see `quota._goodput`)."""
+    """How an item has spent its time, without its current state or active attempt (see `_quota.goodput`)."""
 
     running_ms: int = 0
     starting_ms: int = 0
@@ -418,7 +418,7 @@ class Approval(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _Skip(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The attempt numbers that a task's items skipped after a restore (see `workflow._skipped_attempts`)."""
+    """The attempt numbers that a task's items skipped after a restore (see `_workflow.skipped_attempts`)."""
 
     floor: int  # the last skipped number
     last: int  # the number of an item's last attempt before the skip
@@ -534,7 +534,7 @@ class Timer(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
 # ------------------------------------------------------------------------------------------------------ stored rows
 
 # A task's duration estimate: (sequence number, name, sample count, mean). The row's slot is the sequence number modulo
-# the table size. See `core.workflow.duration_estimates`.
+# the table size. See `core._workflow.duration_estimates`.
 DurationEstimate = tuple[int, str, int, int]
 
 
@@ -544,7 +544,7 @@ REMOVED = b""  # as the value of a meta row, tells the store to delete the row
 class Rows(msgspec.Struct):
     """A set of encoded rows that are written to or read from the store.
 
-    Workflow rows are keyed by ID, task rows by (workflow, task), and item rows by (workflow, task, item). `core.state`
+    Workflow rows are keyed by ID, task rows by (workflow, task), and item rows by (workflow, task, item). `core._state`
     encodes the values, and the store treats them as opaque bytes.
     """
 

@@ -1,6 +1,6 @@
 """Immutable API response types.
 
-These types are called pages, which has nothing to do with pagination. `core.views` builds them from the core's state,
+These types are called pages, which has nothing to do with pagination. `core._views` builds them from the core's state,
 and the API, the CLI and the dashboard all display the same objects.
 """
 
@@ -796,7 +796,7 @@ class EventPage(Page, frozen=True, kw_only=True):
 
 
 class PublicEvent(Page, frozen=True, kw_only=True):
-    """An event in the stable format for external programs (see `core.views.public_events`).
+    """An event in the stable format for external programs (see `core._views.public_events`).
 
     `id` is the event's unique, increasing position in the event log. Pass it to resume a stream after this event.
     Fields that do not apply are omitted.

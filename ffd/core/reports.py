@@ -1,7 +1,7 @@
 """Reports: observations that runtimes, timers and the task SDK send to the core.
 
-A report may be stale, late, duplicated or out of order. `core.handlers.report_handlers` deals with all these cases, and
-a report never causes an error that stops its sender. `at_ms` is the time of the observation.
+A report may be stale, late, duplicated or out of order. `core._handlers.report_handlers` deals with all these cases,
+and a report never causes an error that stops its sender. `at_ms` is the time of the observation.
 """
 
 from __future__ import annotations
@@ -270,7 +270,7 @@ class Poke(Report, frozen=True, gc=False):
 
 
 class RecordsQueued(Report, frozen=True, gc=False):
-    """An empty input that only gets a response, so that the daemon can write records (see `plugins.records`)."""
+    """An empty input that only gets a response. It lets the daemon write records (`plugins._interfaces.records`)."""
 
 
 class _TooManyNames(Report, frozen=True, gc=False):

@@ -1,4 +1,4 @@
-"""The compiled form of a workflow file: immutable structs that `core.document` produces after validation.
+"""The compiled form of a workflow file: immutable structs that `core._document` produces after validation.
 
 All defaults are merged and all short forms are expanded, so code never has to check whether a field was specified.
 Field names end with their unit. Equal specs encode to the same bytes, so a digest identifies a spec.
@@ -28,7 +28,7 @@ STORE: Final = "FFD_STORE:"  # followed by an artifact's name; the value is its 
 _METRICS: Final = "FFD_METRICS:"  # followed by a field of `metrics`; the value is that of the field
 PYTHON_REQUEST: Final = "FFD_PYTHON:request"  # the `python` field as JSON, on the task that resolves it
 PYTHON_LOCK: Final = "FFD_PYTHON:lock"  # the URI and checksum of the lock file, on the tasks that use the environment
-_SHELL: Final = "FFD_SHELL:settings"  # makes the task a shell; see `core.views._shell_source`
+_SHELL: Final = "FFD_SHELL:settings"  # makes the task a shell; see `core._views.shell_source`
 PYTHON_RESOLVER: Final = "python_env"  # the name of the first task that the compiler adds for `python`
 NOT_CONFIDENTIAL: Final = "FFD_NOT_CONFIDENTIAL"  # a variable that lists the `secrets` with `confidential: false`
 STORED_SCHEME: Final = "ffd://"
@@ -230,7 +230,7 @@ class Volume(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class Cache(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """A task's result caching settings. See `core.cache.cache_key` for how the cache key is computed."""
+    """A task's result caching settings. See `core._cache.cache_key` for how the cache key is computed."""
 
     key: tuple[Text, ...] = ()  # custom values that replace the task's definition in the cache key
     files: tuple[str, ...] = ()  # paths, relative to the workflow file, whose contents are part of the cache key
@@ -314,7 +314,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     cache: Cache | None = None
     approve: tuple[str, ...] = ()  # approvers as user:NAME or group:NAME; any one suffices; empty if not required
     preemptible: bool = True  # if False, the task is not preempted as long as its project's nominal quota covers it
-    # The fields of `resources` and `gang` that are evaluated per item. See `document.item_requests`.
+    # The fields of `resources` and `gang` that are evaluated per item. See `_document.item_requests`.
     # With gang roles, each key starts with the role's name, as in `trainer.gpus`.
     request_fields: dict[str, Text] = {}
     resources_by_gpus: tuple[Resources, ...] = ()  # `resources` with the runtime's defaults, by per-item GPU count
@@ -345,7 +345,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def is_staged(self) -> bool:
-        """Whether the task's own definition needs the task wrapper. See `core.workflow.staging`."""
+        """Whether the task's own definition needs the task wrapper. See `core._workflow.staging`."""
         if self.role_programs and any(
             role.is_service or PYTHON_LOCK in self.role_programs[role.name].env for role in self.gang.roles
         ):
@@ -354,7 +354,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
     @property
     def resolves_python(self) -> bool:
-        """Whether the compiler added the task to resolve a Python environment. See `core.document.python_envs`."""
+        """Whether the compiler added the task to resolve a Python environment. See `core._document.python_envs`."""
         return PYTHON_REQUEST in self.env
 
     def types_of(self, artifact: str) -> dict[str, OutputType]:

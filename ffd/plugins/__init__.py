@@ -4,6 +4,6 @@
 `ffd.errors`, but never another plugin, the daemon or the API.
 """
 
-from ffd import moved
+from ffd._compat import moved
 
 moved.install()

@@ -8,8 +8,8 @@ per file, and programs cannot backdate a ctime. After computing the checksum of 
 While the fingerprint is the same, so is the checksum. If the fingerprint differs or the record is missing, the checksum
 is computed again. A `chmod` or `touch` therefore costs time, but does not invalidate the artifact.
 
-The wrapper in `runtime.artifacts` reads and writes the same records from the shell. On the local runtime, it runs this
-file to get a fingerprint, so this module may import only the standard library:
+The wrapper in `_runtime.shell_wrapper.artifacts` reads and writes the same records from the shell. On the local
+runtime, it runs this file to get a fingerprint, so this module may import only the standard library:
 
     python -I -S checksums.py PATH
 """
@@ -50,7 +50,7 @@ def is_intact(path: str, size: int, sha256: str, records: str = "") -> bool:
         checksum, listing = _checksum(path, files)
     except (OSError, ValueError):  # ValueError: the path contains a NUL character.
         return False
-    from ffd._atomic_file import replace_file  # not at the top, because this file also runs as a script
+    from ffd._host.atomic_file import replace_file  # not at the top, because this file also runs as a script
 
     with contextlib.suppress(OSError):
         os.makedirs(records, mode=0o700, exist_ok=True)

@@ -9,8 +9,8 @@ implements:
         _supports_demand: type[SupportsDemand] = MyRuntime
 
 To give a plugin its own settings, register a `msgspec.Struct` under the plugin's name in the entry point group
-`ffd.settings`. ffd reads the settings table with that name and passes the struct to the constructor as `settings`.
-Units, unknown keys, invalid values and secrets are handled in the same way as in the built-in tables.
+`ffd._config.settings`. ffd reads the settings table with that name and passes the struct to the constructor as
+`settings`. Units, unknown keys, invalid values and secrets are handled in the same way as in the built-in tables.
 
 `ffd.testing.conformance` has test suites for stores, runtimes and log stores. The exceptions mentioned here are defined
 in `ffd.errors`. See docs/how-to/plugins.md for a complete example.
@@ -23,12 +23,12 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
+from ffd.core._storage_format import FORMAT
 from ffd.core.effects import Artifact, Launch, Waiting
 from ffd.core.events import AnyEvent
 from ffd.core.model import AttemptId, Listing, Node, Rows
 from ffd.core.reports import AnyReport
 from ffd.core.spec import Resources, Task
-from ffd.core.storage_format import FORMAT
 
 __all__ = [
     "FORMAT",
@@ -1011,7 +1011,7 @@ class DeclaresSharing(Protocol):
 
 
 class SupportsRanges(Protocol):
-    """A store that can read metadata rows by name, so that records need not fit in memory (see `plugins.records`)."""
+    """A store that can read metadata rows by name, so that records need not fit in memory (`_interfaces.records`)."""
 
     async def read_meta(self, start: str, end: str, limit: int, reverse: bool, /) -> list[tuple[str, bytes]]:
         """Return up to `limit` metadata rows with `start <= name < end`, as (name, row) sorted by UTF-8 bytes.

@@ -3,6 +3,6 @@
 This package opens no connections and contains no workflow logic.
 """
 
-from ffd import moved
+from ffd._compat import moved
 
 moved.install()

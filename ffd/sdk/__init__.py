@@ -15,7 +15,7 @@ A running task uses the task API for inputs, outputs, checkpoints, progress, log
 These functions are synchronous, and `ffd.aio` provides the asyncio versions.
 
 To keep imports fast, the SDK loads asyncio and the networking code on the first call that contacts the daemon. The SDK
-never imports `ffd.core` or `ffd.daemon`. Every module except `transport` must run on Python 3.9 without third-party
+never imports `ffd.core` or `ffd._daemon`. Every module except `transport` must run on Python 3.9 without third-party
 packages, because `ffd sdk --copy` copies these modules into other environments.
 
 Modules of the task API:
@@ -33,9 +33,9 @@ Modules of the workflow client:
     authoring, placeholders: Build workflows from Python functions.
 
 Modules of the task wrapper, which prepares a task and stores its results:
-    wrapper: Runs the program between the steps in `wrapper_setup`, `wrapper_store` and `wrapper_s3`.
-    wrapper_daemon: Reports the wrapper's phase, and waits for the other replicas.
-    python_lock, python_setup, env_store: Resolve, install and share Python environments.
+    wrapper: Runs the program between the steps in `_runner.setup`, `_runner.artifacts.store` and
+    `_runner.s3.transfers`. wrapper_daemon: Reports the wrapper's phase, and waits for the other replicas. python_lock,
+    python_setup, env_store: Resolve, install and share Python environments.
 
 Shared modules:
     blobs, blob_client, blob_manifest: Transfer files and directories through the blob store.
@@ -43,8 +43,9 @@ Shared modules:
     target, retry, _problems, _blocking_retries: Follow the leader, decode errors and retry.
 """
 
+from ffd import _compat  # noqa: F401 (keeps old module paths importable)
+from ffd.sdk._pinning import pin_modules
 from ffd.sdk.errors import Superseded
-from ffd.sdk.snapshot import pin_modules
 from ffd.sdk.task import (
     Context,
     barrier,

@@ -21,16 +21,16 @@ from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Iterator
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
-from ffd._addresses import FORMS, split_address
-from ffd.contexts import check_token, resolve
-from ffd.credentials import TokenSource
+from ffd._portable.addresses import FORMS, split_address
+from ffd._portable.contexts import check_token, resolve
+from ffd._portable.credentials import TokenSource
 from ffd.errors import FfdError, Refusal, Unavailable, why_unreachable
-from ffd.sdk._problems import error_of, parse_problem
-from ffd.sdk.blob_client import BlobClient
+from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk._http.problems import error_of, parse_problem
+from ffd.sdk._http.retry_after import RateLimited, delay_after
 from ffd.sdk.http1 import Answer, BadAnswer, Event, Http
 from ffd.sdk.lines import notice
 from ffd.sdk.retry import delays_s, within
-from ffd.sdk.retry_after import RateLimited, delay_after
 from ffd.sdk.target import Target
 from ffd.sdk.thread import LoopThread
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from functools import wraps
 from typing import Any, NamedTuple
 
-from ffd._addresses import FORMS, split_address
+from ffd._portable.addresses import FORMS, split_address
 from ffd.errors import Refusal
 
 DEFAULT_DEADLINE_S = 300.0
@@ -121,7 +121,7 @@ def _check_address(text: str) -> str:
 def _new_task_env(cls: type[TaskEnv], *args: Any, _new: Any = TaskEnv.__new__, **kwargs: Any) -> Any:
     """Create a `TaskEnv`, also accepting calls from older code that omits the `restart` and `run_dir` fields.
 
-    Release 2f07827 did not have these fields. This adapter cannot be in `ffd.compat`, because the standalone SDK does
+    Release 2f07827 did not have these fields. This adapter cannot be in `ffd._compat`, because the standalone SDK does
     not include that package.
     """
     old_fields = [name for name in cls._fields if name not in ("restart", "run_dir", *cls._field_defaults)]

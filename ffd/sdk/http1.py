@@ -10,9 +10,9 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, NamedTuple
 
-from ffd._addresses import endpoint_of, forward_proxy, open_tunnel, prefix_of
-from ffd.sdk._problems import parse_success
-from ffd.sdk._tls import client_context
+from ffd._portable.addresses import endpoint_of, forward_proxy, open_tunnel, prefix_of
+from ffd.sdk._http.problems import parse_success
+from ffd.sdk._http.tls import client_context
 from ffd.sdk.retry import within
 
 IDLE_COUNT = 4  # maximum number of idle connections in the pool

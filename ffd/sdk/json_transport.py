@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from ffd.errors import FfdError, Refusal, Unavailable
-from ffd.sdk._problems import error_of, parse_problem
-from ffd.sdk._report_schedule import Pace
+from ffd.sdk._http.problems import error_of, parse_problem
+from ffd.sdk._http.retry_after import RateLimited
+from ffd.sdk._reporting.report_schedule import Pace
 from ffd.sdk.errors import NotYet
 from ffd.sdk.http1 import Answer, BadAnswer, Http
 from ffd.sdk.retry import _long_poll_s, within
-from ffd.sdk.retry_after import RateLimited
 from ffd.sdk.session import Inputs
 from ffd.sdk.target import Target
 from ffd.sdk.values import Progress

@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol, TypeVar
 
 from ffd.errors import Unavailable
-from ffd.sdk._report_schedule import Pace
+from ffd.sdk._http.retry_after import delay_after
+from ffd.sdk._reporting.report_schedule import Pace
 from ffd.sdk.context import TaskEnv, content_of
 from ffd.sdk.errors import Superseded
 from ffd.sdk.lines import notice
 from ffd.sdk.retry import Clock, delays_s
-from ffd.sdk.retry_after import delay_after
 from ffd.sdk.session import Inputs, importing
 from ffd.sdk.stop import StopNotice
 from ffd.sdk.values import Progress

@@ -18,10 +18,10 @@ restarted them. Otherwise a fast process could save a new checkpoint before a sl
 resume from different steps and deadlock.
 
 Progress reports never block. The background thread sends the latest report together with a batch of the points since
-the previous one (see `ffd.sdk.points`), as often as the daemon asks (see `ffd.sdk._report_schedule`). Points are also
-sent with each checkpoint, so that the curve of a resumed attempt has no hole even if this process is killed. `progress`
-only appends to a queue and takes no lock, because a signal handler can interrupt it anywhere, and then call the SDK or
-raise an exception.
+the previous one (see `ffd.sdk._reporting.points`), as often as the daemon asks (see
+`ffd.sdk._reporting.report_schedule`). Points are also sent with each checkpoint, so that the curve of a resumed attempt
+has no hole even if this process is killed. `progress` only appends to a queue and takes no lock, because a signal
+handler can interrupt it anywhere, and then call the SDK or raise an exception.
 
 A heartbeat is sent only if user code has called the SDK since the previous heartbeat. Unconditional heartbeats would
 prevent the idle timeout from detecting a hung program. A heartbeat is a long poll, which a stop request ends at once.
@@ -47,14 +47,14 @@ from concurrent.futures import TimeoutError as TooLate
 from typing import Any, TypeVar
 
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk._lead_role import is_lead_role
-from ffd.sdk._report_schedule import ReportSchedule
+from ffd.sdk._reporting.lead_role import is_lead_role
+from ffd.sdk._reporting.points import PointBuffer
+from ffd.sdk._reporting.report_schedule import ReportSchedule
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.errors import NotYet, Superseded
 from ffd.sdk.files import OutputFile, PendingCheckpoint
 from ffd.sdk.lines import notice
 from ffd.sdk.link import TRY_TIMEOUT_S, Link, Wire
-from ffd.sdk.points import PointBuffer
 from ffd.sdk.retry import RESPONSE_S, Clock, SystemClock, within
 from ffd.sdk.session import Inputs
 from ffd.sdk.stop import StopNotice

@@ -13,15 +13,15 @@ from collections.abc import AsyncIterator, Mapping
 from typing import Any, Union
 from urllib.parse import quote
 
+from ffd._portable.subworkflow_files import decode_text, used_files
 from ffd.errors import FfdError, Refusal
-from ffd.sdk.artifact_download import Artifact, download_artifact, find_artifact
+from ffd.sdk._results.artifact_download import Artifact, download_artifact, find_artifact
+from ffd.sdk._results.metric_rows import metric_rows
 from ffd.sdk.calls import Calls
 from ffd.sdk.lines import clean, notice
-from ffd.sdk.metric_rows import metric_rows
 from ffd.sdk.retry import within
 from ffd.sdk.table import Table
 from ffd.sdk.values import to_json
-from ffd.subworkflow_files import decode_text, used_files
 
 WORKFLOWS = "/api/v1/workflows"
 FILTERED_PAGE_COUNT = 500  # workflows per request while the client filters them
@@ -93,12 +93,12 @@ async def submit(
         if request[option] != default and option not in params and option in text:
             await _refuse_if_param(calls, request, option)
     if code or _CODE_KEY.search(text):
-        from ffd.sdk.code_upload import with_snapshot
+        from ffd.sdk._code.upload import with_snapshot
 
         request = await with_snapshot(calls, request, code)
     accepted = await calls.ask("POST", WORKFLOWS, request)
     if accepted.get("warnings") or accepted.get("python_modules"):
-        from ffd.sdk.code_upload import warn_of_missing_code
+        from ffd.sdk._code.upload import warn_of_missing_code
 
         warn_of_missing_code(accepted, filename)
     return RunCalls(calls, accepted["workflow"], accepted["handle"])

@@ -6,7 +6,7 @@ unreachable or hangs, the client returns to the configured daemon, which may kno
 
 from __future__ import annotations
 
-from ffd._addresses import canonical_address, is_tls, split_address
+from ffd._portable.addresses import canonical_address, is_tls, split_address
 from ffd.errors import FfdError, Refusal, Unavailable
 from ffd.sdk.errors import Superseded
 

@@ -23,13 +23,13 @@ import sys
 from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
-from ffd.sdk._lead_role import require_lead_role
-from ffd.sdk.artifacts import verify_artifacts
+from ffd.sdk._masking import hide_secrets, restore_secrets
+from ffd.sdk._reporting.lead_role import require_lead_role
+from ffd.sdk._results.artifacts import verify_artifacts
+from ffd.sdk._results.stored_input import with_stored_inputs
 from ffd.sdk.context import read_env
 from ffd.sdk.lines import format_line
-from ffd.sdk.masking import hide_secrets, restore_secrets
 from ffd.sdk.session import Inputs, current_session
-from ffd.sdk.stored_input import with_stored_inputs
 from ffd.sdk.values import check_name, check_progress, encode_object, encode_output
 
 

@@ -21,16 +21,16 @@ from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from grpclib.protocol import H2Protocol
 from h2.exceptions import H2Error
 
-from ffd._addresses import endpoint_of
+from ffd._portable.addresses import endpoint_of
 from ffd.errors import FfdError, Unavailable
 from ffd.proto.ffd.v1 import errors_pb2, tasks_pb2
 from ffd.proto.ffd.v1.tasks_grpc import TasksStub
-from ffd.sdk._problems import error_of, parse_problem
-from ffd.sdk._report_schedule import Pace
-from ffd.sdk._tls import client_context
+from ffd.sdk._http.problems import error_of, parse_problem
+from ffd.sdk._http.retry_after import RateLimited
+from ffd.sdk._http.tls import client_context
+from ffd.sdk._reporting.report_schedule import Pace
 from ffd.sdk.errors import NotYet
 from ffd.sdk.retry import _long_poll_s, within
-from ffd.sdk.retry_after import RateLimited
 from ffd.sdk.session import Inputs
 from ffd.sdk.target import Target
 from ffd.sdk.values import Progress

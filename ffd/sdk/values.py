@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ffd.errors import Refusal
+from ffd.sdk._masking import mask_names, mask_output
 from ffd.sdk.lines import notice
-from ffd.sdk.masking import mask_names, mask_output
 
 MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's limits may be lower
 MAX_METRICS_COUNT = 64

@@ -8,6 +8,6 @@
 * `postgres` and `proxy` provide a temporary database server and an unreliable network connection.
 """
 
-from ffd import moved
+from ffd._compat import moved
 
 moved.install()

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from ffd.core._roles import largest_resources
 from ffd.core.spec import Gang, Resources, Task, _GangRole, _RoleProgram
-from ffd.testing.builders import task
+from ffd.testing._builders import task
 
 
 def with_roles(original: Task, **roles: tuple[int, Resources]) -> Task:

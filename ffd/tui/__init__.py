@@ -2,9 +2,9 @@
 
 `app` is the entry point, and `feed` handles all communication with the daemon. `screens` defines the content and key
 bindings, and `widgets` renders the content. Screens render only from API responses and the current time. Formatting
-shared with the CLI belongs in `ffd.view`.
+shared with the CLI belongs in `ffd._view`.
 """
 
-from ffd import moved
+from ffd._compat import moved
 
 moved.install()

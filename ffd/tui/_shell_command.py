@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
+from ffd._view import refs
 from ffd.core.model import TERMINAL
 from ffd.errors import Refusal
 from ffd.protocol.shapes import _SHELL_LABEL
-from ffd.view import refs
 
 if TYPE_CHECKING:
-    from ffd.client.client import Client
+    from ffd.client._client import Client
 
 
 class ShellCommand(NamedTuple):

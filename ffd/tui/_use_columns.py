@@ -7,10 +7,10 @@ from typing import Any
 
 from rich.style import Style
 
+from ffd._view.measured_use import CPU, GPU, GPU_MEMORY, RAM, Resource
 from ffd.core.pages import ItemPage, TaskPage, UseValues
-from ffd.tui import state_styles
-from ffd.tui.widgets.table import Column
-from ffd.view._measured_use import CPU, GPU, GPU_MEMORY, RAM, Resource
+from ffd.tui import _state_styles
+from ffd.tui._widgets.table import Column
 
 TITLES = {GPU: "UTIL", GPU_MEMORY: "GPU MEM", CPU: "CPUS", RAM: "RAM"}
 IDLE_PERCENT = 5  # a lower GPU utilization is highlighted
@@ -36,7 +36,7 @@ def use_column(
 
     def style(row: Any) -> Style:
         is_idle = resource is GPU and (percent := value(row)) is not None and percent < IDLE_PERCENT
-        return state_styles.WARNING if is_idle else state_styles.PLAIN
+        return _state_styles.WARNING if is_idle else _state_styles.PLAIN
 
     return Column(
         TITLES[resource],

@@ -1,6 +1,6 @@
 """A fake engine backed by the real log store, and helpers that serve the API on top of it.
 
-The fake provides the guarantees of `ffd.api.engine` that the API relies on: commits are ordered and atomic, streams
+The fake provides the guarantees of `ffd._api.engine` that the API relies on: commits are ordered and atomic, streams
 resume from a token, and commands are deduplicated by idempotency key. It schedules nothing. Tests add pages and events
 directly.
 """
@@ -20,10 +20,11 @@ import msgspec
 from fake_replicas import FakeReplicas
 from grpclib.client import Channel
 
-from ffd.api._auth.authz import TokenMinter
-from ffd.api.limits import ApiLimits
-from ffd.api.server import ApiServer
-from ffd.client.client import Client
+from ffd._api.auth.authz import TokenMinter
+from ffd._api.limits import ApiLimits
+from ffd._api.server import ApiServer
+from ffd._daemon.write_path.records import StoredRecords, rows_of
+from ffd.client._client import Client
 from ffd.core.commands import (
     Accepted,
     Answer,
@@ -68,19 +69,18 @@ from ffd.core.pages import (
 )
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Spec
-from ffd.daemon._write_path.records import StoredRecords, rows_of
 from ffd.errors import FfdError, Refusal
-from ffd.plugins._log_batches import LogBatch, LogReceipt
-from ffd.plugins.auth.local import LocalAuth
-from ffd.plugins.logs.files import FileLogs
+from ffd.plugins._auth.local import LocalAuth
+from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._runtime.log_truncation import record_timestamp
+from ffd.plugins._secrets.keys import KeyFile
+from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import Chunk, ListQuery, Principal, is_within
 from ffd.plugins.replica_access import Command
-from ffd.plugins.runtime.log_truncation import record_timestamp
-from ffd.plugins.secret_keys import KeyFile
-from ffd.plugins.store.memory import MemoryStore
+from ffd.protocol._address import parse_address
+from ffd.protocol._problem import DetailsCodec
 from ffd.protocol._report_pace import ReportPace
-from ffd.protocol.address import parse_address
-from ffd.protocol.problem import DetailsCodec
 from ffd.protocol.series_shapes import PointBatch, SeriesPage, SeriesQuery
 from ffd.protocol.shapes import BarrierState, EventBatch, SnapshotHead, StagingState, StoragePage, TaskInputs, WatchPage
 

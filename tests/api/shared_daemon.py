@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
-from ffd.api._auth.authz import TokenMinter
-from ffd.api.server import ApiServer
-from ffd.client.client import Client
-from ffd.daemon.app import Daemon
-from ffd.daemon.clock import SystemClock
-from ffd.plugins.auth.local import LocalAuth
-from ffd.plugins.auth.tokens import TokenAuth, digest
+from ffd._api.auth.authz import TokenMinter
+from ffd._api.server import ApiServer
+from ffd._daemon.app import Daemon
+from ffd._daemon.clock import SystemClock
+from ffd.client._client import Client
+from ffd.plugins._auth.local import LocalAuth
+from ffd.plugins._auth.tokens import TokenAuth, digest
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "daemon"))
 from world import FaultyStore, World

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.api._submit.capability_warnings import capability_warnings
-from ffd.core.document import compile_document
+from ffd._api.submit.capability_warnings import capability_warnings
+from ffd.core._document import compile_document
 from ffd.plugins.ports import Capabilities
 
 EVERYTHING = Capabilities(runs_images=True, claims=(), secrets=(), templates={})

@@ -18,16 +18,16 @@ import pytest
 import structlog
 from scripted import HELLO, ScriptedEngine, served
 
-from ffd.api._connections.listen import Tls
-from ffd.api._submit import submission_compiler
-from ffd.api.limits import ApiLimits
-from ffd.client import connection, history_client
-from ffd.client.client import Client, DocumentRefusal, Submission, SubmitResult
-from ffd.client.connection import Connection
+from ffd._api.connections.listen import Tls
+from ffd._api.limits import ApiLimits
+from ffd._api.submit import submission_compiler
+from ffd._daemon.tls_ca import CaBundle
+from ffd.client import _connection, _history_client
+from ffd.client._client import Client, DocumentRefusal, Submission, SubmitResult
+from ffd.client._connection import Connection
 from ffd.core.pages import DaemonPage
-from ffd.daemon.tls_ca import CaBundle
 from ffd.errors import Refusal, Unanswered, Unavailable
-from ffd.plugins.auth.tokens import TokenAuth, new_token
+from ffd.plugins._auth.tokens import TokenAuth, new_token
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 
@@ -259,8 +259,8 @@ async def test_watcher_resumes_after_its_last_token(tmp_path: Path, monkeypatch:
 async def test_watcher_without_a_token_misses_nothing_during_a_disconnect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    has_position, decode = anyio.Event(), history_client.from_proto
-    monkeypatch.setattr(history_client, "from_proto", lambda *arguments: has_position.set() or decode(*arguments))
+    has_position, decode = anyio.Event(), _history_client.from_proto
+    monkeypatch.setattr(_history_client, "from_proto", lambda *arguments: has_position.set() or decode(*arguments))
     engine = ScriptedEngine(tmp_path)
     engine.commit({"kind": "Before", "workflow": 1})
     async with served(tmp_path, engine=engine) as daemon, daemon.client() as client, aclosing(client.watch()) as pages:
@@ -330,8 +330,8 @@ async def test_standby_redirects_each_client_to_a_matching_scheme(
 
 
 async def test_client_fails_over_from_a_hung_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
-    monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(_connection, "KEEPALIVE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(_connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -363,8 +363,8 @@ async def test_unanswered_submit_warns_that_it_may_have_succeeded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The warning is kept even if the most recent error only says that the daemon is starting."""
-    monkeypatch.setattr(connection, "KEEPALIVE_INTERVAL_S", 0.01)
-    monkeypatch.setattr(connection, "KEEPALIVE_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(_connection, "KEEPALIVE_INTERVAL_S", 0.01)
+    monkeypatch.setattr(_connection, "KEEPALIVE_TIMEOUT_S", 0.01)
     frozen = f"unix:{tmp_path}/frozen.sock"
     standby = ScriptedEngine(tmp_path)
     standby.fail = Unavailable("standing by", hint=frozen)
@@ -389,7 +389,7 @@ async def test_a_last_try_that_is_cut_short_does_not_hide_the_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     errors = [Unavailable("the blob store is down")]
-    monkeypatch.setattr(connection.RetryBudget, "left_s", lambda budget: 30.0 if errors else 0.05)
+    monkeypatch.setattr(_connection.RetryBudget, "left_s", lambda budget: 30.0 if errors else 0.05)
 
     async def fail_and_then_hang(*arguments: object, **options: object) -> None:
         if errors:
@@ -403,7 +403,7 @@ async def test_a_last_try_that_is_cut_short_does_not_hide_the_outage(
 
 
 async def test_tls_connection_ignores_redirects_to_plaintext() -> None:
-    from ffd.protocol.address import parse_address
+    from ffd.protocol._address import parse_address
 
     link = Connection(parse_address("grpcs://a.example:1"), "secret", 1_000)
     link._follow_redirect("grpc://b.example:1")
@@ -499,7 +499,7 @@ async def test_short_reconnect_timeout_applies_only_to_an_unreachable_daemon(
 
 async def test_long_wait_for_a_leader_is_reported_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The notification carries the leader's error, not the standby's redirect."""
-    monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.1)
+    monkeypatch.setattr("ffd.client._connection.NOTIFY_AFTER_S", 0.1)
     notifications: list[tuple[str, float]] = []
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=600_000) as client:
         await client.status()
@@ -518,7 +518,7 @@ async def test_long_wait_for_a_leader_is_reported_once(tmp_path: Path, monkeypat
 
 async def test_streams_can_wait_out_an_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """While the daemon is reachable but unavailable, streams retry indefinitely and unary calls still time out."""
-    monkeypatch.setattr("ffd.client.connection.NOTIFY_AFTER_S", 0.0)
+    monkeypatch.setattr("ffd.client._connection.NOTIFY_AFTER_S", 0.0)
     notified = anyio.Event()
     async with served(tmp_path) as daemon, daemon.client(timeout_ms=400) as client:
         await client.status()

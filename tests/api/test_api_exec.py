@@ -12,9 +12,9 @@ import pytest
 from msgspec.structs import replace
 from scripted import FixedAuth, Served, served
 
-from ffd.api import server_context
-from ffd.api._auth import audit
-from ffd.api.limits import ApiLimits
+from ffd._api import server_context
+from ffd._api.auth import audit
+from ffd._api.limits import ApiLimits
 from ffd.errors import FfdError, Refusal
 from ffd.plugins.ports import Principal
 from ffd.proto.ffd.v1 import exec_pb2 as pb

@@ -13,18 +13,18 @@ from grpclib.exceptions import GRPCError
 from multidict import CIMultiDict
 from scripted import channel, served
 
-from ffd import settings
-from ffd._addresses import canonical_address, endpoint_of, forward_proxy
-from ffd.api._auth.forwarding import FORWARDING_HEADERS, TrustedProxies
-from ffd.api._connections.listen import GRPC_SCHEMES, parse_listen_address
-from ffd.api.limits import ApiLimits
-from ffd.client import connection
-from ffd.client.client import Client
-from ffd.credentials import LoginFile
+from ffd._api.auth.forwarding import FORWARDING_HEADERS, TrustedProxies
+from ffd._api.connections.listen import GRPC_SCHEMES, parse_listen_address
+from ffd._api.limits import ApiLimits
+from ffd._config import settings
+from ffd._portable.addresses import canonical_address, endpoint_of, forward_proxy
+from ffd._portable.credentials import LoginFile
+from ffd.client import _connection
+from ffd.client._client import Client
 from ffd.errors import Refusal, Unavailable, WrongSettings
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
-from ffd.protocol.address import parse_address
+from ffd.protocol._address import parse_address
 from ffd.sdk.context import _check_address
 from ffd.sdk.target import Target
 
@@ -141,7 +141,7 @@ async def test_only_a_client_that_asks_gets_heartbeats(tmp_path: Path) -> None:
 
 
 async def test_a_client_returns_from_a_leader_that_it_cannot_reach(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "REDIRECT_CONNECT_S", 0.05)
+    monkeypatch.setattr(_connection, "REDIRECT_CONNECT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:  # never completes a TLS handshake
         async with await Client.connect("https://127.0.0.1:1/ffd") as client:
             link = client._connection

@@ -15,7 +15,7 @@ import pytest
 from http_api import Http, W, http
 from scripted import ScriptedEngine
 
-from ffd.api.limits import ApiLimits
+from ffd._api.limits import ApiLimits
 from ffd.core.model import AttemptId
 
 pytestmark = pytest.mark.anyio

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from scripted import served
 
-from ffd.api.grpc.series import Metrics
+from ffd._api.grpc.series import Metrics
 from ffd.errors import Refusal
 
 

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 from scripted import FixedAuth, Served, served
 
-from ffd.api import server_context
+from ffd._api import server_context
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.plugins.ports import Grant, Principal

@@ -21,18 +21,18 @@ from grpclib.exceptions import GRPCError
 from permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
 from scripted import ScriptedEngine, Served, channel, served
 
-from ffd.api._auth import audit
-from ffd.api._auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
-from ffd.api._auth.blocks import BLOCKED, Block
-from ffd.api._auth.identities import user_key
-from ffd.api.http.route import Route
-from ffd.api.http.routes import ROUTES
+from ffd._api.auth import audit
+from ffd._api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
+from ffd._api.auth.blocks import BLOCKED, Block
+from ffd._api.auth.identities import user_key
+from ffd._api.http.route import Route
+from ffd._api.http.routes import ROUTES
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
+from ffd.plugins._secrets.keys import KeyFile
 from ffd.plugins.ports import INCLUDED, Grant, Principal
-from ffd.plugins.secret_keys import KeyFile
+from ffd.protocol._problem import from_grpc
 from ffd.protocol.export_shapes import SinkStatus
-from ffd.protocol.problem import from_grpc
 
 pytestmark = pytest.mark.anyio
 

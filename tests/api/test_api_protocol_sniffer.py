@@ -14,9 +14,9 @@ import anyio
 import pytest
 from scripted import ScriptedEngine, Served, served
 
-from ffd.api._connections import protocol_sniffer
-from ffd.api._connections.listen import Tls
-from ffd.api.limits import ApiLimits
+from ffd._api.connections import protocol_sniffer
+from ffd._api.connections.listen import Tls
+from ffd._api.limits import ApiLimits
 from ffd.core.model import AttemptId
 from ffd.errors import Unavailable
 

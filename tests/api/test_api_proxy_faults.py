@@ -14,9 +14,9 @@ from fake_replicas import FakeStream
 from scripted import FixedAuth, served
 from test_api_exec import USER, run, with_tasks
 
-from ffd.api._auth.forwarding import Forwarding, TrustedProxies
-from ffd.api.limits import ApiLimits
-from ffd.client.client import Client
+from ffd._api.auth.forwarding import Forwarding, TrustedProxies
+from ffd._api.limits import ApiLimits
+from ffd.client._client import Client
 from ffd.errors import FfdError, Refusal, Unanswered, Unavailable
 from ffd.proto.ffd.v1 import exec_pb2
 from ffd.proto.ffd.v1 import workflows_pb2 as pb

@@ -13,17 +13,17 @@ import pytest
 from msgspec.structs import replace
 
 import ffd.aio
-from ffd import settings
-from ffd.api.access import Access
-from ffd.api.http import server as http_server
-from ffd.cli.session import read_labels
-from ffd.client.client import Client
-from ffd.daemon import bootstrap
-from ffd.daemon._jobs.retention import Retention
-from ffd.daemon._queries import archive
-from ffd.daemon._queries.history_migration import migrate_history
+from ffd._api.access import Access
+from ffd._api.http import server as http_server
+from ffd._cli.session import read_labels
+from ffd._config import settings
+from ffd._daemon import bootstrap
+from ffd._daemon.jobs.retention import Retention
+from ffd._daemon.queries import archive
+from ffd._daemon.queries.history_migration import migrate_history
+from ffd.client._client import Client
 from ffd.errors import Refusal
-from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.sdk.calls import join
 from ffd.sdk.run_calls import WORKFLOWS
 
@@ -110,7 +110,7 @@ async def test_archived_labels_are_indexed_once_and_then_need_no_download(tmp_pa
         pages = await finish_workflows(client, 8)
         with monkeypatch.context() as patch:  # as before storage format 7
             patch.setattr(daemon.daemon._deps.clock, "wall_ms", lambda: pages[0].ended_at_ms + 1)
-            patch.setattr(archive, "_label_keys_of", lambda listing, rows: None)
+            patch.setattr(archive, "label_keys_of", lambda listing, rows: None)
             await Retention(daemon.daemon._deps, daemon.daemon.engine).sweep()
         await check(client, pages)
     (hidden,) = tmp_path.glob("blobs/archive/0/1-*.gz")

@@ -18,19 +18,19 @@ import anyio.lowlevel
 import msgspec
 import pytest
 
-from ffd.api._operations import project_secrets
-from ffd.client.client import Client
-from ffd.daemon import bootstrap
-from ffd.daemon._execution.launch_secrets import SecretValues
+from ffd._api.operations import project_secrets
+from ffd._config.limits import Limits
+from ffd._config.settings import DaemonSettings, LocalSettings, Settings
+from ffd._daemon import bootstrap
+from ffd._daemon.execution.launch_secrets import SecretValues
+from ffd.client._client import Client
 from ffd.errors import Refusal, WrongSettings
-from ffd.limits import Limits
-from ffd.plugins import stored_secrets
+from ffd.plugins._runtime.local.mask_secrets import spellings
+from ffd.plugins._secrets import stored
+from ffd.plugins._secrets.keys import Keyring
+from ffd.plugins._secrets.values import value_warning
 from ffd.plugins.ports import Capabilities
-from ffd.plugins.runtime.local.mask_secrets import spellings
-from ffd.plugins.secret_keys import Keyring
-from ffd.plugins.secret_values import value_warning
 from ffd.protocol.secret_shapes import SECRET_BYTES
-from ffd.settings import DaemonSettings, LocalSettings, Settings
 
 pytestmark = pytest.mark.anyio
 VALUE = "s3cr3t-$(HOME)-välue"
@@ -70,8 +70,8 @@ async def receives(client: Client, value: str, project: str = "default", **field
 
 async def values(client: Any) -> dict[str, str]:
     keyring = client.engine.secret_keys.read()
-    records = await client.engine.records().scan(stored_secrets.SECRETS)
-    return {stored_secrets.split_key(key)[1]: stored_secrets.decrypt(keyring, key, record) for key, record in records}
+    records = await client.engine.records().scan(stored.SECRETS)
+    return {stored.split_key(key)[1]: stored.decrypt(keyring, key, record) for key, record in records}
 
 
 async def waiting_reason(client: Client, ref: str) -> str:
@@ -241,10 +241,10 @@ def test_a_changed_or_moved_record_is_never_decrypted() -> None:
     assert sealed != keyring.encrypt(VALUE, key)
     for other in ("secret/team/sub a/b", "secret/team c/b", "secret/team a/c"):
         assert keyring.decrypt(sealed, other) is None
-    record = msgspec.msgpack.encode(stored_secrets.StoredSecret(sealed, "", 0))
+    record = msgspec.msgpack.encode(stored.StoredSecret(sealed, "", 0))
     for index in range(record.index(sealed.ciphertext) + len(sealed.ciphertext)):
         with pytest.raises(Refusal):
-            stored_secrets.decrypt(keyring, key, record[:index] + bytes([record[index] ^ 1]) + record[index + 1 :])
+            stored.decrypt(keyring, key, record[:index] + bytes([record[index] ^ 1]) + record[index + 1 :])
 
 
 def test_a_stored_record_stays_readable() -> None:
@@ -252,7 +252,7 @@ def test_a_stored_record_stays_readable() -> None:
         "83a67365616c656493ac313563646464353839363661c40c5004b5629d4bbdacb6557633c419258ad38e6aaada328fbb26b2"
         "8461ad76bd0f41b5bbda997376aa757064617465645f6279a3616e61ad757064617465645f61745f6d7301"
     )
-    assert stored_secrets.decrypt(Keyring([OLD_KEY.strip().encode()]), "secret/team a/b", record) == "the value"
+    assert stored.decrypt(Keyring([OLD_KEY.strip().encode()]), "secret/team a/b", record) == "the value"
 
 
 def test_the_warning_about_short_values_agrees_with_the_masking() -> None:

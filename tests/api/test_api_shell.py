@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from scripted import FixedAuth, served
 from test_api_own_tasks import ANA, READER, add_run
 
-from ffd.api._auth import audit
+from ffd._api.auth import audit
 from ffd.client._shell_client import submit_shell
 from ffd.core.spec import _SHELL
 from ffd.errors import Refusal

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.core.document import DocumentLimits, Given, render
-from ffd.source import compile_source, compile_worker, name_of, parse_source, source_lines
+from ffd._source import compile_source, compile_worker, name_of, parse_source, source_lines
+from ffd.core._document import DocumentLimits, Given, render
 
 
 def mapping(text: str) -> Any:

@@ -18,15 +18,15 @@ import anyio
 import pytest
 
 import ffd
-from ffd import stack_signal
-from ffd.api._operations import stack_capture
-from ffd.api._operations.stack_capture import capture
+from ffd._api.operations import stack_capture
+from ffd._api.operations.stack_capture import capture
+from ffd._portable import stack_signal
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins import _py_spy
+from ffd.plugins._runtime import stack_hook
+from ffd.plugins._runtime.local.exec_process import run_in_replica
+from ffd.plugins._support import py_spy
 from ffd.plugins.replica_access import Command, Output
-from ffd.plugins.runtime import _stack_hook
-from ffd.plugins.runtime.local.exec_process import run_in_replica
 from ffd.protocol.stack_shapes import StackGroup
 
 pytestmark = [pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
@@ -42,7 +42,7 @@ class Replica:
         self.mark = f"{path}.stop"
         env = {"FFD_STOP_FILE": self.mark, "FFD_ATTEMPT": "1", "FFD_RANK": "0", **env}
         (hook := path.parent / "hook").mkdir(exist_ok=True)
-        (hook / _stack_hook.FILE_NAME).write_text(_stack_hook.hook_source(is_beside_sdk=False))
+        (hook / stack_hook.FILE_NAME).write_text(stack_hook.hook_source(is_beside_sdk=False))
         env |= {"PYTHONPATH": f"{hook}:{Path(ffd.__file__).parents[1]}", "PATH": str(hook), "PYTHONUTF8": "1"}
         python = os.environ.get("FFD_TASK_PYTHON", sys.executable)
         self.process = subprocess.Popen(
@@ -67,9 +67,9 @@ class Replica:
 def method(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     """Leave the probe only the signal, unless the test has the parameter "py-spy"."""
     name = getattr(request, "param", "signal")
-    if name == "py-spy" and not (_py_spy.installed_path() and _py_spy.is_allowed()):
+    if name == "py-spy" and not (py_spy.installed_path() and py_spy.is_allowed()):
         pytest.skip("py-spy is not installed, or may not read other processes on this machine")
-    monkeypatch.setattr(stack_capture, "_installed_py_spy", _py_spy.installed_path if name == "py-spy" else str)
+    monkeypatch.setattr(stack_capture, "_installed_py_spy", py_spy.installed_path if name == "py-spy" else str)
     return name
 
 
@@ -184,7 +184,7 @@ async def test_a_failing_py_spy_on_the_tasks_path_leaves_the_signal(
     (tmp_path / "hook/py-spy").chmod(0o755)
     assert outline(await hooked.stacks()) == [("main", "<module>", [0])]
     (group,) = await isolated.stacks()
-    assert group.problem.startswith(f"{_py_spy.FAILED}, and Python's option -I leaves out")
+    assert group.problem.startswith(f"{py_spy.FAILED}, and Python's option -I leaves out")
 
 
 @pytest.mark.parametrize(("is_free_threaded", "line"), [(False, 9), (True, 0)])
@@ -192,20 +192,20 @@ def test_py_spy_names_functions_as_the_signal_does_and_gives_no_wrong_line(is_fr
     """Otherwise, a rank that is read by the other method would seem to differ."""
     frames = [{"filename": "a.py", "line": 9, "name": name} for name in ("Model.step.<locals>.load", "<module>")]
     threads = [{"os_thread_id": None, "frames": frames}] * 2
-    assert _py_spy._parse(7, threads, is_free_threaded) == {
+    assert py_spy._parse(7, threads, is_free_threaded) == {
         -1: (("a.py", line, "<module>"), ("a.py", line, "load")),
         7: (("a.py", 9, "<module>"), ("a.py", 9, "load")),
     }
 
 
 def test_a_free_threaded_python_is_recognized_by_its_standard_library() -> None:
-    assert _py_spy._is_free_threaded(os.getpid(), b'"filename": "/opt/conda/lib/python3.14t/threading.py"')
+    assert py_spy._is_free_threaded(os.getpid(), b'"filename": "/opt/conda/lib/python3.14t/threading.py"')
 
 
 def test_a_py_spy_that_hangs_is_given_up(tmp_path: Path) -> None:
     (tmp_path / "py-spy").write_text(f"#!/bin/sh\nexec {shutil.which('sleep')} 999")
     (tmp_path / "py-spy").chmod(0o755)
-    assert _py_spy._read_process(str(tmp_path / "py-spy"), os.getpid(), time.monotonic() + 0.1) == _py_spy.TOO_SLOW
+    assert py_spy._read_process(str(tmp_path / "py-spy"), os.getpid(), time.monotonic() + 0.1) == py_spy.TOO_SLOW
 
 
 AGAIN = """if not sys.argv[1:]:

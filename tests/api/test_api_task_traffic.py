@@ -17,19 +17,19 @@ import pytest
 from shared_daemon import Shared, shared_daemon
 from world import leader_term, pages
 
-from ffd.api._connections.listen import ACCEPTS_COUNT, GRPC_SCHEMES, Tls, bind
-from ffd.api.server import ApiServer
-from ffd.client.client import Client
+from ffd._api.connections.listen import ACCEPTS_COUNT, GRPC_SCHEMES, Tls, bind
+from ffd._api.server import ApiServer
+from ffd._config.limits import Limits
+from ffd._runner import daemon_link
+from ffd.client._client import Client
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.limits import Limits
-from ffd.sdk import wrapper_daemon
-from ffd.sdk._tls import client_context
+from ffd.sdk._http.tls import client_context
+from ffd.sdk._reporting.points import PointBuffer
 from ffd.sdk.errors import Superseded
 from ffd.sdk.http1 import Http
 from ffd.sdk.json_transport import JsonTransport
 from ffd.sdk.link import Wire
-from ffd.sdk.points import PointBuffer
 from ffd.sdk.transport import Transport
 from ffd.sdk.values import Progress
 
@@ -156,7 +156,7 @@ async def test_the_wrapper_waits_on_one_tls_connection(
         task = {"ADDRESS": cluster.address, "TOKEN": token, "TASK": "t", "CA": Path(certificate.cert_file).read_text()}
         for name, value in task.items():
             monkeypatch.setenv(f"FFD_{name}", value)
-        monkeypatch.setattr(wrapper_daemon, "WAIT_S", 1)
+        monkeypatch.setattr(daemon_link, "WAIT_S", 1)
         connections, seen, report_phase = cluster.server._serving.connections._admitted, [], engine.report_phase
 
         async def note_connection(*arguments: Any) -> Any:
@@ -167,7 +167,7 @@ async def test_the_wrapper_waits_on_one_tls_connection(
 
         monkeypatch.setattr(engine, "report_phase", note_connection)
         began_s = time.monotonic()
-        assert await asyncio.to_thread(wrapper_daemon.DaemonLink().wait_for_gang, "finished") == [{"model": "b"}]
+        assert await asyncio.to_thread(daemon_link.DaemonLink().wait_for_gang, "finished") == [{"model": "b"}]
         assert time.monotonic() - began_s > 0.7 and seen[0] == seen[1] and len(seen[0]) == 1
         assert client_context("http/1.1") is client_context("http/1.1")
 

@@ -19,18 +19,18 @@ from click.testing import CliRunner
 
 import ffd
 import ffd.aio
-from ffd import settings
-from ffd.cli.main import main
+from ffd._cli.main import main
+from ffd._config import settings
+from ffd._daemon import blob_collector
+from ffd._daemon.blob_collector import UNUSED_COUNT
+from ffd._daemon.bootstrap import running
 from ffd.core.model import AttemptId
-from ffd.daemon import blob_collector
-from ffd.daemon.blob_collector import UNUSED_COUNT
-from ffd.daemon.bootstrap import running
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.auth.tokens import add_token
-from ffd.sdk import _blocking_retries
-from ffd.sdk.blob_client import BlobClient, exchange
-from ffd.sdk.blob_manifest import Chunk, Entry, Manifest
-from ffd.sdk.blobs import download, upload
+from ffd.plugins._auth.tokens import add_token
+from ffd.sdk._blobs.client import BlobClient, exchange
+from ffd.sdk._blobs.manifest import Chunk, Entry, Manifest
+from ffd.sdk._blobs.transfer import download, upload
+from ffd.sdk._http import blocking_retries
 from ffd.sdk.errors import Superseded
 
 
@@ -181,7 +181,7 @@ def test_a_task_waits_for_a_daemon_but_a_new_client_does_not(tmp_path, monkeypat
     address, has_failed, results = f"unix:{tmp_path}/s", threading.Event(), []
     with pytest.raises(Unavailable, match="the socket does not exist"):
         BlobClient(address, "", "a").has("0" * 64)
-    monkeypatch.setattr(_blocking_retries, "delays_s", lambda: iter(lambda: has_failed.set() or 0.05, None))
+    monkeypatch.setattr(blocking_retries, "delays_s", lambda: iter(lambda: has_failed.set() or 0.05, None))
     for name, value in (("FFD_ADDRESS", address), ("FFD_TASK", "t"), ("FFD_TOKEN", "outdated")):
         monkeypatch.setenv(name, value)
     task = threading.Thread(target=lambda: results.append(refusal(BlobClient.for_task().has, "0" * 64)), daemon=True)

@@ -18,19 +18,19 @@ import pytest
 from servers.s3 import BUCKET, garage_server, minio_server, s3_server
 from test_blob_routes import refusal, running_task, serving
 
-from ffd.api.http import _blob_batch_routes
-from ffd.daemon import blob_collector, project_blobs
-from ffd.daemon._write_path import blob_grants
-from ffd.daemon.project_blobs import BlobId
+from ffd._api.http import blob_batch_routes
+from ffd._daemon import blob_collector, project_blobs
+from ffd._daemon.project_blobs import BlobId
+from ffd._daemon.write_path import blob_grants
+from ffd._runner.artifacts.gang_store import TEMPORARY
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.blobs import _signed_uploads
-from ffd.plugins.blobs.s3 import S3BlobStore
-from ffd.plugins.blobs.settings import BlobSettings
-from ffd.sdk import _blob_batches, blob_client, blobs
-from ffd.sdk._gang_store import TEMPORARY
-from ffd.sdk._keep_alive import ConnectionPool, Response
-from ffd.sdk.blob_client import BlobClient, exchange
-from ffd.sdk.blobs import download, upload
+from ffd.plugins._blobs import signed_uploads
+from ffd.plugins._blobs.s3 import S3BlobStore
+from ffd.plugins._blobs.settings import BlobSettings
+from ffd.sdk._blobs import batches, transfer
+from ffd.sdk._blobs.client import BlobClient, exchange
+from ffd.sdk._blobs.transfer import download, upload
+from ffd.sdk._http.keep_alive import ConnectionPool, Response
 
 CHUNK_BYTES = 128 << 10
 
@@ -71,17 +71,17 @@ class Network:
 
 @pytest.fixture
 def network(monkeypatch):
-    monkeypatch.setattr(blobs, "CHUNK_BYTES", CHUNK_BYTES)
-    monkeypatch.setattr(_blob_batches, "MIN_DIRECT_BYTES", 0)
-    monkeypatch.setattr(blob_client, "MIN_DIRECT_BYTES", CHUNK_BYTES)
-    monkeypatch.setattr(_blob_batches, "RETRY_S", 0)
+    monkeypatch.setattr(transfer, "CHUNK_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr(batches, "MIN_DIRECT_BYTES", 0)
+    monkeypatch.setattr("ffd.sdk._blobs.client.MIN_DIRECT_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr(batches, "RETRY_S", 0)
     return Network(monkeypatch)
 
 
 @pytest.fixture
 def trusted_sizes(monkeypatch):
     """Let Garage take direct uploads under a quota, as a server does that cannot be misled about their size."""
-    monkeypatch.setattr(_signed_uploads, "SIZE_MISUSES", _signed_uploads.SIZE_MISUSES[:1])
+    monkeypatch.setattr(signed_uploads, "SIZE_MISUSES", signed_uploads.SIZE_MISUSES[:1])
 
 
 def round_trip(client, directory, chunks_count=20):
@@ -139,8 +139,8 @@ def test_the_probe_finds_what_a_server_that_checks_checksums_still_allows(tmp_pa
 
     with minio_server(tmp_path) as minio:
         assert anyio.run(verdict).problem == "the server lets a trailer replace the checksum"
-        monkeypatch.setattr(_signed_uploads, "MISUSES", _signed_uploads.MISUSES[-1:])
-        assert anyio.run(verdict) == ("", _signed_uploads.NO_COPY)
+        monkeypatch.setattr(signed_uploads, "MISUSES", signed_uploads.MISUSES[-1:])
+        assert anyio.run(verdict) == ("", signed_uploads.NO_COPY)
 
 
 def test_uploads_that_the_daemon_must_encrypt_pass_through_it(monkeypatch):
@@ -179,11 +179,11 @@ def test_expired_urls_are_signed_again(daemon, network, monkeypatch):
     def expire_first_urls(method, path):
         if "X-Amz-Expires=0&" in path:
             seen.add(method)
-            monkeypatch.setattr(_blob_batch_routes, "URL_LIFE_S", 900.0)
+            monkeypatch.setattr(blob_batch_routes, "URL_LIFE_S", 900.0)
         elif method == "PUT":  # The downloads come next.
-            monkeypatch.setattr(_blob_batch_routes, "URL_LIFE_S", expired_s)
+            monkeypatch.setattr(blob_batch_routes, "URL_LIFE_S", expired_s)
 
-    monkeypatch.setattr(_blob_batch_routes, "URL_LIFE_S", expired_s)
+    monkeypatch.setattr(blob_batch_routes, "URL_LIFE_S", expired_s)
     network.on_bucket = expire_first_urls
     client, data = daemon.client(), os.urandom(CHUNK_BYTES)
     assert list(client._batches.download([client.put(data)], lambda index, get: get())) == [data]
@@ -243,13 +243,13 @@ def test_a_task_waits_only_once_for_a_bucket_that_does_not_answer(daemon, networ
 @pytest.mark.server
 @pytest.mark.parametrize("answer", [(503, b"<Error><Code>SlowDown</Code></Error>"), (429, b"")])
 def test_a_busy_bucket_does_not_send_its_traffic_to_the_daemon(daemon, network, tmp_path, monkeypatch, answer):
-    monkeypatch.setattr(_blob_batches, "delays_s", lambda: repeat(0))
-    tries = defaultdict(lambda: iter([answer] * 2 * _blob_batches.TRIES_COUNT))
+    monkeypatch.setattr(batches, "delays_s", lambda: repeat(0))
+    tries = defaultdict(lambda: iter([answer] * 2 * batches.TRIES_COUNT))
     network.on_bucket = lambda method, path: next(tries[method, urlsplit(path).path], None)
     round_trip(daemon.client(), tmp_path)
     assert network.data_requests == {("PUT", "bucket"): 20, ("GET", "bucket"): 20}
 
-    monkeypatch.setattr(_blob_batches, "BUSY_S", 0)
+    monkeypatch.setattr(batches, "BUSY_S", 0)
     round_trip(daemon.client(), tmp_path)
     assert network.data_requests["PUT", "daemon"] == 20
 
@@ -415,7 +415,7 @@ def test_a_long_manifest_is_checked_by_a_listing(tmp_path, network, monkeypatch,
 def test_batches_are_checked_and_only_a_temporary_blob_can_be_deleted(tmp_path):
     with serving(tmp_path) as daemon:
         client, digest = daemon.client(), "0" * 64
-        many = {f"{number:064}": 1 for number in range(_blob_batch_routes.MAX_BLOBS_COUNT + 1)}
+        many = {f"{number:064}": 1 for number in range(blob_batch_routes.MAX_BLOBS_COUNT + 1)}
         for sizes in ({digest: -1}, {digest: 1 << 30}, {"x": 1}, many, [digest]):
             body = json.dumps({"sizes": sizes}).encode()
             status = exchange(daemon.address, "POST", "/api/v1/blob-uploads", body, "", "application/json").status

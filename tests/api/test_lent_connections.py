@@ -11,9 +11,9 @@ from hashlib import sha256
 import pytest
 from test_blob_routes import refusal, serving
 
-from ffd.api.http import blob_routes
-from ffd.api.http._lent_connection import LentConnection
-from ffd.sdk._keep_alive import _open
+from ffd._api.http import blob_routes
+from ffd._api.http.lent_connection import LentConnection
+from ffd.sdk._http.keep_alive import open_connection
 
 SIZE = (5 << 20) + 1
 
@@ -51,7 +51,7 @@ def moved(monkeypatch):
 
 
 def start_upload(daemon, data):
-    connection = _open(daemon.address, 30, is_direct=True)
+    connection = open_connection(daemon.address, 30, is_direct=True)
     headers = {"Authorization": f"Bearer {daemon.tokens['writer']}", "Upgrade": f"ffd-blob/{len(data)}"}
     connection.request("PUT", f"/api/v1/blobs/{sha256(data).hexdigest()}?project=a", headers=headers)
     with connection.getresponse() as response:

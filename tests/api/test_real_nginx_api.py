@@ -29,11 +29,11 @@ from servers.nginx import Nginx
 from test_api_exec import USER, with_tasks
 
 import ffd
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.auth.local import LocalAuth
+from ffd.plugins._auth.local import LocalAuth
 from ffd.proto.ffd.v1 import exec_pb2
-from ffd.sdk.blob_client import BlobClient
+from ffd.sdk._blobs.client import BlobClient
 
 pytestmark = pytest.mark.anyio
 

@@ -16,7 +16,7 @@ import pytest
 from click.testing import CliRunner
 
 import ffd
-from ffd.cli.main import main
+from ffd._cli.main import main
 
 WAIT_S, POLL_S = 120.0, 0.02
 ROOT = str(Path(ffd.__file__).parent.parent)
@@ -81,7 +81,7 @@ class Installation:
         self.config.write_text("\n".join(lines))
 
     def spawn(self, *words: object, source: str = ROOT, **options) -> subprocess.Popen:
-        command = [sys.executable, "-m", "ffd.cli.main", *map(str, words), "--config", str(self.config)]
+        command = [sys.executable, "-m", "ffd._cli.main", *map(str, words), "--config", str(self.config)]
         return subprocess.Popen(command, cwd=self.home, env={**os.environ, "PYTHONPATH": source}, **options)
 
     def start(self, *flags: str) -> None:

@@ -15,10 +15,10 @@ import pytest
 from installation import Installation, small_disk, tree, until
 
 from ffd._backup import database, layout, repository, restore, sources
-from ffd.plugins.secret_keys import Keyring
-from ffd.plugins.store.statedir import FileLock
-from ffd.plugins.stored_secrets import StoredSecret
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.plugins._secrets.keys import Keyring
+from ffd.plugins._secrets.stored import StoredSecret
+from ffd.plugins._store.statedir import FileLock
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 STORED = Path(__file__).parent.parent / "stored"
 SEGMENTS = "blobs/logs/abcd/{}/t.0.1/0"

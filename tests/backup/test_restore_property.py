@@ -27,8 +27,8 @@ import pytest
 from installation import ROOT, Installation, small_disk, until
 from servers.s3 import minio_server
 
-from ffd.plugins.runtime.local.supervisor import LOCK
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.plugins._runtime.local.supervisor import LOCK
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 SCRIPT = """
 era=$(cat {home}/era); token=$era-$RANDOM$RANDOM$RANDOM

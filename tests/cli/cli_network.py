@@ -1,4 +1,4 @@
-"""A scripted fake of `ffd.client.client.Client` for CLI tests.
+"""A scripted fake of `ffd.client._client.Client` for CLI tests.
 
 The fake returns the pages that a test has set up and records the calls that it receives.
 """
@@ -16,6 +16,7 @@ import msgspec
 from click.testing import Result
 
 from ffd.core import events as core_events
+from ffd.core._views.public_events import FORMS
 from ffd.core.commands import Done, NodesMarked, TenantSet
 from ffd.core.model import Cause, Place
 from ffd.core.pages import (
@@ -38,7 +39,6 @@ from ffd.core.pages import (
     TenantPage,
     WorkflowPage,
 )
-from ffd.core.views.public_events import FORMS
 from ffd.errors import FfdError, Refusal
 from ffd.protocol.role_shapes import RoleBinding
 from ffd.protocol.shapes import Caller, EventBatch, LogBatch, LogChunk, LogLines, Submission, SubmitResult, WatchPage

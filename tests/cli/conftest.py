@@ -11,9 +11,9 @@ import pytest
 from cli_network import NOW_MS, Ffd, Network
 from click.testing import CliRunner, Result
 
-from ffd.cli import main
-from ffd.cli.session import Connect, Session
-from ffd.view import terminal
+from ffd._cli import main
+from ffd._cli.session import Connect, Session
+from ffd._view import terminal
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from cli_network import Ffd
 
-from ffd import contexts as address
+from ffd._portable import contexts as address
 from ffd.errors import Refusal
 
 

@@ -16,7 +16,7 @@ import ffd
 from ffd.errors import Refusal
 
 ROOT = Path(__file__).parents[2]
-COMMAND = (sys.executable, "-W", "error", "-m", "ffd.cli.main")
+COMMAND = (sys.executable, "-W", "error", "-m", "ffd._cli.main")
 WORKFLOW_YAML = """
 name: llm
 project: research/llm

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from forked_cli import run_ffd as ffd
 
-from ffd.sdk.artifact_download import ProgressBar
+from ffd.sdk._results.artifact_download import ProgressBar
 
 SWEEP = """
 name: sweep

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from ffd.cli import exit_codes
+from ffd._cli import exit_codes
 
-FFD = (sys.executable, "-m", "ffd.cli.main")
+FFD = (sys.executable, "-m", "ffd._cli.main")
 DEMO = (*FFD, "demo", "--nodes", "32")
 
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import click
 import pytest
 
-from ffd.cli.exec import _Printer, exec_
-from ffd.cli.port_forward import port_forward
+from ffd._cli.debugging.exec import Printer, exec_
+from ffd._cli.debugging.port_forward import port_forward
 from ffd.proto.ffd.v1.exec_pb2 import ExecResponse
 
 
@@ -38,7 +38,7 @@ def test_a_command_whose_reader_has_gone_does_not_succeed() -> None:
 
 @pytest.mark.anyio
 async def test_lines_of_different_ranks_are_not_mixed(capfd: pytest.CaptureFixture[str]) -> None:
-    printer = _Printer(has_prefixes=True)
+    printer = Printer(has_prefixes=True)
     for response in (
         ExecResponse(rank=2, stdout=b"a"),
         ExecResponse(rank=0, stdout=b"x\ny", stderr=b"oops\n"),

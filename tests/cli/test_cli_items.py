@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from ffd.cli import output
-from ffd.cli.items import columns, sort_items
+from ffd._cli import output
+from ffd._cli.viewing.items import columns, sort_items
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
 
 

@@ -6,9 +6,9 @@ import pytest
 from cli_network import Ffd, Network, lines
 from msgspec.structs import replace
 
+from ffd._view import terminal
 from ffd.core.model import Cause
 from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
-from ffd.view import terminal
 
 
 @pytest.fixture

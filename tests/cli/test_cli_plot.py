@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from ffd._view import plot, terminal
 from ffd.protocol.series_shapes import Series
-from ffd.view import plot, terminal
 
 
 def series(values: Sequence[float], steps: Sequence[int] = (), item: int = -1, **fields: Any) -> Series:

@@ -13,11 +13,11 @@ from pathlib import Path
 import pytest
 from forked_cli import run_ffd
 
+from ffd._portable.subworkflow_files import FILES_BYTES, used_files
 from ffd.errors import Refusal
-from ffd.subworkflow_files import FILES_BYTES, used_files
 
 ROOT = Path(__file__).parents[2]
-COMMAND = (sys.executable, "-W", "error", "-m", "ffd.cli.main")
+COMMAND = (sys.executable, "-W", "error", "-m", "ffd._cli.main")
 
 
 @pytest.fixture

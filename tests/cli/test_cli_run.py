@@ -14,9 +14,9 @@ import msgspec
 import pytest
 from cli_network import Client, EventLog, Ffd, Network, lines, public
 
-from ffd.cli import embedded
-from ffd.contexts import Config
-from ffd.core.document import Fault
+from ffd._cli import embedded
+from ffd._portable.contexts import Config
+from ffd.core._document import Fault
 from ffd.core.model import Cause
 from ffd.core.pages import Explain, ItemPage, TaskPage, WorkflowPage
 from ffd.errors import PluginError, Refusal, Unavailable
@@ -405,8 +405,8 @@ def test_live_view_orders_tasks_by_relevance(event_log: EventLog, monkeypatch: p
     """The view lists running tasks, then failed tasks, then pending tasks with their reasons, then totals."""
     from rich.console import Console
 
-    from ffd.cli.live import Live
-    from ffd.view.workflow_tracker import WorkflowTracker
+    from ffd._cli.running.live import Live
+    from ffd._view.workflow_tracker import WorkflowTracker
 
     network = event_log.network
     network.task_pages["hello.1"] += [
@@ -439,8 +439,8 @@ def test_live_view_orders_tasks_by_relevance(event_log: EventLog, monkeypatch: p
 
 
 def test_progress_is_fetched_for_running_tasks(event_log: EventLog) -> None:
-    from ffd.cli.progress_text import steps
-    from ffd.view.workflow_tracker import WorkflowTracker
+    from ffd._cli.running.progress_text import steps
+    from ffd._view.workflow_tracker import WorkflowTracker
 
     network = event_log.network
     for task in ("hi", "many"):
@@ -455,8 +455,8 @@ def test_progress_is_fetched_for_running_tasks(event_log: EventLog) -> None:
 
 
 def test_sweep_shows_the_progress_or_outputs_of_each_item(event_log: EventLog) -> None:
-    from ffd.cli.progress_text import sweeps
-    from ffd.view.workflow_tracker import WorkflowTracker
+    from ffd._cli.running.progress_text import sweeps
+    from ffd._view.workflow_tracker import WorkflowTracker
 
     network = event_log.network
     event_log.add("TaskOpened", "many", item_count=3, foreach=None)
@@ -512,7 +512,7 @@ def test_plain_progress_reports_a_slow_step_of_a_launch_once(
     headline = "hi is launching on n1; hi cannot start yet: installing the Python packages"
     network.explains["hello.1", "hi", -1] = Explain(subject="hello.1/hi", state="launching", headline=headline)
     network.hold = hold
-    monkeypatch.setattr("ffd.cli.progress.LAUNCH_POLL_SECONDS", 0.001)
+    monkeypatch.setattr("ffd._cli.running.progress.LAUNCH_POLL_SECONDS", 0.001)
 
     def on_why(request: object) -> None:
         polls.append(request)
@@ -528,7 +528,7 @@ def test_plain_progress_reports_a_slow_step_of_a_launch_once(
 def test_plain_progress_explains_why_tasks_are_pending(
     ffd: Ffd, workflow_file: Path, event_log: EventLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from ffd.cli import progress
+    from ffd._cli.running import progress
 
     network = event_log.network
     event_log.add("TaskOpened", "hi", item_count=1, foreach=None)

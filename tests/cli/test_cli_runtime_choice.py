@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ffd import contexts
-from ffd.cli import _runtime_choice, embedded
-from ffd.cli.session import Session
-from ffd.plugins.store import statedir
+from ffd._cli import embedded, runtime_choice
+from ffd._cli.session import Session
+from ffd._portable import contexts
+from ffd.plugins._store import statedir
 
 
 @pytest.fixture
@@ -18,14 +18,14 @@ def network_home(home, monkeypatch):
     """Put the default state directory on NFS, and return the directory that stands for /var/tmp."""
     (home / "var").mkdir(mode=0o755)
     monkeypatch.setattr(statedir, "mounts", lambda: f"a / ext4 rw\nb {home}/state nfs4 rw\n")
-    monkeypatch.setattr(_runtime_choice, "LOCAL_PARENTS", (str(home / "var"),))
+    monkeypatch.setattr(runtime_choice, "LOCAL_PARENTS", (str(home / "var"),))
     return home / "var"
 
 
 def prepared(**flags):
     session = Session()
     session.flags.update(flags)
-    _runtime_choice.prepare_for_slurm(session)
+    runtime_choice.prepare_for_slurm(session)
     return session.config
 
 
@@ -90,14 +90,14 @@ def test_the_socket_of_a_slurm_daemon_is_in_its_state_directory(home):
 )
 def test_the_runtime_of_a_temporary_daemon(home, was_slurm, flag, pretend, expected):
     state_dir = remember_slurm() if was_slurm else contexts.default_state_dir()
-    assert _runtime_choice.temporary_runtime(state_dir, flag, pretend) == expected
+    assert runtime_choice.temporary_runtime(state_dir, flag, pretend) == expected
 
 
 @pytest.mark.parametrize(("text", "expected"), [('[daemon]\nruntime = "slurm"', "slurm"), ("not TOML", "local")])
 def test_a_settings_file_that_selects_slurm_keeps_tasks_off_the_login_node(home, monkeypatch, text, expected):
     (home / "ffd.toml").write_text(text)
     monkeypatch.setenv("FFD_CONFIG", str(home / "ffd.toml"))
-    assert _runtime_choice.temporary_runtime(contexts.default_state_dir(), "", "") == expected
+    assert runtime_choice.temporary_runtime(contexts.default_state_dir(), "", "") == expected
 
 
 def test_the_suggested_daemon_keeps_the_runtime(home):

@@ -11,10 +11,10 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from ffd import extensions, settings
-from ffd.api.limits import ApiLimits
-from ffd.cli.main import main
-from ffd.core.limits import Limits as CoreLimits
+from ffd._api.limits import ApiLimits
+from ffd._cli.main import main
+from ffd._config import extensions, settings
+from ffd.core._limits import Limits as CoreLimits
 from ffd.errors import Refusal
 
 ROOT = Path(__file__).parents[2]

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 import yaml
 
-from ffd.cli.source import read_params, read_source
+from ffd._cli.source import read_params, read_source
+from ffd._source import compile_source
 from ffd.errors import Refusal
 from ffd.sdk import run_calls
-from ffd.source import compile_source
 
 MAIN = "# größer\r\ntasks:\r\n  a:\r\n    use: ./sub.yaml\r\n"
 SUB = "tasks: {t: {run: echo größer}}"

@@ -19,7 +19,7 @@ HEAVY = {
 CLIENT = {"asyncio", "anyio", "msgspec", "grpclib", "google"}
 SCRIPT = """
 import sys
-from ffd.cli import main
+from ffd._cli import main
 try:
     main.main()
 finally:

@@ -7,10 +7,10 @@ import csv
 import click
 import pytest
 
-from ffd.cli.times import TimeType
-from ffd.cli.usage import to_csv
+from ffd._cli.capacity.usage import to_csv
+from ffd._cli.times import TimeType
+from ffd._view import terminal
 from ffd.core.pages import UsagePage
-from ffd.view import terminal
 
 
 @pytest.mark.parametrize("user", ["=1+1", "+1", "-1", "@SUM(A1)", " =1", "\t=1", "\r=1", 'a",=1', "a\n=1"])

@@ -9,10 +9,10 @@ from cli_network import EventLog, Network, public
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ffd.core.lifecycle import ITEM
+from ffd._view.workflow_tracker import Change, WorkflowTracker
+from ffd.core._lifecycle import ITEM
 from ffd.core.model import Origin, Result
 from ffd.core.pages import TaskPage
-from ffd.view.workflow_tracker import Change, WorkflowTracker
 
 
 def task(name: str, fanout: bool = False, replicas: int = 1, needs: tuple[str, ...] = ()) -> TaskPage:

@@ -6,14 +6,14 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from ffd.cli._quota_checks import fetch_quota_warnings, quota_warnings
-from ffd.cli.tenants import read_changes
+from ffd._cli.capacity.quota_checks import fetch_quota_warnings, quota_warnings
+from ffd._cli.capacity.tenants import read_changes
+from ffd.core._resources import parse_amount
+from ffd.core._views.cluster import gpu_pages
+from ffd.core._views.tenants import quota_pages, tenant_pages
 from ffd.core.commands import SetQuota
-from ffd.core.resources import parse_amount
-from ffd.core.views.cluster import gpu_pages
-from ffd.core.views.tenants import quota_pages, tenant_pages
-from ffd.testing.builders import nodes
-from ffd.testing.cluster import Cluster
+from ffd.testing._builders import nodes
+from ffd.testing._cluster import Cluster
 
 
 @pytest.mark.parametrize(

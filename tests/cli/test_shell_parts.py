@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ffd._shell import scrollback
-from ffd._shell.activity import _connections, _open_files
-from ffd._shell.files import copy_checkpoint
-from ffd._shell.scrollback import Scrollback
-from ffd.api._submit.shells import _fields_of
-from ffd.cli._shell_project import describe_project
+from ffd._api.submit.shells import fields_of
+from ffd._cli.debugging.shell_project import describe_project
+from ffd._runner.shell import scrollback
+from ffd._runner.shell.activity import connections, open_files
+from ffd._runner.shell.files import copy_checkpoint
+from ffd._runner.shell.scrollback import Scrollback
+from ffd._source import compile_source
 from ffd.core.spec import Task
 from ffd.errors import Refusal
-from ffd.source import compile_source
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -69,10 +69,10 @@ def test_only_another_process_counts_as_a_client() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         client = socket.create_connection(server.getsockname())
         with client, server.accept()[0] as accepted:
-            assert names(server, accepted) <= set(_open_files(os.getpid()))
-            assert _connections(names(server, accepted)) == (True, True)
-            assert _connections(names(server, accepted, client)) == (True, False)
-            assert _connections(names(client)) == (False, False)
+            assert names(server, accepted) <= set(open_files(os.getpid()))
+            assert connections(names(server, accepted)) == (True, True)
+            assert connections(names(server, accepted, client)) == (True, False)
+            assert connections(names(client)) == (False, False)
 
 
 def compiled(fields: str) -> Task:
@@ -93,8 +93,8 @@ def compiled(fields: str) -> Task:
 )
 def test_a_shell_requests_what_its_task_did(fields: str) -> None:
     task = compiled(fields)
-    assert compiled(json.dumps(_fields_of(task, {}))[1:-1]) == task
-    without_gpus = compiled(json.dumps(_fields_of(task, {"resources": {"gpus": 0}}))[1:-1])
+    assert compiled(json.dumps(fields_of(task, {}))[1:-1]) == task
+    without_gpus = compiled(json.dumps(fields_of(task, {"resources": {"gpus": 0}}))[1:-1])
     assert not without_gpus.resources.has_gpus and without_gpus.resources.memory_bytes == task.resources.memory_bytes
     assert replace(without_gpus, resources=task.resources) == task
 

@@ -10,9 +10,9 @@ from importlib.machinery import SourceFileLoader
 from unittest import mock
 
 from ffd.core import again
-from ffd.core.cache import cache_key
-from ffd.testing import cluster
-from ffd.tui.widgets.lines import Lines
+from ffd.core._cache import cache_key
+from ffd.testing import _cluster
+from ffd.tui._widgets.lines import Lines
 
 
 def run_in_new_process(code):
@@ -21,7 +21,7 @@ def run_in_new_process(code):
 
 
 def test_a_renamed_attribute_can_be_read_and_written():
-    simulated = cluster.Cluster(())
+    simulated = _cluster.Cluster(())
     assert simulated.story is simulated.event_log
     simulated.story = ["event"]
     assert simulated.event_log == ["event"]
@@ -37,7 +37,7 @@ def test_the_old_name_of_a_method_calls_an_override_of_the_current_name():
 
 
 def test_mock_restores_a_renamed_attribute():
-    simulated = cluster.Cluster(())
+    simulated = _cluster.Cluster(())
     original = simulated.event_log
     with mock.patch.object(simulated, "story", ["event"]):
         assert simulated.event_log == ["event"]
@@ -59,7 +59,7 @@ def test_an_adapted_function_can_be_pickled():
 
 
 def test_a_module_keeps_its_regular_loader():
-    assert type(cluster.__loader__) is type(cluster.__spec__.loader) is SourceFileLoader
+    assert type(_cluster.__loader__) is type(_cluster.__spec__.loader) is SourceFileLoader
 
 
 def test_old_names_survive_a_reload():

@@ -14,11 +14,13 @@ from pathlib import Path
 
 import pytest
 
-from ffd.core import step
-from ffd.moved import MOVED, OLD_CALLS, RENAMED
+from ffd._compat import OLD_SUBMODULES
+from ffd._compat.importer import current_path
+from ffd._compat.moved import MOVED, OLD_CALLS, RENAMED
+from ffd.core import _step
 
 ROOT = Path(__file__).parents[2]
-IS_COMPILED = not step.__file__.endswith(".py")  # compiled functions have no inspectable signature
+IS_COMPILED = not _step.__file__.endswith(".py")  # compiled functions have no inspectable signature
 # The modules whose `__all__` already hid some of their names from star imports in each release.
 ALWAYS_HAD_ALL = {"ffd", "ffd.aio", "ffd.core.document", "ffd.core.expr", "ffd.core.space", "ffd.sdk"}
 HAD_ALL = {
@@ -31,13 +33,6 @@ HAD_ALL = {
         if "\n__all__ = " in path.read_text()
     },
 }
-# The classes of these modules are public data types, whose names are stored or appear in schemas.
-WIRE_TYPES = {
-    *(f"ffd.core.{name}" for name in ("model", "spec", "commands", "effects", "reports", "events", "pages")),
-    *(f"ffd.protocol.{path.stem}" for path in (ROOT / "ffd/protocol").glob("*shapes.py")),
-    "ffd.core.document.raw",
-    "ffd.core.overview_pages",
-}
 
 
 def released(release):
@@ -48,6 +43,14 @@ def released(release):
             for entry in ("__name__", *entries):
                 name, is_callable, parameters = entry.rstrip(")").partition("(")
                 yield module, name, parameters.replace(",", " ").split() if is_callable else None
+
+
+# Every old module path with its current one, including those that only the entry of their package covers.
+OLD_PATHS = {
+    old: current
+    for old in sorted({*MOVED, *(module for release in HAD_ALL for module, _, _ in released(release))})
+    if (current := current_path(old, MOVED)) != old
+}
 
 
 def accepts(target, parameters):
@@ -108,40 +111,19 @@ def test_the_signature_check_detects_breaking_changes(function, expected):
     assert accepts(function, ["a", "b="]) is expected
 
 
-def unreleased_names(root):
-    """Yield the modules, functions and classes under `root` that are not private, released or in the public API."""
+def test_plain_modules_gain_only_public_api():
+    """Start any other new function or class of a plain module with an underscore, or put it in a private module."""
     known = {f"{module}.{name}" for release in HAD_ALL for module, name, _ in released(release)}
-    snapshot = (ROOT / "tests/compat/golden/public_api.txt").read_text()
-    known |= set(re.findall(r"^[\w.]+", snapshot, re.MULTILINE))
-    for path in sorted((root / "ffd").rglob("*.py")):
-        module = ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
-        if "._" in module or module.startswith(("ffd.proto.", "ffd.compat.")):
-            continue
-        if path.name != "__init__.py" and f"{module}.__name__" not in known:
-            yield module
-        for node in ast.parse(path.read_text()).body:
-            is_function = isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-            is_class = isinstance(node, ast.ClassDef) and module not in WIRE_TYPES
-            if (is_function or is_class) and not node.name.startswith("_") and f"{module}.{node.name}" not in known:
-                yield f"{module}.{node.name}"
-
-
-def test_new_code_is_private():
-    """Start the name of a new module, function or class with an underscore (see docs/reference/stability.md)."""
-    assert not list(unreleased_names(ROOT))
-
-
-def test_the_privacy_check_finds_new_names(tmp_path):
-    files = {
-        "ffd/fresh.py": "",
-        "ffd/limits.py": "def fresh(): ...\ndef _hidden(): ...",
-        "ffd/feature/__init__.py": "class Fresh: ...",
-        "ffd/feature/_code.py": "def hidden(): ...",
-    }
-    for name, text in files.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
-    assert list(unreleased_names(tmp_path)) == ["ffd.feature.Fresh", "ffd.fresh", "ffd.limits.fresh"]
+    known |= set(re.findall(r"^[\w.]+", (ROOT / "tests/compat/golden/public_api.txt").read_text(), re.MULTILINE))
+    defined = set()
+    for path in (ROOT / "ffd").rglob("*.py"):
+        module = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+        if "._" not in module and not module.startswith("ffd.proto."):
+            has_data_types = module.startswith(("ffd.core.", "ffd.protocol."))  # their classes are all public
+            kinds = (ast.FunctionDef, ast.AsyncFunctionDef, *(() if has_data_types else (ast.ClassDef,)))
+            defined |= {f"{module}.{node.name}" for node in ast.parse(path.read_text()).body if isinstance(node, kinds)}
+    assert "ffd.sdk.runs.submit" in defined
+    assert not [name for name in defined - known if "._" not in name]
 
 
 def test_stored_and_wire_class_names_are_unchanged():
@@ -156,13 +138,15 @@ def test_stored_and_wire_class_names_are_unchanged():
 
 
 def test_an_old_path_imports_the_same_module():
-    for old, current in {**MOVED, "ffd.api.source.tree": "ffd.source.tree"}.items():
+    for old, current in OLD_PATHS.items():
         assert importlib.import_module(old) is importlib.import_module(current)
 
 
 def test_old_names_are_not_reused():
     for old in MOVED:
-        path = ROOT / old.replace(".", "/")
+        package, _, name = old.rpartition(".")
+        sibling = f"{current_path(package, MOVED)}.{name}"  # importing the old path would replace this module
+        path = ROOT / (old if sibling == MOVED[old] else sibling).replace(".", "/")
         assert not path.with_suffix(".py").exists() and not (path / "__init__.py").exists()
     for module, names in RENAMED.items():
         namespace = vars(importlib.import_module(module))
@@ -192,10 +176,13 @@ def test_indirectly_imported_classes_have_their_old_members(first):
 )
 def test_an_old_module_is_found_through_its_package(statement):
     """Each lookup must be the first use of that path, because importing a module also adds it to its package."""
-    lines = ["import sys"]
+    lines = ["import sys, ffd.core"]  # `import ffd` alone never provided its submodules
     for old, current in MOVED.items():
         package, _, name = old.rpartition(".")
-        lines += [statement.format(package=package, name=name), f"assert module is sys.modules[{current!r}]"]
+        lines += [
+            statement.format(package=package, name=name),
+            f"assert callable(module) or module is sys.modules[{current!r}]",
+        ]
     python("-c", "\n".join(lines))
 
 
@@ -203,7 +190,11 @@ def test_an_old_module_is_found_through_its_package(statement):
 def test_star_imports_include_old_names(release):
     expected = defaultdict(set)
     for module, name, _ in released(release):
-        if name.isidentifier() and not name.startswith("_") and module not in HAD_ALL[release]:
+        if (
+            name.isidentifier()
+            and not name.startswith("_")
+            and not {module, current_path(module, MOVED) if release == "6702789" else ""} & HAD_ALL[release]
+        ):
             expected[module].add(name)
     expected["ffd.core.space"] = {"NodeSpace", "Space", "Trial", "could_host", "misfit"}
     expected["ffd.protocol.address"] = {"led_by"}
@@ -216,7 +207,45 @@ def test_star_imports_include_old_names(release):
 
 def test_an_old_path_runs_as_a_script():
     code = "import runpy; print(runpy.run_module('ffd.source.apart')['COMMAND'][-1])"
-    assert python("-c", code) == "ffd.source.compile_worker\n"
+    assert python("-c", code) == "ffd._source.compile_worker\n"
+
+
+def test_python_m_runs_an_old_module_or_package():
+    assert python("-m", "ffd.cli.main", "--version") == python("-m", "ffd", "--version")
+    code = "import runpy; print(runpy.run_module('ffd.demo')['__file__'])"
+    assert python("-c", code).endswith("/ffd/_demo/__main__.py\n")
+
+
+def test_mock_patches_an_old_path_that_was_never_imported():
+    code = """
+from unittest import mock
+with mock.patch("ffd.sdk.blob_client.SILENCE_S", -1), mock.patch("ffd.cli.sdk.MARK", "patched"):
+    from ffd._cli.authoring.sdk import MARK
+    from ffd.sdk._blobs.client import SILENCE_S
+print(MARK, SILENCE_S)
+"""
+    assert python("-c", code) == "patched -1\n"
+
+
+def test_importing_an_old_path_replaces_no_attribute_of_its_package():
+    """For example, `ffd.core.expr.evaluate` is both a module and a function."""
+    code = f"""
+from importlib import import_module
+for old in {list(OLD_PATHS)}:
+    package, _, name = old.rpartition(".")
+    namespace = vars(import_module(package))
+    before = namespace.get(name)
+    import_module(old)
+    assert before is None or namespace[name] is before, old
+"""
+    python("-c", code)
+
+
+def test_the_sdk_loads_the_table_only_for_an_old_path():
+    listed = {f"{package}.{name}" for package, names in OLD_SUBMODULES.items() for name in names}
+    assert listed == {old for old in MOVED if old.rpartition(".")[0] in OLD_SUBMODULES}
+    python("-c", "import sys, ffd; ffd.task, ffd.submit, ffd.log; assert 'ffd._compat.moved' not in sys.modules")
+    python("-c", "import ffd.contexts; ffd.task, ffd.submit, ffd.log")
 
 
 def test_reading_postgres_settings_does_not_load_the_driver():

@@ -13,55 +13,55 @@ import anyio
 import msgspec
 import pytest
 from click.testing import CliRunner
+from ffd.api import routes
+from ffd.api.access import Access
 from ffd.api.authz import Gate, TokenMinter, looks_like_task_token
 from ffd.api.client import Client
 from ffd.api.grpc_server import GrpcServer
 from ffd.api.grpc_tasks import Tasks
+from ffd.api.limits import ApiLimits
 from ffd.api.listen import bind
 from ffd.api.route import Call, Route
+from ffd.api.server import ApiServer
 from ffd.api.serving import Serving
 from ffd.api.source import parse_source
 from ffd.api.submission import Submission, Submitter
 from ffd.api.traffic import Traffic
+from ffd.cli import control, show
 from ffd.cli.address import Config, Value
 from ffd.cli.board import Board
+from ffd.cli.embedded import settings_of
+from ffd.cli.live import Live
+from ffd.cli.progress import Plain, Quiet, say_cause
 from ffd.core.again import what_runs_again
 from ffd.core.dag import is_met
 from ffd.core.document.faults import Faults
 from ffd.core.forecast import Forecast
+from ffd.core.limits import Limits
 from ffd.core.mended import Mended
 from ffd.core.outputs import OutputFault, typed_outputs
 from ffd.core.schedule.admissible import lane_text
 from ffd.core.work import Work
+from ffd.daemon.clock import SystemClock
 from ffd.daemon.launcher import Launcher
 from ffd.daemon.leader import Leader
 from ffd.daemon.publisher import Subscription
 from ffd.daemon.reign import Reign
 from ffd.daemon.watcher import Watcher
-from ffd.plugins.runtime.replica import Replica
-
-from ffd.api import routes
-from ffd.api.access import Access
-from ffd.api.limits import ApiLimits
-from ffd.api.server import ApiServer
-from ffd.cli import control, show
-from ffd.cli.embedded import settings_of
-from ffd.cli.live import Live
-from ffd.cli.progress import Plain, Quiet, say_cause
-from ffd.core import deed, events, launch, views
-from ffd.core.limits import Limits
-from ffd.core.spec import Need, Timeouts, share_parts
-from ffd.daemon.clock import SystemClock
-from ffd.errors import Refusal
 from ffd.plugins.auth.local import LocalAuth
-from ffd.plugins.ports import Principal
 from ffd.plugins.runtime import machine
-from ffd.sdk.context import TaskEnv
-from ffd.sdk.transport import Transport
+from ffd.plugins.runtime.replica import Replica
 from ffd.simulate.live import quota_of
 from ffd.simulate.trace import Cell
 from ffd.testing.builders import attempt, from_yaml, nodes, spec, submit, task
 from ffd.testing.cluster import Cluster
+
+from ffd.core import deed, events, launch, views
+from ffd.core.spec import Need, Timeouts, share_parts
+from ffd.errors import Refusal
+from ffd.plugins.ports import Principal
+from ffd.sdk.context import TaskEnv
+from ffd.sdk.transport import Transport
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "daemon"))
 import world

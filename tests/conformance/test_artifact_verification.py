@@ -16,10 +16,15 @@ from test_runtime_artifacts import SHELLS, _sh
 from ffd.core.effects import Artifact
 from ffd.core.spec import Gang
 from ffd.plugins import checksums
-from ffd.plugins.logs.files import FileLogs
-from ffd.plugins.runtime.artifact_shell import FINGERPRINT_BY_STAT
-from ffd.plugins.runtime.artifacts import ParsedArtifacts, WrapperOptions, parse_artifacts, wrap_with_artifacts
-from ffd.plugins.runtime.local.prepare import FINGERPRINT
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._runtime.local.prepare import FINGERPRINT
+from ffd.plugins._runtime.shell_wrapper.artifact_shell import FINGERPRINT_BY_STAT
+from ffd.plugins._runtime.shell_wrapper.artifacts import (
+    ParsedArtifacts,
+    WrapperOptions,
+    parse_artifacts,
+    wrap_with_artifacts,
+)
 from ffd.testing.conformance.runtime import opened
 
 LARGE = checksums.MIN_RECORDED_BYTES

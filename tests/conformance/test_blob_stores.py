@@ -8,19 +8,19 @@ import shutil
 
 import pytest
 
-pytest.register_assert_rewrite("ffd.testing.conformance.blobs")
+pytest.register_assert_rewrite("ffd.testing.conformance._blobs")
 
 from servers.lifecycle import free_ports  # noqa: E402
 from servers.s3 import s3_server  # noqa: E402
 
-from ffd import settings  # noqa: E402
-from ffd.cli.doctor_blobs import check_blobs  # noqa: E402
+from ffd._cli.admin.doctor_blobs import check_blobs  # noqa: E402
+from ffd._config import settings  # noqa: E402
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings  # noqa: E402
-from ffd.plugins.blobs import open_blob_store  # noqa: E402
-from ffd.plugins.blobs.directory import INCOMING, DirectoryBlobStore  # noqa: E402
-from ffd.plugins.blobs.memory import MemoryBlobStore  # noqa: E402
-from ffd.plugins.blobs.settings import BlobSettings  # noqa: E402
-from ffd.testing.conformance.blobs import CHECKS  # noqa: E402
+from ffd.plugins._blobs import open_blob_store  # noqa: E402
+from ffd.plugins._blobs.directory import INCOMING, DirectoryBlobStore  # noqa: E402
+from ffd.plugins._blobs.memory import MemoryBlobStore  # noqa: E402
+from ffd.plugins._blobs.settings import BlobSettings  # noqa: E402
+from ffd.testing.conformance._blobs import CHECKS  # noqa: E402
 
 every_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 

@@ -10,12 +10,12 @@ import pytest
 from runtime_worlds import A, LocalWorld, launch_of, log_of
 from test_visible_gpus import ONE, PRINT, machine  # noqa: F401
 
-from ffd.core.cluster.capacity import could_host
+from ffd.core._cluster.capacity import could_host
 from ffd.core.model import Place
 from ffd.core.reports import InventoryReported, LaunchFailed
-from ffd.plugins.runtime.local._gpu_positions import arranged
-from ffd.plugins.runtime.local.machine import this_machine
-from ffd.testing.builders import gpus
+from ffd.plugins._runtime.local.gpu_positions import arranged
+from ffd.plugins._runtime.local.machine import this_machine
+from ffd.testing._builders import gpus
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 

@@ -16,11 +16,11 @@ from ffd.core.effects import Launch, _RoleLaunch
 from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources
-from ffd.plugins.runtime._gang_roles import port_count, role_variables
-from ffd.plugins.runtime.launch import Unstartable
-from ffd.plugins.runtime.local import _reserved_ports
-from ffd.plugins.runtime.local._reserved_ports import ReservedPorts
-from ffd.plugins.runtime.local.records import name_of
+from ffd.plugins._runtime.gang_roles import port_count, role_variables
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins._runtime.local import reserved_ports
+from ffd.plugins._runtime.local.records import name_of
+from ffd.plugins._runtime.local.reserved_ports import ReservedPorts
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 
@@ -56,8 +56,8 @@ def test_only_the_head_of_a_launcher_has_an_address() -> None:
 
 
 def test_ports_stay_reserved_until_they_are_released(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_reserved_ports, "PORTS", range(1, 7))
-    monkeypatch.setattr(_reserved_ports, "_is_free", lambda port: port != 3)
+    monkeypatch.setattr(reserved_ports, "PORTS", range(1, 7))
+    monkeypatch.setattr(reserved_ports, "_is_free", lambda port: port != 3)
     first, second, third = map(attempt_of, "abc")
     taken = ReservedPorts(str(tmp_path)).assign(first, 3)
     ports = ReservedPorts(str(tmp_path))  # The daemon has restarted.
@@ -75,7 +75,7 @@ def test_ports_stay_reserved_until_they_are_released(tmp_path: Path, monkeypatch
 def test_a_port_that_another_program_uses_is_not_assigned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(Unstartable):
         port = server.getsockname()[1]
-        monkeypatch.setattr(_reserved_ports, "PORTS", range(port, port + 1))
+        monkeypatch.setattr(reserved_ports, "PORTS", range(port, port + 1))
         ReservedPorts(str(tmp_path)).assign(A, 1)
 
 

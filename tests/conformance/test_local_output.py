@@ -12,7 +12,7 @@ import pytest
 from runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of, run, supervisor_pid
 
 from ffd.core.spec import Resources
-from ffd.plugins.runtime.local import _log_pipes, supervisor_client
+from ffd.plugins._runtime.local import log_pipes, supervisor_client
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 THOUSAND = "".join(f"{number}\n" for number in range(1, 1001))
@@ -61,10 +61,10 @@ def test_supervisor_of_an_earlier_version_loses_nothing(tmp_path: Path, monkeypa
     """Such a supervisor announces no pipes, although a later one may have left its file behind."""
     old = f"""
 import sys
-sys.path.append({os.path.dirname(_log_pipes.__file__)!r})
-import _log_pipes
-_log_pipes.announce_capacity = lambda: print(1000, file=open(_log_pipes.CAPACITY_FILE, "w"), flush=True)
-del _log_pipes.LogPipes.open
+sys.path.append({os.path.dirname(log_pipes.__file__)!r})
+import log_pipes
+log_pipes.announce_capacity = lambda: print(1000, file=open(log_pipes.CAPACITY_FILE, "w"), flush=True)
+del log_pipes.LogPipes.open
 """
     patch_supervisor(tmp_path, monkeypatch, old)
     world = LocalWorld(tmp_path)
@@ -93,7 +93,7 @@ def test_replicas_can_outnumber_the_descriptor_limits(tmp_path: Path, monkeypatc
 
 
 def test_output_that_cannot_be_written_is_reported_in_the_log(tmp_path: Path) -> None:
-    log, pipes = tmp_path / "log", _log_pipes.LogPipes(_log_pipes.Poller())
+    log, pipes = tmp_path / "log", log_pipes.LogPipes(log_pipes.Poller())
     log.symlink_to("/dev/full")
     writer = pipes.open(str(log))
     os.write(writer, b"lost\n")
@@ -139,7 +139,7 @@ async def test_filter_that_never_finishes_is_killed_and_delays_no_other_replica(
 
 
 def test_burst_of_non_blocking_writes_fits_in_the_pipe(tmp_path: Path) -> None:
-    pipes = _log_pipes.LogPipes(_log_pipes.Poller())
+    pipes = log_pipes.LogPipes(log_pipes.Poller())
     (log := tmp_path / "log").touch()
     writer = pipes.open(str(log))
     os.set_blocking(writer, False)
@@ -173,8 +173,8 @@ def test_filter_that_has_not_connected_its_pipe_yet_may_finish(tmp_path: Path, m
 
 
 def test_late_job_that_is_no_filter_is_killed_once_it_has_started(tmp_path: Path, monkeypatch) -> None:
-    code = f"import sys; sys.path.append({os.path.dirname(_log_pipes.__file__)!r})\nimport _log_pipes"
-    patch_supervisor(tmp_path, monkeypatch, f"{code}\n_log_pipes.FILTER_WAIT_S = 1000")
+    code = f"import sys; sys.path.append({os.path.dirname(log_pipes.__file__)!r})\nimport log_pipes"
+    patch_supervisor(tmp_path, monkeypatch, f"{code}\nlog_pipes.FILTER_WAIT_S = 1000")
     world = LocalWorld(tmp_path)
     exited = asyncio.run(run(world, launch_of(A, script=LATE_JOB % "echo $BASHPID; exec sleep 1000")))
     assert exited.exit_code == 0 and log_of(world).strip().isdigit()

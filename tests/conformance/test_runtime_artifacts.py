@@ -16,8 +16,8 @@ import pytest
 from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 
 from ffd.core.reports import ReplicaExited
-from ffd.plugins.runtime.artifacts import ParsedArtifacts, parse_artifacts, wrap_with_artifacts
-from ffd.plugins.runtime.exit_report import parse_outputs
+from ffd.plugins._runtime.exit_report import parse_outputs
+from ffd.plugins._runtime.shell_wrapper.artifacts import ParsedArtifacts, parse_artifacts, wrap_with_artifacts
 from ffd.testing.conformance.runtime import opened
 
 WRITE_ARTIFACT = 'printf hello > "$FFD_ARTIFACT_m"'

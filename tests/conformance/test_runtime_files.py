@@ -13,9 +13,9 @@ from runtime_worlds import A, LocalWorld, in_loop, launch_of
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.reports import LaunchFailed
-from ffd.plugins.runtime.launch import Unstartable
-from ffd.plugins.runtime.local.inline_files import FileInUse, SharedFiles
-from ffd.plugins.runtime.local.prepare import link_sdk
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins._runtime.local.inline_files import FileInUse, SharedFiles
+from ffd.plugins._runtime.local.prepare import link_sdk
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 B = attempt_of("b")

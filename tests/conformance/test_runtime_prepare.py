@@ -17,13 +17,13 @@ from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
 from ffd.core.reports import LaunchFailed, ReplicaExited
 from ffd.core.spec import Resources, Volume
-from ffd.plugins.runtime import exit_report
-from ffd.plugins.runtime.launch import Unstartable
-from ffd.plugins.runtime.local import supervisor
-from ffd.plugins.runtime.local.directory_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, DirectoryPool
-from ffd.plugins.runtime.local.prepare import INHERITED, PACKAGE, HostContext, link_sdk, prepare
-from ffd.plugins.runtime.local.records import RecordContents, exit_of, parse
-from ffd.plugins.runtime.local.sdk_copy import SdkCopy
+from ffd.plugins._runtime import exit_report
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins._runtime.local import supervisor
+from ffd.plugins._runtime.local.directory_pool import MAX_POOL_SIZE, MIN_POOL_SIZE, DirectoryPool
+from ffd.plugins._runtime.local.prepare import INHERITED, PACKAGE, HostContext, link_sdk, prepare
+from ffd.plugins._runtime.local.records import RecordContents, exit_of, parse
+from ffd.plugins._runtime.local.sdk_copy import SdkCopy
 from ffd.testing.conformance.runtime import CREDENTIALS, attempt_of, exits_of, opened
 
 A = attempt_of("a")
@@ -587,7 +587,7 @@ def test_an_incomplete_sdk_copy_is_repaired(tmp_path: Path) -> None:
 def test_the_single_executable_offers_the_sdk_to_every_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_installed: bool
 ) -> None:
-    monkeypatch.setattr("ffd.plugins.runtime.local.sdk_copy.bundle_dir", lambda: "/bundle")
+    monkeypatch.setattr("ffd.plugins._runtime.local.sdk_copy.bundle_dir", lambda: "/bundle")
     program = "import ffd, os; ffd.set_output; print(ffd.__path__[0], os.environ['PYTHONPATH'])"
     argv = (sys.executable, "-P" if is_installed else "-PS", "-c", program)
     [log] = run_successfully(tmp_path, launch_of(A, argv=argv, env={"PYTHONPATH": "/mine"}))

@@ -16,10 +16,10 @@ import pytest
 from runtime_worlds import launch_of
 
 from ffd.core.effects import Staging
-from ffd.plugins import _py_spy
-from ffd.plugins.runtime import _stack_hook
-from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
-from ffd.plugins.runtime.local.sdk_copy import SdkCopy
+from ffd.plugins._runtime import stack_hook
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins._runtime.local.sdk_copy import SdkCopy
+from ffd.plugins._support import py_spy
 from ffd.testing.conformance.runtime import attempt_of
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
@@ -49,7 +49,7 @@ OWN_MODULES = {
 @pytest.mark.parametrize("own", OWN_MODULES)
 def test_a_program_sees_the_same_with_the_hook(tmp_path: Path, own: str, is_beside_sdk: bool) -> None:
     hook, mine = tmp_path / "hook", tmp_path / "mine"
-    for directory, text in ((hook, _stack_hook.hook_source(is_beside_sdk=is_beside_sdk)), (mine, OWN_MODULES[own])):
+    for directory, text in ((hook, stack_hook.hook_source(is_beside_sdk=is_beside_sdk)), (mine, OWN_MODULES[own])):
         directory.mkdir()
         if text:
             (directory / "sitecustomize.py").write_text(text)
@@ -96,8 +96,8 @@ def test_a_local_task_gets_the_hook_only_where_it_is_needed_and_safe(
     before: str | None,
     after: str | None,
 ) -> None:
-    monkeypatch.setattr(_py_spy, "is_allowed", lambda: is_readable)
-    monkeypatch.setattr(_py_spy, "installed_path", lambda: "/bin/py-spy")
+    monkeypatch.setattr(py_spy, "is_allowed", lambda: is_readable)
+    monkeypatch.setattr(py_spy, "installed_path", lambda: "/bin/py-spy")
     launch = launch_of(attempt_of("a"), **fields)
     env = {"PYTHONPATH": before} if before else {}
     SdkCopy().add_stack_hook(str(tmp_path), launch, env)
@@ -111,6 +111,6 @@ def test_yama_decides_whether_py_spy_can_be_used(
 ) -> None:
     if scope is not None:
         (tmp_path / "scope").write_text(f"{scope}\n")
-    monkeypatch.setattr(_py_spy, "PTRACE_SCOPE", str(tmp_path / "scope"))
+    monkeypatch.setattr(py_spy, "PTRACE_SCOPE", str(tmp_path / "scope"))
     monkeypatch.setattr(os, "geteuid", lambda: user)
-    assert _py_spy.is_allowed() == is_allowed
+    assert py_spy.is_allowed() == is_allowed

@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings
 
+from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
+from ffd.plugins._store.postgres.settings import PostgresSettings
+from ffd.plugins._store.postgres.store import PostgresStore
+from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import Store
-from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
-from ffd.plugins.store.postgres.settings import PostgresSettings
-from ffd.plugins.store.postgres.store import PostgresStore
-from ffd.plugins.store.sqlite.store import SqliteStore
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing.conformance._store_random import Operation, answers, operations
+from ffd.testing.conformance._store_setup import Check, Opener
 from ffd.testing.conformance.store import CHECKS
-from ffd.testing.conformance.store_random import Operation, answers, operations
-from ffd.testing.conformance.store_setup import Check, Opener
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
 
 
 def memory(directory: Path) -> Opener:

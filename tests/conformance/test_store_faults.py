@@ -18,10 +18,10 @@ from hypothesis import strategies as st
 
 import ffd
 from ffd.errors import PluginError
+from ffd.plugins._store.sqlite.store import SqliteStore
+from ffd.plugins._store.statedir import HighWater
 from ffd.plugins.ports import Head, Lease, LeaseInfo, ListQuery
-from ffd.plugins.store.sqlite.store import SqliteStore
-from ffd.plugins.store.statedir import HighWater
-from ffd.testing.conformance.store_setup import (
+from ffd.testing.conformance._store_setup import (
     TTL_MS,
     accepted,
     added,

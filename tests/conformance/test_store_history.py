@@ -13,22 +13,22 @@ import pytest
 from msgspec.structs import replace
 from test_store import NEEDS_POSTGRES, postgres, sqlite
 
-from ffd.api._auth import audit
+from ffd._api.auth import audit
+from ffd._daemon.queries.archive import Indexed
+from ffd.core._storage_format import FORMAT
 from ffd.core.model import REMOVED, Rows
-from ffd.core.storage_format import FORMAT
-from ffd.daemon._queries.archive import Indexed
 from ffd.errors import Fenced, Unavailable, WrongSettings
+from ffd.plugins._store import lease as leases
+from ffd.plugins._store.history import migration, search
+from ffd.plugins._store.history.writes import Writes, writes_of
+from ffd.plugins._store.postgres import retention as postgres_retention
+from ffd.plugins._store.postgres import store as postgres_store
+from ffd.plugins._store.sqlite import schema, writer
+from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import ListQuery
-from ffd.plugins.store import lease as leases
-from ffd.plugins.store._history import migration, search
-from ffd.plugins.store._history.writes import Writes, writes_of
-from ffd.plugins.store.postgres import retention as postgres_retention
-from ffd.plugins.store.postgres import store as postgres_store
-from ffd.plugins.store.sqlite import schema, writer
-from ffd.plugins.store.sqlite.store import SqliteStore
 from ffd.testing.conformance import _store_search as model
 from ffd.testing.conformance import store as checks
-from ffd.testing.conformance.store_setup import (
+from ffd.testing.conformance._store_setup import (
     AT_MS,
     Part,
     accepted,

@@ -15,30 +15,30 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ffd.api._auth import audit, identities, roles
-from ffd.api._auth.blocks import block_of
-from ffd.api._operations.schedules import decode_page
+from ffd._api.auth import audit, identities, roles
+from ffd._api.auth.blocks import block_of
+from ffd._api.operations.schedules import decode_page
+from ffd._daemon.clock import SystemEntropy
+from ffd._daemon.export.cursor import Cursor
+from ffd._daemon.offline.fsck import check
+from ffd._daemon.write_path.records import StoredRecords
+from ffd._daemon.write_path.restores import read_lineage
+from ffd._daemon.write_path.run_numbers import RunNumbers
+from ffd.core._state.apply import State
+from ffd.core._step import step
+from ffd.core._storage_format import FORMAT
+from ffd.core._views.usage import usage_report
+from ffd.core._views.workflows import attempt_ids
 from ffd.core.effects import Launch
 from ffd.core.events import PriorityChanged, SchedulePaused
 from ffd.core.model import Rows
 from ffd.core.reports import InventoryReported, Recovered, ReplicaExited
-from ffd.core.state.apply import State
-from ffd.core.step import step
-from ffd.core.storage_format import FORMAT
-from ffd.core.views.usage import usage_report
-from ffd.core.views.workflows import attempt_ids
-from ffd.daemon._offline.fsck import check
-from ffd.daemon._write_path.records import StoredRecords
-from ffd.daemon._write_path.restores import read_lineage
-from ffd.daemon._write_path.run_numbers import RunNumbers
-from ffd.daemon.clock import SystemEntropy
-from ffd.daemon.export.cursor import Cursor
+from ffd.plugins._secrets.keys import Keyring, Sealed
+from ffd.plugins._store.lease import Claim
+from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
+from ffd.plugins._store.sqlite.store import SqliteStore
+from ffd.plugins._store.sqlite.writer import Writer
 from ffd.plugins.ports import Batch, Lease, ListQuery, Principal, Store
-from ffd.plugins.secret_keys import Keyring, Sealed
-from ffd.plugins.store.lease import Claim
-from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
-from ffd.plugins.store.sqlite.store import SqliteStore
-from ffd.plugins.store.sqlite.writer import Writer
 from ffd.protocol.shapes import Submission
 
 STORED = Path(__file__).parents[1] / "stored"

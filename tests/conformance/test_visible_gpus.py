@@ -11,7 +11,7 @@ from runtime_worlds import A, LocalWorld, launch_of, log_of
 
 from ffd.core.model import Place
 from ffd.core.spec import Resources
-from ffd.plugins.runtime.local.machine import this_machine
+from ffd.plugins._runtime.local.machine import this_machine
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
 SAME = ["H100, 81559, 0, , Disabled, GPU-aa0", "H100, 81559, 1, , Disabled, GPU-aa1"]

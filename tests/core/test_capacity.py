@@ -9,12 +9,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from placement_strategies import clusters, gangs, requests
 
-from ffd.core.cluster.capacity import ClusterCapacity
-from ffd.core.cluster.node_capacity import mismatch_reason
+from ffd.core._cluster.capacity import ClusterCapacity
+from ffd.core._cluster.node_capacity import mismatch_reason
+from ffd.core._scheduler.fit.placement import find_places
 from ffd.core.model import Node, Place
-from ffd.core.scheduler.placement import find_places
 from ffd.core.spec import Gang, Resources
-from ffd.testing.builders import gpus, nodes
+from ffd.testing._builders import gpus, nodes
 
 Allocations = list[tuple[tuple[Place, ...], Resources]]
 property_test = settings(max_examples=100, deadline=None, derandomize=True, print_blob=True)

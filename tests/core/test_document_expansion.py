@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd.core.document import Compiled, DocumentLimits, Given
-from ffd.core.document.tasks import TaskReader
-from ffd.source import compile_source
+from ffd._source import compile_source
+from ffd.core._document import Compiled, DocumentLimits, Given
+from ffd.core._document.tasks import TaskReader
 
 TRUE = {"run": "true"}
 TEXT = "x" * 100_000

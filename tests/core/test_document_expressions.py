@@ -15,11 +15,11 @@ from jsonschema import Draft7Validator
 from msgspec.structs import replace
 from test_document_fields import EXCLUDES, LEVELS, NESTED_FIELDS
 
-from ffd.core.document import Given, compile_document, json_schema
-from ffd.core.document.raw import RawDocument, RawTask
-from ffd.core.document.submit_time_fields import DOCUMENT_FIELDS, ROLE_FIELDS, TASK_FIELDS
+from ffd._source import compile_source
+from ffd.core._document import Given, compile_document, json_schema
+from ffd.core._document.raw import RawDocument, RawTask
+from ffd.core._document.submit_time_fields import DOCUMENT_FIELDS, ROLE_FIELDS, TASK_FIELDS
 from ffd.core.spec import Spec
-from ffd.source import compile_source
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/parts/document.md").read_text()
 CELLS = [re.sub(r"\(.*?\)", "", row.split("|")[2]) for row in PAGE.splitlines() if "| `params`" in row]

@@ -10,8 +10,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd.core.document import compile_document
-from ffd.core.document.raw import RawCache, RawDocument, RawGang, RawResources, RawRetry, RawTask, RawTimeout
+from ffd.core._document import compile_document
+from ffd.core._document.raw import RawCache, RawDocument, RawGang, RawResources, RawRetry, RawTask, RawTimeout
 from ffd.core.spec import Spec, Task
 
 Samples = dict[str, tuple[Any, set[str]]]

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from ffd.core.document import render
-from ffd.source import compile_source, source_lines
+from ffd._source import compile_source, source_lines
+from ffd.core._document import render
 
 GOLDEN_DIR = Path(__file__).parent.parent / "golden" / "document"
 FILES = sorted(GOLDEN_DIR.glob("*.txt"))

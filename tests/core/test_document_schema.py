@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from jsonschema import Draft7Validator
 
-from ffd.core.document import compile_document, json_schema
-from ffd.source import compile_source, parse_source
+from ffd._source import compile_source, parse_source
+from ffd.core._document import compile_document, json_schema
 
 EXAMPLES = sorted((Path(__file__).parents[2] / "config" / "examples").glob("*.yaml"))
 VALIDATOR = Draft7Validator(json_schema())

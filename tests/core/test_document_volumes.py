@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ffd.core.document import compile_document
+from ffd.core._document import compile_document
 from ffd.core.spec import Volume
 
 DATA = {"claim": "data", "mount": "/data"}

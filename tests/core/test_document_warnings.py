@@ -11,9 +11,9 @@ from random import Random
 import pytest
 import yaml
 
-from ffd.core.document.params import number_warnings
-from ffd.source import compile_source
-from ffd.testing.builders import from_yaml
+from ffd._source import compile_source
+from ffd.core._document.params import number_warnings
+from ffd.testing._builders import from_yaml
 
 ARITHMETIC = [
     '[[ "@" -gt 3 ]]',

@@ -7,10 +7,10 @@ from typing import Any
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core.expr import LIMITS
-from ffd.core.state.apply import State
-from ffd.core.step import step
-from ffd.testing.builders import attempt, from_yaml, nodes, submit
+from ffd.core._expr import LIMITS
+from ffd.core._state.apply import State
+from ffd.core._step import step
+from ffd.testing._builders import attempt, from_yaml, nodes, submit
 
 LARGE = ["x" * 100] * 2_000  # Too large for a command-line argument.
 

@@ -9,21 +9,21 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from ffd.api._submit.capability_warnings import capability_warnings
-from ffd.api._submit.python_files import _variables_of_users
+from ffd._api.submit.capability_warnings import capability_warnings
+from ffd._api.submit.python_files import variables_of_users
+from ffd._source import compile_source
 from ffd.core import events as ev
+from ffd.core._document import render_graph, summary
 from ffd.core._roles import role_tasks
+from ffd.core._views.shell_source import shell_source
 from ffd.core.commands import Retry
-from ffd.core.document import render_graph, summary
 from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.core.spec import PYTHON_LOCK, Resources, Task
-from ffd.core.views._shell_source import shell_source
-from ffd.plugins import tenant_policy
+from ffd.plugins._support import tenant_policy
 from ffd.plugins.ports import Capabilities, Offer
-from ffd.source import compile_source
-from ffd.testing.builders import attempt, from_yaml, nodes, submit
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import attempt, from_yaml, nodes, submit
+from ffd.testing._cluster import Behaviour, Cluster
 
 T = attempt("t")
 RESTART = "restart"
@@ -147,7 +147,7 @@ tasks:
     locks = [each.env.get(PYTHON_LOCK) for each in role_tasks(task)]
     assert locks[0] is None and locks[1] == locks[3] != locks[2] and task.is_staged
     assert [need.task for need in task.needs] == [first.name, second.name]
-    assert [_variables_of_users(each, spec.tasks, ["V"]) for each in (first, second)] == [{"V": "b"}, {"V": "c"}]
+    assert [variables_of_users(each, spec.tasks, ["V"]) for each in (first, second)] == [{"V": "b"}, {"V": "c"}]
 
 
 def test_submission_checks_and_runtime_defaults_cover_every_role() -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from ffd.core._step import step
+from ffd.core._views.workflows import item_pages, task_pages
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, ReplicaExited, ReplicaStarted, _ProgressUnsaved
-from ffd.core.step import step
-from ffd.core.views.workflows import item_pages, task_pages
-from ffd.testing.builders import from_yaml, nodes, submit
-from ffd.testing.cluster import Cluster
+from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.testing._cluster import Cluster
 
 FIRST = AttemptId(1, "t", 0, 1)
 UNSAVED, WARNING = _ProgressUnsaved(FIRST, "text"), "a restart loses progress: text"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.testing.mixes import play
+from ffd.testing._mixes import play
 
 
 def check_mixes(seeds: range) -> None:

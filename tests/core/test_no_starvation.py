@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from guarantee_worlds import DAY, HOUR, MINUTE, NODE_GPUS, Job, Quotas, SharedCluster, other_nodes, pool
 
-from ffd.core.policy import Policy
+from ffd.core._policy import Policy
 
 STARVATION = 6 * HOUR
 RUN = HOUR  # the longest run time of the small jobs

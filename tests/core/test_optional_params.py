@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from ffd.core.document.params import resolve_params
+from ffd._source import compile_source
+from ffd.core._document.params import resolve_params
 from ffd.errors import Refusal
-from ffd.source import compile_source
 
 OPTIONAL = {"resume": {"type": "string", "default": None}, "steps": {"type": "int", "required": False, "min": 1}}
 TASKS = {"a": {"run": "train ${{ params.resume }}", "when": "params.steps == null || params.steps > 2"}}

@@ -7,11 +7,11 @@ from random import Random
 import pytest
 from guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
+from ffd._config.settings import load
+from ffd.core._policy import Policy
+from ffd.core._views.why import explain
 from ffd.core.commands import SetTenant
-from ffd.core.policy import Policy
-from ffd.core.views.why import explain
 from ffd.errors import Refusal
-from ffd.settings import load
 
 PROTECTED = {"preemptible": False}
 

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from ffd.core import events as ev
+from ffd.core._policy import Policy
 from ffd.core.commands import Cordon, SetPriority, SetQuota, SetTenant, Suspend, Uncordon
 from ffd.core.model import Node
-from ffd.core.policy import Policy
 from ffd.core.reports import Poke
 from ffd.core.spec import Gang, Resources
-from ffd.testing.builders import gpus, nodes, spec, submit, task
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import gpus, nodes, spec, submit, task
+from ffd.testing._cluster import Behaviour, Cluster
 
 
 def quota(tenant: str, nominal: int, borrow_max: int | None = None) -> SetQuota:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
+from ffd.core._views.why import explain
 from ffd.core.commands import Drain, SetTenant
-from ffd.core.views.why import explain
 from ffd.errors import Refusal
 
 

@@ -20,7 +20,7 @@ from guarantee_worlds import (
     random_roles,
 )
 
-from ffd.core.policy import Policy
+from ffd.core._policy import Policy
 
 PATIENCE = Policy().patience_ms
 GRACE = 2 * MINUTE

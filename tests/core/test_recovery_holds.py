@@ -6,20 +6,20 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core.cluster.gpu_assignment import assign
-from ffd.core.cluster.node_capacity import NodeCapacity
+from ffd.core._cluster.gpu_assignment import assign
+from ffd.core._cluster.node_capacity import NodeCapacity
+from ffd.core._policy import Policy
+from ffd.core._scheduler import victim_search
+from ffd.core._views.cluster import drain_page, gpu_pages, node_pages, queue_pages
+from ffd.core._views.gpu_map import rack_pages
+from ffd.core._views.pending import pending_groups
+from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Cordon, Drain, Resume, SetQuota, SetTenant, Suspend
 from ffd.core.model import AttemptId, Node
-from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, ReplicaExited
-from ffd.core.scheduler import victim_search
 from ffd.core.spec import Checkpoint, Gang, Resources, Retry, Timeouts
-from ffd.core.views.cluster import drain_page, gpu_pages, node_pages, queue_pages
-from ffd.core.views.gpu_map import rack_pages
-from ffd.core.views.pending import pending_groups
-from ffd.core.views.why import explain
-from ffd.testing.builders import gpus, spec, submit, task
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import gpus, spec, submit, task
+from ffd.testing._cluster import Behaviour, Cluster
 
 SECOND, MINUTE, HOUR, FOREVER = 1_000, 60_000, 3_600_000, 1 << 40
 

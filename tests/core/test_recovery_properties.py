@@ -7,16 +7,16 @@ from random import Random
 import pytest
 
 from ffd.core import events as ev
+from ffd.core._policy import Policy
+from ffd.core._views.cluster import queue_pages
+from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Drain, Resume, SetPriority, SetQuota, Suspend, Uncordon
 from ffd.core.model import Node
-from ffd.core.policy import Policy
 from ffd.core.reports import InventoryReported, Poke, ReplicaExited
 from ffd.core.spec import Checkpoint, Gang, Resources, Retry
-from ffd.core.views.cluster import queue_pages
-from ffd.core.views.why import explain
+from ffd.testing._builders import gpus, spec, submit, task
+from ffd.testing._cluster import Behaviour, Cluster
 from ffd.testing._role_builders import with_roles
-from ffd.testing.builders import gpus, spec, submit, task
-from ffd.testing.cluster import Behaviour, Cluster
 
 MINUTE = 60_000
 NODES = tuple(

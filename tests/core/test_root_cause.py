@@ -14,8 +14,8 @@ from ffd.core import events as ev
 from ffd.core.commands import Cancel
 from ffd.core.model import Timer
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted, TimerFired
-from ffd.testing.builders import attempt, from_yaml, nodes, submit
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import attempt, from_yaml, nodes, submit
+from ffd.testing._cluster import Behaviour, Cluster
 
 T = attempt("t")
 RESTART = "restart"

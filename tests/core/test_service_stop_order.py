@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from ffd._daemon.backend.task_calls import stop_reason
 from ffd.core import events as ev
 from ffd.core.commands import Cancel
-from ffd.daemon._backend.task_calls import _stop_reason
-from ffd.testing.builders import attempt, from_yaml, nodes, submit
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import attempt, from_yaml, nodes, submit
+from ffd.testing._cluster import Behaviour, Cluster
 
 GRACE_MS, STOP_AT_MS = 60_000, 10_000
 WORKFLOW = """
@@ -74,6 +74,6 @@ async def test_the_sdk_does_not_ask_a_service_to_stop_early() -> None:
 
     world = cancelled("true", [2000, 1000, 1000, 2000, 1000])
     term: Any = SimpleNamespace(state=world.state, commits=SimpleNamespace(wait_durable=wait_durable))
-    assert [await _stop_reason(term, attempt("t"), rank) for rank in (0, 1)] == ["", "cancelled"]
+    assert [await stop_reason(term, attempt("t"), rank) for rank in (0, 1)] == ["", "cancelled"]
     world.run(1500)
-    assert await _stop_reason(term, attempt("t"), 0) == "cancelled"
+    assert await stop_reason(term, attempt("t"), 0) == "cancelled"

@@ -8,10 +8,10 @@ from random import Random
 import msgspec
 import pytest
 
-from ffd.core.workflow import _spec_rows
-from ffd.core.workflow._spec_rows import MARK, compact_row, decode_spec
-from ffd.source import compile_source
-from ffd.testing.builders import from_yaml
+from ffd._source import compile_source
+from ffd.core._workflow import spec_rows
+from ffd.core._workflow.spec_rows import MARK, compact_row, decode_spec
+from ffd.testing._builders import from_yaml
 
 encode = msgspec.msgpack.encode
 EXAMPLES = sorted((Path(__file__).parents[2] / "config" / "examples").rglob("*.yaml"))
@@ -43,8 +43,8 @@ def test_row_without_repetition_stays_plain():
 
 
 def test_examples_read_back_unchanged_and_damage_is_a_decode_error(monkeypatch):
-    monkeypatch.setattr(_spec_rows, "MIN_ROW_BYTES", 0)
-    monkeypatch.setattr(_spec_rows, "MIN_SHARED_BYTES", 40)
+    monkeypatch.setattr(spec_rows, "MIN_ROW_BYTES", 0)
+    monkeypatch.setattr(spec_rows, "MIN_SHARED_BYTES", 40)
     specs = [spec for path in EXAMPLES if (spec := compile_source(path.read_bytes(), path.name).spec)]
     assert specs
     random = Random(0)

@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from ffd.core.document import Compiled, DocumentLimits, Given, resolve_params
+from ffd._source import compile_source
+from ffd.core._document import Compiled, DocumentLimits, Given, resolve_params
+from ffd.core._views import workflows
 from ffd.core.effects import Launch
 from ffd.core.spec import Spec
-from ffd.core.views import workflows
-from ffd.source import compile_source
-from ffd.testing.builders import attempt, nodes, submit
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import attempt, nodes, submit
+from ffd.testing._cluster import Behaviour, Cluster
 
 TRAIN = """
 params: {lr: 0.1, gpus: 0, conf: {type: map, default: {}}}

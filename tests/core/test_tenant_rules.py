@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from ffd.core import events as ev
+from ffd.core._views.cluster import queue_pages
 from ffd.core.commands import Accepted, Cancel, Retry, SetPriority, SetQuota, SetTenant
 from ffd.core.spec import Timeouts
-from ffd.core.views.cluster import queue_pages
 from ffd.errors import Refusal
-from ffd.testing.builders import gpus, nodes, spec, submit, task
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import gpus, nodes, spec, submit, task
+from ffd.testing._cluster import Behaviour, Cluster
 
 HOUR_MS = 3_600_000
 

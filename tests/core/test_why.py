@@ -12,16 +12,16 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 from why_worlds import PROJECTS, Recipe, apply_what_if, pending_items, recipes, run_until_idle
 
+from ffd.core._explain.checks import BRIEF_REASONS
+from ffd.core._state.apply import State
+from ffd.core._views.cluster import queue_pages
+from ffd.core._views.tenants import quota_pages
+from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Resume, SetQuota, SetTenant
-from ffd.core.explain.checks import BRIEF_REASONS
 from ffd.core.pages import Explain
-from ffd.core.state.apply import State
-from ffd.core.views.cluster import queue_pages
-from ffd.core.views.tenants import quota_pages
-from ffd.core.views.why import explain
 from ffd.errors import Refusal
-from ffd.testing.builders import from_yaml, gpus, nodes, spec, submit, task
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
+from ffd.testing._cluster import Behaviour, Cluster
 
 property_test = settings(
     max_examples=120, deadline=None, derandomize=True, print_blob=True, suppress_health_check=list(HealthCheck)

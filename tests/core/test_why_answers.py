@@ -15,20 +15,20 @@ from hypothesis import given, settings
 from msgspec.structs import replace
 from why_worlds import Recipe, recipes
 
-from ffd.cli.why import text
+from ffd._cli.viewing.why import text
+from ffd._view import terminal
+from ffd.core._explain.answers import CAUSE_TEXTS, ended_answer
+from ffd.core._explain.checks import CheckResults, examine
+from ffd.core._explain.queued_answer import BLOCKERS
+from ffd.core._explain.sentences import clauses, sentence
+from ffd.core._state.apply import State
+from ffd.core._views import why
+from ffd.core._views.why import explain
 from ffd.core.commands import Cancel
-from ffd.core.explain.answers import CAUSE_TEXTS, ended_answer
-from ffd.core.explain.checks import CheckResults, examine
-from ffd.core.explain.queued_answer import BLOCKERS
-from ffd.core.explain.sentences import clauses, sentence
 from ffd.core.model import Cause, CauseKind
 from ffd.core.pages import AnswerPage, Explain
-from ffd.core.state.apply import State
-from ffd.core.views import why
-from ffd.core.views.why import explain
-from ffd.testing.builders import from_yaml, nodes, submit
-from ffd.testing.cluster import Cluster
-from ffd.view import terminal
+from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.testing._cluster import Cluster
 
 
 def check_form(page: Explain) -> None:
@@ -189,7 +189,7 @@ do:
 
 
 def test_a_skipped_search_for_victims_is_not_reported_as_a_lack_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd.core.explain.checks.MAX_ACTIVE_ATTEMPTS", 0)
+    monkeypatch.setattr("ffd.core._explain.checks.MAX_ACTIVE_ATTEMPTS", 0)
     cluster = Cluster(nodes(1, gpu_count=8))
     for priority in (100, 900):
         task = "{run: a, resources: {gpus: 8}, timeout: 1m}"  # The first ends too soon to be preempted.

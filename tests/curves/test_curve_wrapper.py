@@ -14,15 +14,15 @@ from pathlib import Path
 
 import pytest
 
-from ffd._curves.launcher import READ_BYTES, OutputQueue
+from ffd._runner.curves.launcher import READ_BYTES, OutputQueue
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId, Place
-from ffd.plugins.runtime.exit_report import read_outputs
-from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
-from ffd.plugins.runtime.staging import wrap
+from ffd.plugins._runtime.exit_report import read_outputs
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.plugins._runtime.staging import wrap
 
 # Limits how long the wrapper waits for the reader.
-IMPATIENT = "import ffd._curves.launcher as l\nl.FINISH_S[b's'] = %s\n"
+IMPATIENT = "import ffd._runner.curves.launcher as l\nl.FINISH_S[b's'] = %s\n"
 READER = "$(cut -d' ' -f1 /proc/$PPID/task/$PPID/children)"
 
 
@@ -94,7 +94,7 @@ def test_a_broken_reader_loses_no_log_and_sets_no_output(pod, tmp_path: Path, na
 
 
 NO_PROC = "import os\nisdir = os.path.isdir\nos.path.isdir = lambda path: path != '/proc' and isdir(path)\n"
-FILTER_WAIT = "import ffd.sdk._output_filters as f\nf.WAIT_S = %s\n"
+FILTER_WAIT = "import ffd._runner.output_filters as f\nf.WAIT_S = %s\n"
 
 
 @pytest.mark.parametrize(
@@ -123,7 +123,7 @@ def test_a_full_queue_drops_the_oldest_output_and_says_so() -> None:
     assert [queue.take() for _ in range(queue.blocks_count())] == [(True, blocks[1]), (False, b"ab")]
 
 
-SECOND_SIGTERM = """import os, ffd._curves.launcher as l
+SECOND_SIGTERM = """import os, ffd._runner.curves.launcher as l
 finish = l.MetricsReader.finish
 l.MetricsReader.finish = lambda self, **options: os.kill(os.getpid(), 15) or finish(self, **options)
 """

@@ -7,7 +7,7 @@ import pytest
 from test_daemon_export import HOUR_S, Broker, daemon_of, finish, status
 from world import World, failing, run
 
-from ffd.settings import Retention
+from ffd._config.settings import Retention
 
 
 @pytest.mark.parametrize(

@@ -14,27 +14,27 @@ import msgspec
 import pytest
 from world import World, ended, failing, lasting, leader_term, run, submit, task
 
-from ffd import settings
-from ffd.api import logs as api_logs
-from ffd.api.limits import ApiLimits
-from ffd.api.logs import LogQuery
+from ffd._api import logs as api_logs
+from ffd._api.limits import ApiLimits
+from ffd._api.logs import LogQuery
+from ffd._config import settings
+from ffd._daemon.jobs import archiver
+from ffd._daemon.jobs.log_shipper import read_database_id
+from ffd._daemon.jobs.long_term import open_logs
+from ffd._daemon.jobs.retention import Retention
+from ffd._daemon.offline.fsck import check
+from ffd._daemon.queries import archive_format
+from ffd._daemon.queries.archive import Indexed
 from ffd.core.commands import Approve, Cancel, Retry, SetPriority, Suspend
 from ffd.core.model import AttemptId
-from ffd.daemon._jobs import archiver
-from ffd.daemon._jobs.log_shipper import read_database_id
-from ffd.daemon._jobs.long_term import open_logs
-from ffd.daemon._jobs.retention import Retention
-from ffd.daemon._offline.fsck import check
-from ffd.daemon._queries import archive_format
-from ffd.daemon._queries.archive import Indexed
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins.blobs.memory import MemoryBlobStore
-from ffd.plugins.logs import tiered
-from ffd.plugins.logs.cold_blobs import BlobColdLogs
-from ffd.plugins.logs.files import FileLogs
-from ffd.plugins.logs.tiered import TieredLogs
+from ffd.plugins._blobs.memory import MemoryBlobStore
+from ffd.plugins._logs import tiered
+from ffd.plugins._logs.cold_blobs import BlobColdLogs
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._logs.tiered import TieredLogs
+from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery
-from ffd.plugins.store.memory import MemoryStore
 
 HOUR_MS = 3_600_000
 EXAMPLES = Path(__file__).with_name("archived")

@@ -11,11 +11,11 @@ from servers.s3 import minio_server
 from world import leader_term
 
 import ffd
-from ffd.daemon import blob_collector
-from ffd.daemon.bootstrap import running
-from ffd.daemon.project_blobs import UNUSED_RECORDS, BlobId
-from ffd.settings import build
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd._config.settings import build
+from ffd._daemon import blob_collector
+from ffd._daemon.bootstrap import running
+from ffd._daemon.project_blobs import UNUSED_RECORDS, BlobId
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = [pytest.mark.server, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 

@@ -11,12 +11,12 @@ import pytest
 from test_archive import ARCHIVE, HOUR_MS, Blobs, Site, finished, without_threads  # noqa: F401
 from world import FaultyStore, lasting, leader_term, run, submit
 
+from ffd._config.settings import Settings
+from ffd._daemon.jobs import archiver
+from ffd._daemon.project_blobs import CONTENT, PREFIX
 from ffd.core.model import AttemptId
-from ffd.daemon._jobs import archiver
-from ffd.daemon.project_blobs import CONTENT, PREFIX
 from ffd.errors import PluginError, Refusal
 from ffd.plugins.ports import ListQuery
-from ffd.settings import Settings
 
 DAY_H = 24
 COLD = {"cold_logs": {"store": "blobs"}}

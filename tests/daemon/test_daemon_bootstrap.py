@@ -22,18 +22,18 @@ import pytest
 from forked_cli import run_ffd
 from world import submit_of, task
 
-from ffd.client.client import Client
+from ffd._config.settings import DaemonSettings, LocalSettings, Settings, Telemetry
+from ffd._daemon import bootstrap
+from ffd.client._client import Client
 from ffd.core.commands import Accepted
 from ffd.core.model import AttemptId
-from ffd.daemon import bootstrap
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins import registry
-from ffd.plugins.logs.memory import MemoryLogs
+from ffd.plugins import _registry
+from ffd.plugins._logs.memory import MemoryLogs
+from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
+from ffd.plugins._runtime.virtual.settings import VirtualSettings
+from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
 from ffd.plugins.ports import Batch, Capabilities, Head
-from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
-from ffd.plugins.runtime.virtual.settings import VirtualSettings
-from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
-from ffd.settings import DaemonSettings, LocalSettings, Settings, Telemetry
 
 
 @pytest.fixture
@@ -190,7 +190,7 @@ def test_rejected_store_password_is_retried_until_a_deadline(state: Path, monkey
         async def __aexit__(self, *error: object) -> None: ...
 
     monkeypatch.setattr(bootstrap, "PASSWORD_PAUSE_MS", 1.0)
-    monkeypatch.setattr(registry, "find", partial(_find_with_store, registry.find, RotatingPasswordStore))
+    monkeypatch.setattr(_registry, "find", partial(_find_with_store, _registry.find, RotatingPasswordStore))
 
     async def test() -> None:
         async with bootstrap.running(settings_of(state, store="changing")) as daemon:
@@ -332,9 +332,9 @@ class RuntimeWithLogStore(VirtualRuntime):
 
 
 def test_runtime_can_choose_the_log_store(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    find = registry.find
+    find = _registry.find
     monkeypatch.setattr(
-        registry, "find", lambda kind, name: RuntimeWithLogStore if kind == "runtime" else find(kind, name)
+        _registry, "find", lambda kind, name: RuntimeWithLogStore if kind == "runtime" else find(kind, name)
     )
 
     async def test() -> None:
@@ -375,9 +375,9 @@ class OldStore(MemoryStore):
 
 
 def test_plugins_written_for_earlier_versions_still_work(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    find = registry.find
+    find = _registry.find
     old = {"runtime": OldRuntime, "store": OldStore}
-    monkeypatch.setattr(registry, "find", lambda kind, name: old[kind] if name == "old" else find(kind, name))
+    monkeypatch.setattr(_registry, "find", lambda kind, name: old[kind] if name == "old" else find(kind, name))
 
     async def test() -> None:
         for pretend, node_count in (("20x1:T4", 20), ("18x1:T4", 18)):
@@ -430,7 +430,7 @@ def test_sigterm_stops_the_daemon_cleanly_and_leaves_tasks_running(state: Path) 
 
     for phase in (begin, finish):
         process = subprocess.Popen(
-            [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
+            [sys.executable, "-m", "ffd._cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
             stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2], umask=0o002,
         )  # fmt: skip
         assert process.stderr is not None
@@ -458,7 +458,7 @@ async def _with_client(state: Path, phase) -> None:  # type: ignore[no-untyped-d
 
 def test_sigterm_during_startup_stops_the_daemon_cleanly(state: Path) -> None:
     process = subprocess.Popen(
-        [sys.executable, "-m", "ffd.cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
+        [sys.executable, "-m", "ffd._cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],
         stderr=subprocess.PIPE, cwd=Path(bootstrap.__file__).parents[2],
     )  # fmt: skip
     assert process.stderr is not None

@@ -18,24 +18,24 @@ import pytest
 import structlog
 from world import SimClock, SimEntropy, World, ended, run, submit, task
 
-import ffd.daemon
-from ffd.core.cluster.node_health import UNMARKED
+import ffd._daemon
+from ffd._config.settings import Retention as Policy
+from ffd._config.settings import Settings
+from ffd._daemon import telemetry
+from ffd._daemon.clock import Backoff, SystemClock, SystemEntropy
+from ffd._daemon.failpoints import NAMES, Failpoints
+from ffd._daemon.jobs.retention import Retention
+from ffd._daemon.offline.fsck import check
+from ffd._daemon.telemetry import LagSampler, LibraryLogHandler, Metrics, make_log
+from ffd._daemon.write_path.controller import MIN_BATCH_SIZE, BatchSizer
+from ffd.core._cluster.node_health import UNMARKED
 from ffd.core.commands import Cordon, Retry, SetQuota
 from ffd.core.model import AttemptId, Item, Node, Task, TenantRow, Workflow
-from ffd.daemon import telemetry
-from ffd.daemon._jobs.retention import Retention
-from ffd.daemon._offline.fsck import check
-from ffd.daemon._write_path.controller import MIN_BATCH_SIZE, BatchSizer
-from ffd.daemon.clock import Backoff, SystemClock, SystemEntropy
-from ffd.daemon.failpoints import NAMES, Failpoints
-from ffd.daemon.telemetry import LagSampler, LibraryLogHandler, Metrics, make_log
 from ffd.errors import Refusal
+from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery
-from ffd.plugins.store.memory import MemoryStore
-from ffd.settings import Retention as Policy
-from ffd.settings import Settings
 
-SOURCES = sorted(Path(ffd.daemon.__file__).parent.rglob("*.py"))
+SOURCES = sorted(Path(ffd._daemon.__file__).parent.rglob("*.py"))
 
 
 def test_declared_failpoints_match_their_call_sites() -> None:

@@ -11,13 +11,13 @@ import msgspec
 import pytest
 from world import FaultyStore, World, ended, failing, lasting, run, submit, task
 
+from ffd._config.settings import Retention
+from ffd._daemon.export.relay import FINAL_SAVE_S, FLUSH_S, Relay
 from ffd.core.commands import Retry
-from ffd.daemon.export.relay import FINAL_SAVE_S, FLUSH_S, Relay
 from ffd.errors import Refusal
+from ffd.plugins._sinks.spans import spans_of_run
+from ffd.plugins._support.export_settings import ExportSettings
 from ffd.plugins.event_sink import RetryLater, SinkContext, SinkSettings, SinkTraits
-from ffd.plugins.export_settings import ExportSettings
-from ffd.plugins.sinks.spans import spans_of_run
-from ffd.settings import Retention
 
 HOUR_S = 3_600
 URL = "fake://me:hunter2@host/a-secret-path"

@@ -11,17 +11,17 @@ import msgspec
 import pytest
 from world import TTL_MS, FaultyStore, World, ended, lasting, leader_term, pages, run, submit, submit_of, task
 
-from ffd.core import step as core_step
+from ffd._daemon.app import Daemon
+from ffd._daemon.failpoints import NAMES, Crash
+from ffd._daemon.offline.fsck import check
+from ffd.core import _step as core_step
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaStarted
-from ffd.daemon._offline.fsck import check
-from ffd.daemon.app import Daemon
-from ffd.daemon.failpoints import NAMES, Crash
 from ffd.errors import Fenced, PluginError, Refusal, Unavailable
+from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
+from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import Batch, Found, Lease
-from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
-from ffd.plugins.store.memory import MemoryStore
 
 
 def raising(error: Exception) -> Callable[[Batch], Awaitable[None]]:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ffd.daemon._execution.file_digests import digests_of
+from ffd._config.settings import Limits
+from ffd._daemon.execution.file_digests import digests_of
 from ffd.errors import Refusal
-from ffd.settings import Limits
 
 
 @pytest.fixture

@@ -10,17 +10,17 @@ import anyio.to_thread
 import pytest
 from world import World, ended, failing, lasting, leader_term, pages, run, submit, submit_of, task
 
+from ffd._daemon.app import Daemon
+from ffd._daemon.backend import engine
+from ffd._daemon.offline.fsck import check
+from ffd._daemon.queries import reads
+from ffd._daemon.write_path import controller
 from ffd.core.commands import Accepted, Cancel, Done, Retry
 from ffd.core.model import AttemptId, Rows
 from ffd.core.spec import Resources
-from ffd.daemon._backend import engine
-from ffd.daemon._offline.fsck import check
-from ffd.daemon._queries import reads
-from ffd.daemon._write_path import controller
-from ffd.daemon.app import Daemon
 from ffd.errors import Refusal, Unavailable
+from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery
-from ffd.plugins.store.memory import MemoryStore
 
 
 @run

@@ -9,15 +9,15 @@ import anyio
 import anyio.lowlevel
 from world import World, run
 
+from ffd._config.settings import Limits
+from ffd._daemon.execution.launcher import Launcher
+from ffd._daemon.lease_guard import LeaseGuard
+from ffd._daemon.telemetry import Metrics
 from ffd.core.effects import Launch, Settled, Stop
 from ffd.core.model import AttemptId, Place
-from ffd.daemon._execution.launcher import Launcher
-from ffd.daemon.lease_guard import LeaseGuard
-from ffd.daemon.telemetry import Metrics
 from ffd.errors import Unavailable
+from ffd.plugins._runtime.virtual.runtime import VirtualRuntime
 from ffd.plugins.ports import Credentials, Lease
-from ffd.plugins.runtime.virtual.runtime import VirtualRuntime
-from ffd.settings import Limits
 
 
 class Recorder(VirtualRuntime):

@@ -6,15 +6,15 @@ import anyio
 import pytest
 from world import World, ended, lasting, leader_term, pages, run, submit, task
 
+from ffd._daemon.app import Daemon
+from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd.core.commands import Cancel
 from ffd.core.events import AttemptEnded
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Checkpoint, Gang
-from ffd.daemon._execution.ephemeral import Ephemeral
-from ffd.daemon.app import Daemon
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.store.memory import MemoryStore
+from ffd.plugins._store.memory import MemoryStore
 from ffd.protocol.shapes import BarrierState
 
 

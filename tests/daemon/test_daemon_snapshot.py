@@ -13,16 +13,16 @@ import msgspec
 import pytest
 from world import World, ended, failing, lasting, run, submit
 
+from ffd._config.settings import Scheduling
+from ffd._daemon.app import Daemon
+from ffd._simulate.live import Change, Snapshot, snapshot_of
+from ffd._simulate.result import result_of
+from ffd._simulate.scenario import Run, Scenario, limits_of, start
 from ffd.core import events as ev
 from ffd.core.model import Node, Rows
 from ffd.core.spec import Gang, Resources, Task, Timeouts
-from ffd.daemon.app import Daemon
 from ffd.errors import Refusal
-from ffd.protocol.snapshot import join, pieces
-from ffd.settings import Scheduling
-from ffd.simulate.live import Change, Snapshot, snapshot_of
-from ffd.simulate.result import result_of
-from ffd.simulate.scenario import Run, Scenario, limits_of, start
+from ffd.protocol._snapshot import join, pieces
 
 TIMED = Timeouts(run_ms=7_200_000)
 Admission = tuple[int, int, str, int, int]  # at_ms, workflow, task, item, attempt

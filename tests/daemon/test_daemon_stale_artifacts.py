@@ -10,9 +10,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from ffd._daemon.backend import stale_artifacts
+from ffd._daemon.backend.stale_artifacts import lost_artifacts
 from ffd.core.model import Origin, Result
-from ffd.daemon._backend import stale_artifacts
-from ffd.daemon._backend.stale_artifacts import lost_artifacts
 
 
 def row(path: Path, at_ms: int, task: str = "t") -> bytes:

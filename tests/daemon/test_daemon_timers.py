@@ -8,14 +8,14 @@ from contextlib import asynccontextmanager
 import anyio
 from world import SimClock, World, lasting, pages, run, submit
 
-from ffd.core.cluster.node_health import quarantine_timer
+from ffd._daemon.execution.timers import Timers
+from ffd._daemon.failpoints import Failpoints
+from ffd._daemon.write_path.inbox import Inbox
+from ffd.core._cluster.node_health import quarantine_timer
 from ffd.core.effects import ClearTimers, SetTimer
 from ffd.core.model import AttemptId, Timer, TimerKind
 from ffd.core.reports import TimerFired
 from ffd.core.spec import Timeouts
-from ffd.daemon._execution.timers import Timers
-from ffd.daemon._write_path.inbox import Inbox
-from ffd.daemon.failpoints import Failpoints
 
 
 class Harness:

@@ -13,15 +13,15 @@ import anyio.lowlevel
 import pytest
 from world import SimClock, World, ended, failing, lasting, leader_term, pages, run, submit, task
 
+from ffd._config.settings import Limits
+from ffd._daemon.app import Daemon
+from ffd._daemon.queries.publisher import LAST, PAGE_EVENTS_COUNT, Commit, Scope, Subscription, position_of
 from ffd.core import events as ev
 from ffd.core.commands import Cancel, Retry
 from ffd.core.model import AttemptId
-from ffd.daemon._queries.publisher import LAST, PAGE_EVENTS_COUNT, Commit, Scope, Subscription, position_of
-from ffd.daemon.app import Daemon
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import ListQuery
 from ffd.protocol.shapes import WatchPage
-from ffd.settings import Limits
 
 
 def flat(received: list[WatchPage]) -> list[tuple[int, int, str]]:

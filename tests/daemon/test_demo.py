@@ -10,12 +10,12 @@ import anyio
 import msgspec
 from world import SimClock, World, leader_term, run
 
+from ffd._config.settings import Limits
+from ffd._daemon.app import Daemon
+from ffd._daemon.offline import fsck
+from ffd._demo.serve import MAX_PENDING_TASKS, Demo, DemoOptions
 from ffd.core.model import AttemptId
-from ffd.daemon._offline import fsck
-from ffd.daemon.app import Daemon
-from ffd.demo.serve import MAX_PENDING_TASKS, Demo, DemoOptions
 from ffd.plugins.ports import ListQuery, LogStore
-from ffd.settings import Limits
 
 HOUR_S = 6  # seconds per workload hour at 600x speed
 SMALL = DemoOptions(nodes_count=100, seed=3)

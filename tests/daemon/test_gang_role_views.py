@@ -14,17 +14,17 @@ import pytest
 from msgspec.structs import replace
 from world import World, ended, leader_term, pages, run, submit
 
-from ffd.cli._use_tables import item_section
+from ffd._cli.viewing.use_tables import item_section
+from ffd._daemon.app import Daemon
+from ffd._daemon.backend.idle_report import idle_report
+from ffd._view.details import describe_task
+from ffd.core._views.gpu_map import rack_pages
 from ffd.core.model import AttemptId, Item, Node
 from ffd.core.pages import TaskPage
-from ffd.core.views.gpu_map import rack_pages
-from ffd.daemon._backend.idle_report import idle_report
-from ffd.daemon.app import Daemon
 from ffd.errors import Refusal
-from ffd.plugins._use_samples import GpuUse, UseSample
-from ffd.protocol.codec import from_proto, to_proto
-from ffd.testing.builders import from_yaml
-from ffd.view.details import describe_task
+from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
+from ffd.protocol._codec import from_proto, to_proto
+from ffd.testing._builders import from_yaml
 
 RL = """
 tasks:

@@ -9,11 +9,11 @@ from tempfile import TemporaryDirectory
 import anyio
 import pytest
 
-from ffd.client.client import Client
-from ffd.daemon import bootstrap
-from ffd.plugins.runtime.virtual.settings import VirtualSettings
-from ffd.settings import DaemonSettings, Settings, Telemetry
-from ffd.view.details import describe_task
+from ffd._config.settings import DaemonSettings, Settings, Telemetry
+from ffd._daemon import bootstrap
+from ffd._view.details import describe_task
+from ffd.client._client import Client
+from ffd.plugins._runtime.virtual.settings import VirtualSettings
 
 
 @asynccontextmanager

@@ -14,20 +14,20 @@ import asyncpg
 import pytest
 from world import ended, failing, leader_term, submit, task
 
-from ffd import settings
+from ffd._config import settings
+from ffd._daemon import bootstrap
+from ffd._daemon.offline import fsck
+from ffd._daemon.queries.archive import Archive, Indexed
+from ffd.core._storage_format import FORMAT
 from ffd.core.commands import Retry
 from ffd.core.reports import _TooManyNames
-from ffd.core.storage_format import FORMAT
-from ffd.daemon import bootstrap
-from ffd.daemon._offline import fsck
-from ffd.daemon._queries.archive import Archive, Indexed
 from ffd.errors import Refusal, WrongSettings
+from ffd.plugins._store.postgres import connections
+from ffd.plugins._store.postgres import retention as postgres_retention
+from ffd.plugins._store.postgres import snapshot as postgres_snapshot
+from ffd.plugins._store.sqlite import retention as sqlite_retention
 from ffd.plugins.ports import ListQuery
-from ffd.plugins.store.postgres import _snapshot as postgres_snapshot
-from ffd.plugins.store.postgres import connections
-from ffd.plugins.store.postgres import retention as postgres_retention
-from ffd.plugins.store.sqlite import retention as sqlite_retention
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 STORED = Path(__file__).parents[1] / "stored"
 POSTGRES = pytest.param("postgres", marks=pytest.mark.skipif(programs() is None, reason=NO_POSTGRES))

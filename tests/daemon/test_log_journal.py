@@ -16,20 +16,20 @@ import pytest
 from test_archive import Site, without_threads  # noqa: F401 (a fixture)
 from world import ended, lasting, run, submit
 
-from ffd.api import logs as api_logs
-from ffd.api.limits import ApiLimits
+from ffd._api import logs as api_logs
+from ffd._api.limits import ApiLimits
+from ffd._config.limits import Limits
+from ffd._daemon.jobs import log_shipper
+from ffd._daemon.series import cold
+from ffd._daemon.series import files as series_files
+from ffd._daemon.series.curves import StoredBatch
+from ffd._daemon.series.reader import SeriesReader
+from ffd._daemon.series.use import use_series_of
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
-from ffd.daemon._jobs import log_shipper
-from ffd.daemon.series import cold
-from ffd.daemon.series import files as series_files
-from ffd.daemon.series._use import use_series_of
-from ffd.daemon.series.curves import StoredBatch
-from ffd.daemon.series.reader import SeriesReader
 from ffd.errors import PluginError, Unavailable
-from ffd.limits import Limits
-from ffd.plugins.blobs.memory import MemoryBlobStore
-from ffd.plugins.logs import _journal, cold_reader, tiered
+from ffd.plugins._blobs.memory import MemoryBlobStore
+from ffd.plugins._logs import cold_reader, journal, tiered
 from ffd.protocol.series_shapes import SeriesQuery
 
 COLD = {"cold_logs": {"store": "blobs"}}
@@ -205,7 +205,7 @@ def test_a_new_leader_has_everything_up_to_the_last_round(seeds, tmp_path, monke
     for module, sizes in (
         (tiered, {"SEGMENT_BYTES": 256, "MIN_SEGMENT_BYTES": 64}),
         (cold, {"SEGMENT_BYTES": 700, "MIN_SEGMENT_BYTES": 200}),
-        (_journal, {"ENTRY_BYTES": 300, "JOURNAL_BYTES": 3_000, "REPLAYED_BYTES": 150}),
+        (journal, {"ENTRY_BYTES": 300, "JOURNAL_BYTES": 3_000, "REPLAYED_BYTES": 150}),
         (log_shipper, {"CHECKPOINT_INTERVAL_MS": 60_000}),
     ):
         for name, size in sizes.items():
@@ -232,11 +232,11 @@ def test_requests_of_a_round_do_not_grow_with_the_number_of_logs(tmp_path):
             site.blobs.requests.clear()
             await anyio.sleep(1_800)
             assert site.blobs.requests == Counter(put=16, list=1, delete=6)
-            await site.write(attempts[0], 0, bytes(_journal.ENTRY_BYTES))
+            await site.write(attempts[0], 0, bytes(journal.ENTRY_BYTES))
             await anyio.sleep(10)
             assert site.blobs.keys("/journal/") == [], "a fast log gets its own segments"
         async with site.daemon(owner="two"):
-            assert await site.read(attempts[0]) == b"a line\n" * 6 + bytes(_journal.ENTRY_BYTES)
+            assert await site.read(attempts[0]) == b"a line\n" * 6 + bytes(journal.ENTRY_BYTES)
 
     scenario()
 
@@ -422,10 +422,10 @@ def test_only_bounded_caches_remember_finished_logs(failure_rate, tmp_path, monk
 def test_stored_journal_objects_open():
     """Never change this example. Add one for each new version of the format."""
     entries = [[7, "a", 0, 1, 2, 5, 8, 1_700_000_000_000, 0, 0, b"hi\n", [[1_700_000_000_000, 8]], "note"]]
-    (entry,) = _journal._decode("key", gzip.compress(msgspec.msgpack.encode({"format": 1, "entries": entries})))
+    (entry,) = journal._decode("key", gzip.compress(msgspec.msgpack.encode({"format": 1, "entries": entries})))
     assert (entry.workflow, entry.rank, entry.start, entry.data, entry.position) == (7, 2, 5, b"hi\n", "note")
     with pytest.raises(PluginError, match="newer ffd"):
-        _journal._decode("key", gzip.compress(msgspec.msgpack.encode({"format": 2, "entries": "other"})))
+        journal._decode("key", gzip.compress(msgspec.msgpack.encode({"format": 2, "entries": "other"})))
 
 
 def test_a_search_lists_a_finished_workflow_once(tmp_path):

@@ -10,16 +10,16 @@ import msgspec
 import pytest
 from world import FaultyStore, World, ended, lasting, leader_term, run, submit
 
-from ffd.cli import _use_tables
+from ffd._cli.viewing import use_tables
+from ffd._daemon.app import Daemon
+from ffd._daemon.execution.measured_use import Totals
+from ffd._daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.core.model import AttemptId
 from ffd.core.pages import ItemPage, UseValues
 from ffd.core.spec import Gang, Resources, Timeouts
-from ffd.daemon._execution.measured_use import Totals
-from ffd.daemon.app import Daemon
-from ffd.daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.errors import Refusal
-from ffd.plugins._use_samples import GpuUse, UseSample
-from ffd.protocol.codec import from_proto, to_proto
+from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
+from ffd.protocol._codec import from_proto, to_proto
 from ffd.protocol.series_shapes import PointBatch, SeriesQuery
 
 GIB = 1 << 30
@@ -75,7 +75,7 @@ async def test_use_is_shown_while_running_and_after_the_end_and_missing_is_never
     async with world.daemon(world.deps(store)) as daemon:
         await submit(daemon, lasting("t", "10m", resources=ASK, gang=Gang(replicas=2)))
         await anyio.sleep(20)
-        assert "not measured" in _use_tables.item_section(await item(daemon), world.clock.wall_ms())
+        assert "not measured" in use_tables.item_section(await item(daemon), world.clock.wall_ms())
         commits_count = len(store.commits)
         await report(daemon, sample(100), sample(20, gib=5))
         await report(daemon, sample(90, None), sample(None, None))
@@ -83,7 +83,7 @@ async def test_use_is_shown_while_running_and_after_the_end_and_missing_is_never
         assert use is not None and use.now == UseValues(gpu_percent=90, gpu_memory_bytes=GIB, memory_bytes=GIB)
         assert use.replicas[1] == UseValues(memory_bytes=GIB)
         assert (await daemon.engine.tasks(1))[0].use == msgspec.structs.replace(use, replicas=())
-        assert _use_tables.item_section(await item(daemon), 0).split("\n")[1:] == EXPECTED.split("\n")
+        assert use_tables.item_section(await item(daemon), 0).split("\n")[1:] == EXPECTED.split("\n")
         await anyio.sleep(121)
         stale = (await item(daemon)).use
         assert stale is not None and (stale.now, stale.unmeasured_count, stale.overall) == (None, 2, use.overall)

@@ -8,13 +8,13 @@ from collections import Counter
 import anyio
 from world import World, ended, lasting, run, submit, task
 
+from ffd._daemon.queries import reads
+from ffd._daemon.queries.sized_cache import SizedCache
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId, Rows
 from ffd.core.reports import OutputsReported
-from ffd.daemon._queries import reads
-from ffd.daemon._queries._sized_cache import SizedCache
+from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery, StoryEntry
-from ffd.plugins.store.memory import MemoryStore
 
 
 class CountingStore(MemoryStore):

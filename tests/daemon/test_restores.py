@@ -12,21 +12,21 @@ import pytest
 from test_archive import ARCHIVE, Blobs, Site, answers, finished, without_threads  # noqa: F401
 from world import ended, failing, lasting, leader_term, run, submit, task
 
+from ffd._config.settings import DaemonSettings
+from ffd._daemon.jobs import archiver
+from ffd._daemon.offline.fsck import check
+from ffd._daemon.write_path import restores
+from ffd._daemon.write_path.marks import Mark
 from ffd.core import events as ev
+from ffd.core._invariants import check as check_state
 from ffd.core.commands import Cancel, Resume, Retry, Suspend
-from ffd.core.invariants import check as check_state
 from ffd.core.reports import CheckpointReported, OutputsReported
 from ffd.core.spec import Checkpoint
-from ffd.daemon._jobs import archiver
-from ffd.daemon._offline.fsck import check
-from ffd.daemon._write_path import restores
-from ffd.daemon._write_path.marks import Mark
 from ffd.errors import Refusal, Unavailable
+from ffd.plugins._interfaces.records import ROW_PREFIX
+from ffd.plugins._runtime.virtual.runtime import VirtualCluster
+from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
 from ffd.plugins.ports import ListQuery
-from ffd.plugins.records import ROW_PREFIX
-from ffd.plugins.runtime.virtual.runtime import VirtualCluster
-from ffd.plugins.store.memory import MemoryDatabase, MemoryStore
-from ffd.settings import DaemonSettings
 
 LOST = "the database has lost commits; continuing with new IDs"
 

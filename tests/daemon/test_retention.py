@@ -7,11 +7,11 @@ import msgspec
 import pytest
 from world import World, ended, run, submit, task
 
-from ffd.daemon._jobs import retention
-from ffd.daemon.leader_term import LeaderTerm
+from ffd._config.settings import Retention as Policy
+from ffd._config.settings import Settings
+from ffd._daemon.jobs import retention
+from ffd._daemon.leader_term import LeaderTerm
 from ffd.plugins.ports import ListQuery
-from ffd.settings import Retention as Policy
-from ffd.settings import Settings
 
 HOUR_MS = 3_600_000
 

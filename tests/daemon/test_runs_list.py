@@ -9,16 +9,16 @@ import msgspec
 import pytest
 from world import World, ended, failing, lasting, leader_term, run, submit, task
 
-from ffd.api._operations.live_pages import LivePages, LiveQuery
-from ffd.api.access import Access
-from ffd.api.limits import ApiLimits
+from ffd._api.access import Access
+from ffd._api.limits import ApiLimits
+from ffd._api.operations.live_pages import LivePages, LiveQuery
+from ffd._daemon.queries.runs import FINISHED_COUNT
 from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.pages import UseValues
 from ffd.core.spec import Resources
-from ffd.daemon._queries.runs import FINISHED_COUNT
 from ffd.errors import Refusal
-from ffd.plugins._use_samples import GpuUse, UseSample
+from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
 from ffd.plugins.ports import Principal
 
 

@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from test_archive import without_threads  # noqa: F401
 from world import World, ended, failing, lasting, leader_term, run, submit
 
+from ffd._config.settings import Settings
+from ffd._daemon.app import Daemon
+from ffd._daemon.jobs.retention import Retention
+from ffd._daemon.write_path.cleanup import are_given
 from ffd.core.commands import Retry
-from ffd.daemon._jobs.retention import Retention
-from ffd.daemon._write_path.cleanup import are_given
-from ffd.daemon.app import Daemon
 from ffd.errors import Refusal, WrongSettings
-from ffd.plugins import optional
-from ffd.plugins._runtime_history import read_periods
-from ffd.settings import Settings
+from ffd.plugins._interfaces import optional
+from ffd.plugins._support.runtime_history import read_periods
 
 
 class Table(Struct, frozen=True):

@@ -12,20 +12,20 @@ import anyio
 import pytest
 from world import FaultyStore, World, run
 
-from ffd.api._operations.schedules import Schedules
-from ffd.api._operations.timetables import check, times_after
-from ffd.api._submit.submission import Submitter
-from ffd.api.access import Access
+from ffd._api.access import Access
+from ffd._api.operations.schedules import Schedules
+from ffd._api.operations.timetables import check, times_after
+from ffd._api.submit.submission import Submitter
+from ffd._config.limits import Limits
+from ffd._daemon.jobs.schedule_runner import ScheduleRunner
+from ffd._daemon.offline.fsck import check as fsck
 from ffd.core import events as ev
+from ffd.core._text import utc_text
 from ffd.core.commands import SetTenant
-from ffd.core.text import utc_text
-from ffd.daemon._jobs.schedule_runner import ScheduleRunner
-from ffd.daemon._offline.fsck import check as fsck
 from ffd.errors import Refusal
-from ffd.limits import Limits
-from ffd.plugins.auth.tokens import TokenAuth, add_token
+from ffd.plugins._auth.tokens import TokenAuth, add_token
+from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import Capabilities, Principal
-from ffd.plugins.store.memory import MemoryStore
 from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 

@@ -8,10 +8,10 @@ import anyio
 import pytest
 from world import FaultyStore, World, leader_term, run, submit
 
-from ffd.daemon._write_path.controller import CLOSE_COMMIT_S, STALL_MS
+from ffd._daemon.write_path.controller import CLOSE_COMMIT_S, STALL_MS
 from ffd.errors import Unavailable
 from ffd.plugins.ports import Batch
-from ffd.testing.simloop import simulate
+from ffd.testing._simloop import simulate
 
 
 @run

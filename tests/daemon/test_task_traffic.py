@@ -11,16 +11,16 @@ import pytest
 from test_daemon_sdk import running
 from world import World, ended, lasting, leader_term, run
 
+from ffd._daemon.execution.report_pacing import ReportPacing
+from ffd._daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
 from ffd.core.spec import Gang, Timeouts
-from ffd.daemon._execution.report_pacing import ReportPacing
-from ffd.daemon.series.curves import AttemptCurves, StoredBatch
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.simulated_task import Behaviour
+from ffd.plugins._support.simulated_task import Behaviour
 from ffd.protocol.shapes import StagingState
-from ffd.sdk._report_schedule import Pace, ReportSchedule
-from ffd.sdk.points import PointBuffer
+from ffd.sdk._reporting.points import PointBuffer
+from ffd.sdk._reporting.report_schedule import Pace, ReportSchedule
 from ffd.sdk.values import Progress
 
 ATTEMPT = AttemptId(1, "a", 0, 1)

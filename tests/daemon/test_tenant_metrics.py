@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 from world import World, ended, failing, lasting, run, submit
 
+from ffd._config.settings import Settings, Telemetry
 from ffd.core.model import AttemptId
 from ffd.core.spec import Resources, Retry, Timeouts
-from ffd.settings import Settings, Telemetry
 
 
 async def scrape(daemon, is_visible=lambda project: True):

@@ -16,8 +16,8 @@ import pytest
 from test_artifact_integrity import Directory
 from workflow_runner import Results, Runner
 
-from ffd.plugins.runtime import _artifact_history as history
-from ffd.plugins.runtime import artifact_shell
+from ffd.plugins._runtime.shell_wrapper import artifact_history as history
+from ffd.plugins._runtime.shell_wrapper import artifact_shell
 
 RETRY = {"max": 1, "backoff": "1ms"}
 DIR = "${{ tasks.make.artifacts.out.uri }}"

@@ -11,7 +11,7 @@ from msgspec import inspect
 from random_pipelines import Features, random_pipeline
 from random_workflows import Options, random_project
 
-from ffd.core.document.raw import RawDocument, RawParam
+from ffd.core._document.raw import RawDocument, RawParam
 
 # Reason -> fields. The name of a struct stands for all of its fields.
 EXEMPT = {

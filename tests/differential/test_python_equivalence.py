@@ -17,9 +17,9 @@ from typing import Any, NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from ffd.client.code_client import with_snapshot
+from ffd._source import compile_source
+from ffd.client._code_client import with_snapshot
 from ffd.protocol.shapes import Submission
-from ffd.source import compile_source
 
 # For each field that takes a map, values that can override each other.
 FIELDS = {
@@ -175,7 +175,7 @@ def test_both_forms_give_the_same_results(runner, tmp_path, seed):
     forms, root = generate(seed, str(tmp_path / "shared")), tmp_path / "code"
     write(forms, root)
     python = os.environ.get("FFD_DAEMON_PYTHON", sys.executable)
-    subprocess.run([python, "-m", "ffd.sdk.authoring_main", "flow.py", "", "../flow.json"], cwd=root, check=True)
+    subprocess.run([python, "-m", "ffd.sdk._authoring.main", "flow.py", "", "../flow.json"], cwd=root, check=True)
     workflows = []
     for source in ((tmp_path / "flow.json").read_bytes(), json.dumps(forms.yaml).encode()):
         submission = Submission(source=source, no_cache=True)

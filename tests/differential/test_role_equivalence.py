@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 from random_pipelines import Features, random_pipeline
 
+from ffd.core._document import compile_document
 from ffd.core._roles import lead_task
-from ffd.core.document import compile_document
 
 PROGRAM_FIELDS = ("run", "command", "args", "call", "with")
 OPTIONAL_FIELDS = ("image", "python", "env", "files", "secrets", "resources")  # may also stay in the task

@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 import anyio.lowlevel
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.errors import Unavailable
 
 START_S = 120.0

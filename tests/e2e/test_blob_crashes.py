@@ -13,8 +13,8 @@ import pytest
 from harness import RealDaemon
 from servers.s3 import garage_server
 
-from ffd.sdk import _blob_batches, blobs
-from ffd.sdk.blob_client import BlobClient
+from ffd.sdk._blobs import batches, transfer
+from ffd.sdk._blobs.client import BlobClient
 
 pytestmark = pytest.mark.anyio
 
@@ -26,9 +26,9 @@ def bucket(request, tmp_path):
 
 
 async def test_transfers_follow_the_leader_and_survive_its_death(tmp_path, monkeypatch, bucket):
-    monkeypatch.setattr(_blob_batches, "BATCH_COUNT", 4)
-    monkeypatch.setattr(_blob_batches, "BUCKET_COUNT", 4)
-    monkeypatch.setattr(blobs, "CHUNK_BYTES", 1 << 18)
+    monkeypatch.setattr(batches, "BATCH_COUNT", 4)
+    monkeypatch.setattr(batches, "BUCKET_COUNT", 4)
+    monkeypatch.setattr(transfer, "CHUNK_BYTES", 1 << 18)
     table = "".join(f'{name} = "{value}"\n' for name, value in (bucket.settings() if bucket else {}).items())
     (tmp_path / "ffd.toml").write_text(f'[daemon]\nlease_ttl_ms = "3s"\n[blobs]\nproject_bytes = "6200KiB"\n{table}')
     leader, standby = (RealDaemon(tmp_path / "state", "--config", str(tmp_path / "ffd.toml")) for _ in range(2))
@@ -44,9 +44,9 @@ async def test_transfers_follow_the_leader_and_survive_its_death(tmp_path, monke
         await leader.start()
         await standby.stand_by()
         client = BlobClient(standby.address, "", "default", patience_s=120)
-        stored = await anyio.to_thread.run_sync(blobs.upload, client, tmp_path / "model", kill_halfway)
+        stored = await anyio.to_thread.run_sync(transfer.upload, client, tmp_path / "model", kill_halfway)
         assert leader.process is None or leader.process.poll() is not None
-        await anyio.to_thread.run_sync(partial(blobs.download, client, stored.digest, tmp_path / "copy"))
+        await anyio.to_thread.run_sync(partial(transfer.download, client, stored.digest, tmp_path / "copy"))
     finally:
         for daemon in (leader, standby):
             if daemon.process is not None and daemon.process.poll() is None:

@@ -9,13 +9,13 @@ from pathlib import Path
 import anyio
 import pytest
 
-from ffd.testing import postgres
+from ffd.testing import _postgres
 
 sys.path.append(str(Path(__file__).parents[2]))
 from bench import cluster_day
 from bench.full_cluster import checks
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(postgres.programs() is None, reason=postgres.NO_POSTGRES)]
+pytestmark = [pytest.mark.long, pytest.mark.skipif(_postgres.programs() is None, reason=_postgres.NO_POSTGRES)]
 
 
 def test_nothing_is_lost_or_doubled_across_a_kill() -> None:

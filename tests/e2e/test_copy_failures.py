@@ -20,8 +20,8 @@ from test_staging import causes, stored, submit, succeed
 from test_staging_s3 import package_index
 
 import ffd
-from ffd.sdk import wrapper_store
-from ffd.sdk.wrapper_setup import Setup
+from ffd._runner.artifacts import store
+from ffd._runner.setup import Setup
 
 RETRY = {"max": 2, "backoff": "1ms"}
 ROOT = f"s3://{BUCKET}"
@@ -88,16 +88,16 @@ def test_a_pod_moves_an_artifact_that_it_cannot_copy_to_a_volume(tmp_path: Path)
     (tmp_path / "pod/out/model").write_text("w")
     env = {f"FFD_{name}": "0" for name in ("WORKFLOW", "TASK", "ITEM", "ATTEMPT", "RANK")}
     setup = Setup({"directory": "", "shared": ["/proc/no-volume", f"{tmp_path}/volume"]}, env, None)
-    place = wrapper_store._rescue(setup, wrapper_store.Artifact("out", f"{tmp_path}/pod/out", "", {}))
+    place = store._rescue(setup, store.Artifact("out", f"{tmp_path}/pod/out", "", {}))
     assert Path(place.removeprefix("out is at "), "model").read_text() == "w" and f"{tmp_path}/volume/" in place
 
 
 # Stores `out` as the wrapper does in a pod without volumes, where the program that copies to S3 fails.
 AS_IN_A_POD = """
 import os
-from ffd.sdk.wrapper_daemon import DaemonLink
-from ffd.sdk.wrapper_setup import Setup, StagingError
-from ffd.sdk.wrapper_store import Artifact, store_artifacts
+from ffd._runner.daemon_link import DaemonLink
+from ffd._runner.setup import Setup, StagingError
+from ffd._runner.artifacts.store import Artifact, store_artifacts
 
 keys = {"AWS_ACCESS_KEY_ID": "k", "AWS_SECRET_ACCESS_KEY": "s", "AWS_ENDPOINT_URL": "http://127.0.0.1:1"}
 setup = Setup({"directory": "", "shared": [], "ranks": 1, "idle_s": 0}, os.environ | keys, DaemonLink())

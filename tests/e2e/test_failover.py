@@ -16,14 +16,14 @@ import asyncpg
 import pytest
 from harness import RealDaemon
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.errors import Refusal
 from ffd.testing._polling import next_poll
-from ffd.testing.postgres import FAST, NO_POSTGRES, PASSWORD, USER, PostgresServer, programs
+from ffd.testing._postgres import FAST, NO_POSTGRES, PASSWORD, USER, PostgresServer, programs
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 
-FFD = (sys.executable, "-m", "ffd.cli.main")
+FFD = (sys.executable, "-m", "ffd._cli.main")
 PATIENCE_S = 60.0
 SETTINGS = """
 [daemon]

@@ -17,8 +17,8 @@ from harness import RealDaemon
 from test_staging import WAIT_S, causes, stored, submit, succeed
 
 import ffd
-from ffd.cli.main import main
-from ffd.source import parse_source
+from ffd._cli.main import main
+from ffd._source import parse_source
 
 EXAMPLE = Path(__file__).parents[2] / "config/examples/gang-roles.yaml"
 REPLICAS_COUNT = 4  # The example has this many, so the machine fits one copy.

@@ -11,7 +11,7 @@ import pytest
 from harness import RealDaemon
 
 from ffd.errors import Refusal
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 POSTGRES = '[daemon]\nstore = "postgres"\n[postgres]\ndsn = "{dsn}"\n[local]\nallow_shared_store = true\n'
 NEEDS_POSTGRES = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)

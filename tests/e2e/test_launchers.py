@@ -28,12 +28,12 @@ from launcher_scenario import (
 )
 
 import ffd
-from ffd._launchers import rendezvous
-from ffd._launchers.mpi import _open_mpi_env
-from ffd._launchers.ray import NODE
-from ffd._launchers.rendezvous import Connection, gather_workers, join_leader, sign
-from ffd._launchers.replica import LOOPBACK, SPARED, LauncherError, Replica
-from ffd.plugins.runtime import stack_probe
+from ffd._runner.launchers import rendezvous
+from ffd._runner.launchers.mpi import open_mpi_env
+from ffd._runner.launchers.ray import NODE
+from ffd._runner.launchers.rendezvous import Connection, gather_workers, join_leader, sign
+from ffd._runner.launchers.replica import LOOPBACK, SPARED, LauncherError, Replica
+from ffd.plugins._runtime import stack_probe
 from ffd.sdk.stop import StopNotice
 
 
@@ -95,7 +95,7 @@ def test_a_lost_or_missing_ray_fails_the_attempt(client: ffd.Daemon, tmp_path: P
 def test_a_stopped_program_keeps_its_cluster_or_mpirun(client: ffd.Daemon, address: str, tmp_path: Path) -> None:
     run = submit_stoppable(client, tmp_path)
     await_starts(run, 3)
-    command = [sys.executable, "-m", "ffd.cli.main", "exec", f"{run.handle}/ray", "--", "printenv", "RAY_TMPDIR"]
+    command = [sys.executable, "-m", "ffd._cli.main", "exec", f"{run.handle}/ray", "--", "printenv", "RAY_TMPDIR"]
     found = subprocess.run(command, env={**os.environ, "FFD_ADDRESS": address}, capture_output=True)
     check_grace_period(run)
     assert found.returncode == 0 or sys.platform != "linux", "`ffd exec -- ray status` would not find the cluster"
@@ -120,7 +120,7 @@ def test_stacks_leave_out_the_system_of_ray(monkeypatch: pytest.MonkeyPatch, com
 
 
 def test_open_mpi_gets_an_agent_whose_program_is_in_every_pod() -> None:
-    env = _open_mpi_env({}, "/leader/agent")
+    env = open_mpi_env({}, "/leader/agent")
     assert env["OMPI_MCA_plm_rsh_agent"] == env["PRTE_MCA_plm_ssh_agent"] == "/bin/sh /leader/agent"
 
 

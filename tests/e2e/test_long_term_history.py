@@ -16,10 +16,10 @@ from click.testing import CliRunner
 from harness import RealDaemon
 from servers.lifecycle import free_ports
 
-from ffd.cli.main import main
-from ffd.client.client import Client
-from ffd.daemon import bootstrap
-from ffd.settings import DaemonSettings, Settings
+from ffd._cli.main import main
+from ffd._config.settings import DaemonSettings, Settings
+from ffd._daemon import bootstrap
+from ffd.client._client import Client
 from ffd.testing._polling import next_poll
 
 LINES = b"".join(b"line %d \xff\xfe\n" % number for number in range(20_000))

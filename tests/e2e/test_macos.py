@@ -18,9 +18,9 @@ import macos_simulation
 import pytest
 from harness import RealDaemon
 
-from ffd import _open_files
-from ffd.api._auth import peers
-from ffd.plugins.runtime.local import supervisor
+from ffd._api.auth import peers
+from ffd._host import open_files
+from ffd.plugins._runtime.local import supervisor
 
 PROGRAM = """import os, socket, sys
 import ffd
@@ -67,7 +67,7 @@ def mac(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def ffd(*arguments: str, exit_code: int = 0) -> str:
-    command = [sys.executable, "-m", "ffd.cli.main", *arguments]
+    command = [sys.executable, "-m", "ffd._cli.main", *arguments]
     result = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
     assert result.returncode == exit_code and "Traceback" not in result.stdout, result.stdout
     return result.stdout
@@ -159,7 +159,7 @@ def test_the_limit_on_open_files_is_raised_as_far_as_macos_allows(monkeypatch: p
 
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (256, resource.RLIM_INFINITY))
     monkeypatch.setattr(resource, "setrlimit", set_limit)
-    _open_files.raise_limit()
+    open_files.raise_limit()
     assert accepted == [10_240]
 
 

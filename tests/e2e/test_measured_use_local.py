@@ -15,7 +15,7 @@ import pytest
 from harness import RealDaemon
 from sampling import nvml_stand_in
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.core.pages import UsePage
 
 pytestmark = [pytest.mark.anyio, pytest.mark.long, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
@@ -45,7 +45,7 @@ async def test_an_adopted_gang_is_measured_and_its_use_outlives_it(
     daemon = RealDaemon(tmp_path / "d")
 
     def ffd(*arguments: str) -> str:
-        command = [sys.executable, "-m", "ffd.cli.main", "--address", daemon.address, *arguments]
+        command = [sys.executable, "-m", "ffd._cli.main", "--address", daemon.address, *arguments]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
     await daemon.start()

@@ -17,12 +17,12 @@ import pytest
 from click.testing import CliRunner
 
 import ffd
-from ffd import settings
-from ffd.cli.main import main
-from ffd.client.client import Client
-from ffd.daemon import bootstrap
-from ffd.daemon._jobs.retention import Retention
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd._cli.main import main
+from ffd._config import settings
+from ffd._daemon import bootstrap
+from ffd._daemon.jobs.retention import Retention
+from ffd.client._client import Client
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = pytest.mark.long
 POSTGRES = pytest.param("postgres", marks=pytest.mark.skipif(programs() is None, reason=NO_POSTGRES))

@@ -15,10 +15,10 @@ from harness import RealDaemon
 from load import assert_ran_exactly_once, document, lines_of
 from test_upgrade import PREVIOUS_RELEASE, ROOT, install
 
-from ffd.plugins.store.lease import LEGACY_TTL_MS
-from ffd.plugins.store.postgres.settings import PostgresSettings
-from ffd.plugins.store.postgres.store import PostgresStore
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.plugins._store.lease import LEGACY_TTL_MS
+from ffd.plugins._store.postgres.settings import PostgresSettings
+from ffd.plugins._store.postgres.store import PostgresStore
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 

@@ -11,7 +11,7 @@ from forked_cli import run_ffd
 from harness import RealDaemon
 
 import ffd
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs, server
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs, server
 
 pytestmark = pytest.mark.long
 needs_postgres = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)

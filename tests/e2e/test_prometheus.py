@@ -16,7 +16,7 @@ from harness import RealDaemon
 from servers.lifecycle import free_ports
 from servers.prometheus import Prometheus, program
 
-from ffd.plugins.auth.tokens import add_token
+from ffd.plugins._auth.tokens import add_token
 
 pytestmark = pytest.mark.server
 
@@ -51,7 +51,7 @@ def test_every_query_of_the_dashboard_and_the_alerts_finds_its_series(tmp_path):
     daemon = RealDaemon(tmp_path / "state", *options)
 
     def ffd(*args):
-        subprocess.run([sys.executable, "-m", "ffd.cli.main", *args, "--address", daemon.address], check=True)
+        subprocess.run([sys.executable, "-m", "ffd._cli.main", *args, "--address", daemon.address], check=True)
 
     dashboard = json.loads((CONFIG / "grafana-dashboard.json").read_text())
     queries = [each["expr"] for panel in dashboard["panels"] for each in panel["targets"]]

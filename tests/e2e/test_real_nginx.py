@@ -20,8 +20,8 @@ from servers.lifecycle import free_ports
 from servers.nginx import SOURCE, Nginx
 
 import ffd
-from ffd.plugins.auth.tokens import digest
-from ffd.sdk.blob_client import BlobClient
+from ffd.plugins._auth.tokens import digest
+from ffd.sdk._blobs.client import BlobClient
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 

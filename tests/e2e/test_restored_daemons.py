@@ -15,8 +15,8 @@ from harness import RealDaemon
 from test_operator_mistakes import command, configure, echo, needs_postgres
 
 from ffd._backup.losses import begin_restore, finish_restore
-from ffd.settings import build
-from ffd.testing.postgres import new_database, server
+from ffd._config.settings import build
+from ffd.testing._postgres import new_database, server
 
 pytestmark = pytest.mark.long
 TRAIN = """import os, pathlib, sys, ffd

@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from harness import RealDaemon
 
 import ffd
-from ffd.cli.main import main
+from ffd._cli.main import main
 
 pytestmark = [pytest.mark.anyio, pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 PROGRAM = """import os, pathlib, threading, ffd
@@ -57,7 +57,7 @@ async def test_commands_address_the_replicas_of_a_role(tmp_path: Path, monkeypat
     monkeypatch.setenv("FFD_ADDRESS", daemon.address)
 
     async def cli(line: str, exit_code: int = 0) -> str:
-        command = [sys.executable, "-m", "ffd.cli.main", *line.split()]
+        command = [sys.executable, "-m", "ffd._cli.main", *line.split()]
         result = await anyio.run_process(command, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, check=False)
         assert bool(result.returncode) == bool(exit_code), result.stdout
         return result.stdout.decode()

@@ -15,8 +15,8 @@ from harness import RealDaemon
 
 import ffd
 from ffd.errors import Refusal
-from ffd.sdk.blob_client import BlobClient
-from ffd.sdk.blobs import download, parse_uri
+from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk._blobs.transfer import download, parse_uri
 
 WAIT_S = 120
 SDK_READER = """

@@ -10,7 +10,7 @@ import pytest
 from harness import RealDaemon
 from load import assert_ran_exactly_once, document, lines_of
 
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 
@@ -31,7 +31,7 @@ async def _move(tmp_path: Path) -> None:
     journal, gate, state, config = (tmp_path / name for name in ("journal", "gate", "state", "ffd.toml"))
 
     async def ffd(*arguments: str) -> str:
-        command = [sys.executable, "-m", "ffd.cli.main", *arguments, "--config", str(config), "--state", str(state)]
+        command = [sys.executable, "-m", "ffd._cli.main", *arguments, "--config", str(config), "--state", str(state)]
         return (await anyio.run_process(command)).stdout.decode()
 
     workflows = []

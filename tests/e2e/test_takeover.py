@@ -19,12 +19,12 @@ from harness import RealDaemon
 from load import assert_ran_exactly_once, document, lines_of
 
 import ffd
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs, server
-from ffd.testing.proxy import Proxy
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs, server
+from ffd.testing._proxy import Proxy
 
 pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 PATIENCE_S = 240.0
-FFD = (sys.executable, "-m", "ffd.cli.main")
+FFD = (sys.executable, "-m", "ffd._cli.main")
 SETTINGS = """
 [daemon]
 store = "postgres"

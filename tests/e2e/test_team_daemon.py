@@ -12,7 +12,7 @@ from harness import RealDaemon
 
 from ffd.client import Client
 from ffd.core.pages import WorkflowPage
-from ffd.plugins.auth.tokens import add_token
+from ffd.plugins._auth.tokens import add_token
 from ffd.protocol.shapes import Submission
 
 SECRET = "sk-4f1c9a77e2"

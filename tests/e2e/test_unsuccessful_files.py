@@ -15,9 +15,9 @@ from click.testing import CliRunner
 from harness import RealDaemon
 
 import ffd
-from ffd._blob_check import check_references
-from ffd.cli.main import main
-from ffd.settings import load
+from ffd._backup.blob_check import check_references
+from ffd._cli.main import main
+from ffd._config.settings import load
 
 WAIT_S = 120
 MODEL = {"model": {"path": "out", "store_on_failure": True}}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pkgutil
 import shlex
 import shutil
 import subprocess
@@ -147,7 +148,7 @@ def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> No
     wait_until_started(run)
     assert daemon.stop() == 0
 
-    for path in Path("site/ffd/sdk").glob("*.py"):
+    for path in Path("site/ffd/sdk").rglob("*.py"):
         path.write_text("raise RuntimeError('incompatible SDK')\n")
     anyio.run(daemon.start)
     later = ffd.connect(daemon.address).submit({"name": "later", "tasks": {"a": {"call": "os:getpid"}}})
@@ -159,9 +160,11 @@ def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> No
 
 @pytest.mark.usefixtures("daemon")
 def test_the_whole_sdk_remains_importable_after_an_uninstall() -> None:
-    """Fail if the SDK imports a module of ffd that `ffd.sdk.snapshot` does not list."""
+    """Fail if the SDK imports a module of ffd that `ffd.sdk._pinning` does not list."""
     install(ROOT)
-    modules = [f"ffd.sdk.{path.stem}" for path in ROOT.glob("ffd/sdk/*.py") if path.stem not in ("__init__", "start")]
+    modules = [
+        each.name for each in pkgutil.walk_packages([f"{ROOT}/ffd/sdk"], "ffd.sdk.") if each.name != "ffd.sdk.start"
+    ]
     program = f"import shutil, ffd.sdk; shutil.rmtree('site'); import ffd.aio, {', '.join(modules)}"
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True, timeout=TIMEOUT_S)
 
@@ -172,7 +175,7 @@ def test_doctor_warns_if_both_distributions_are_installed(daemon: RealDaemon, ha
     if has_old_distribution:
         Path("site/ffd-0.1.0.dist-info").mkdir()
         Path("site/ffd-0.1.0.dist-info/METADATA").write_text("Name: ffd\nVersion: 0.1.0\n")
-    command = [sys.executable, "-m", "ffd.cli.main", "doctor", "--address", daemon.address, "-o", "jsonl"]
+    command = [sys.executable, "-m", "ffd._cli.main", "doctor", "--address", daemon.address, "-o", "jsonl"]
     output = subprocess.run(command, capture_output=True, check=False, timeout=TIMEOUT_S).stdout
     findings = {finding["check"]: finding for finding in map(json.loads, output.splitlines())}
     assert "python" in findings

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from harness import RealDaemon
 
 from ffd.core.pages import AttemptPage, PublicEvent
-from ffd.plugins.runtime.local.supervisor import LOCK
+from ffd.plugins._runtime.local.supervisor import LOCK
 
 PROGRAMS = Path(__file__).with_name("training")
 STEPS_APART, SAVE_EVERY = 20, 7

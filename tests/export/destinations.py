@@ -14,13 +14,13 @@ from servers import otlp, webhook
 from servers.certificates import write_certificate
 from servers.lifecycle import free_ports
 
+from ffd.plugins._sinks.clickhouse import ClickHouseSink
+from ffd.plugins._sinks.kafka import KafkaSink, key_hash
+from ffd.plugins._sinks.nats import NatsSink
+from ffd.plugins._sinks.otlp import OtlpSink
+from ffd.plugins._sinks.redis import RedisSink
+from ffd.plugins._sinks.webhook import WebhookSink
 from ffd.plugins.event_sink import SinkContext, SinkSettings
-from ffd.plugins.sinks.clickhouse import ClickHouseSink
-from ffd.plugins.sinks.kafka import KafkaSink, _key_hash
-from ffd.plugins.sinks.nats import NatsSink
-from ffd.plugins.sinks.otlp import OtlpSink
-from ffd.plugins.sinks.redis import RedisSink
-from ffd.plugins.sinks.webhook import WebhookSink
 
 PASSWORD = "pa55/w@rd"
 
@@ -149,7 +149,7 @@ class KafkaBackend(Backend):
     @asynccontextmanager
     async def losing(self):
         """Truncate the partition of workflow 1. The other partitions keep later events."""
-        (segment,) = self.server.directory.glob(f"data/{self.topic}-{_key_hash(1) % self.partition_count}/*.log")
+        (segment,) = self.server.directory.glob(f"data/{self.topic}-{key_hash(1) % self.partition_count}/*.log")
         size_bytes = segment.stat().st_size
         yield
         self.server.kill()

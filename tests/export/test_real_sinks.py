@@ -17,7 +17,7 @@ import pytest
 from destinations import BACKENDS, PASSWORD, backend_of
 from harness import RealDaemon
 
-from ffd.daemon.export.feed import CLOSE_TIMEOUT_S
+from ffd._daemon.export.feed import CLOSE_TIMEOUT_S
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.testing.conformance import sink as suite
@@ -51,7 +51,7 @@ def test_a_deleted_redis_stream_is_noticed_with_the_documented_commands(tmp_path
     from servers.lifecycle import free_ports
     from servers.redis import redis_server
 
-    from ffd.plugins.sinks.redis import RedisSink
+    from ffd.plugins._sinks.redis import RedisSink
 
     async def run(port):
         async with Redis(host="127.0.0.1", port=port, db=3) as admin:

@@ -7,8 +7,8 @@ import pytest
 from servers.lifecycle import free_ports
 
 from ffd.errors import Unavailable
-from ffd.plugins.clickhouse import INSERT_SETTINGS, connect, translated_errors
-from ffd.plugins.server_url import parse_url, without_secrets
+from ffd.plugins._support.clickhouse import INSERT_SETTINGS, connect, translated_errors
+from ffd.plugins._support.server_url import parse_url, without_secrets
 
 
 def test_a_url_is_printed_without_its_credentials():

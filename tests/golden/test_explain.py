@@ -23,20 +23,20 @@ from typing import Any
 
 import pytest
 
-from ffd.cli.refs import parse
-from ffd.cli.why import text
+from ffd._cli.refs import parse
+from ffd._cli.viewing.why import text
+from ffd._source import parse_source
+from ffd.core._document import compile_document
+from ffd.core._document.scalars import duration_ms
+from ffd.core._policy import Policy
+from ffd.core._state.apply import State
+from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Cordon, Drain, Retry, SetPriority, SetQuota, SetTenant, Suspend
-from ffd.core.document import compile_document
-from ffd.core.document.scalars import duration_ms
 from ffd.core.model import Node
 from ffd.core.pages import Explain
-from ffd.core.policy import Policy
-from ffd.core.state.apply import State
-from ffd.core.views.why import explain
 from ffd.errors import Refusal
-from ffd.source import parse_source
-from ffd.testing.builders import submit
-from ffd.testing.cluster import Behaviour, Cluster
+from ffd.testing._builders import submit
+from ffd.testing._cluster import Behaviour, Cluster
 
 DIRECTORY = Path(__file__).parent / "explain"
 SEPARATOR = "\nexpected:\n"

@@ -27,7 +27,7 @@ from test_kubernetes_daemon import config_of, until_succeeded
 
 from ffd.core.spec import Gang
 from ffd.errors import Unavailable
-from ffd.plugins.runtime.kubernetes import runtime
+from ffd.plugins._runtime.kubernetes import runtime
 from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import attempt_of, opened
 

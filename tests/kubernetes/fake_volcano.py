@@ -9,7 +9,7 @@ from typing import Any
 
 from fake_api import FakeApi, merged
 
-from ffd.plugins.runtime.kubernetes._gangs.gang_volcano import GROUP, GROUP_NAME, ROOT, VERSION
+from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import GROUP, GROUP_NAME, ROOT, VERSION
 
 Json = dict[str, Any]
 GPU = "nvidia.com/gpu"

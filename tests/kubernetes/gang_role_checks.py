@@ -15,9 +15,9 @@ from ffd.core.effects import Launch, Staging, _RoleLaunch
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources
-from ffd.plugins.runtime.kubernetes._client.objects import quantity
-from ffd.plugins.runtime.kubernetes._gangs.gang_volcano import ROOT as VOLCANO
-from ffd.plugins.runtime.kubernetes.settings import PodTemplate
+from ffd.plugins._runtime.kubernetes.client.objects import quantity
+from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import ROOT as VOLCANO
+from ffd.plugins._runtime.kubernetes.settings import PodTemplate
 from ffd.testing.conformance.runtime import Watched, attempt_of, opened
 
 CREDENTIALS = {"FFD_ADDRESS": "grpcs://127.0.0.1:1", "FFD_TOKEN": "t"}

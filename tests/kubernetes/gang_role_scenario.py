@@ -19,7 +19,7 @@ from images import BUSYBOX, PYTHON
 from real_nodes import until
 
 import ffd
-from ffd.source import parse_source
+from ffd._source import parse_source
 
 EXAMPLE = Path(__file__).parents[2] / "config/examples/gang-roles.yaml"
 WAIT_S = 180

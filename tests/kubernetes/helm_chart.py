@@ -11,7 +11,7 @@ from pathlib import Path
 import yaml
 from servers import helm
 
-from ffd import settings
+from ffd._config import settings
 
 CONFIG = Path(__file__).parents[2] / "config"
 CHART = CONFIG / "helm/ffd"

@@ -19,14 +19,14 @@ from fake_nodes import Life
 from kubernetes_world import A, KubernetesWorld, fake_world, in_cluster, with_settings
 from test_kubernetes_daemon import PATIENCE_S, until_succeeded
 
-from ffd.client.client import Client
+from ffd._config.settings import build
+from ffd._daemon import bootstrap
+from ffd._daemon.execution import launcher
+from ffd.client._client import Client
 from ffd.core.reports import LaunchFailed
-from ffd.daemon import bootstrap
-from ffd.daemon._execution import launcher
 from ffd.errors import Fenced, PluginError, Unavailable, only_error
-from ffd.plugins.runtime.kubernetes._client import api, health, optional_watch, reflector
-from ffd.plugins.runtime.kubernetes._client.error_policy import action_for, request_kind
-from ffd.settings import build
+from ffd.plugins._runtime.kubernetes.client import api, health, optional_watch, reflector
+from ffd.plugins._runtime.kubernetes.client.error_policy import action_for, request_kind
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 # Patterns for `METHOD PATH?QUERY BODY`.
@@ -157,7 +157,7 @@ async def run_through_outage(world: KubernetesWorld, client: Client, outage: Out
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_every_task_runs_exactly_once(fault: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd.plugins.runtime.kubernetes.pod_client.RECREATE_S", 0)
+    monkeypatch.setattr("ffd.plugins._runtime.kubernetes.pod_client.RECREATE_S", 0)
     if fault == "silence":
         monkeypatch.setattr(api, "REQUEST_TIMEOUT_S", 0.5)
 

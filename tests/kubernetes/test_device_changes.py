@@ -15,7 +15,7 @@ from test_devices import NAMESPACED, add_claim, install, order_on, pod_of, reque
 from test_doctor_findings import findings_of
 
 from ffd.errors import Unavailable
-from ffd.plugins.runtime.kubernetes import runtime
+from ffd.plugins._runtime.kubernetes import runtime
 from ffd.testing.conformance.runtime import opened
 
 

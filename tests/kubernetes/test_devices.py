@@ -23,12 +23,12 @@ from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported, LaunchFailed, _NvlinkUnavailable
 from ffd.core.spec import Gang, Resources
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.runtime.kubernetes._client import optional_watch
-from ffd.plugins.runtime.kubernetes._devices.alignment import choose_roots
-from ffd.plugins.runtime.kubernetes._devices.kinds import DeviceKind
-from ffd.plugins.runtime.kubernetes.autoscaling import placeholder_pod
-from ffd.plugins.runtime.kubernetes.nodes import pool_node
-from ffd.plugins.runtime.kubernetes.settings import PodTemplate
+from ffd.plugins._runtime.kubernetes.capacity.autoscaling import placeholder_pod
+from ffd.plugins._runtime.kubernetes.client import optional_watch
+from ffd.plugins._runtime.kubernetes.device_kinds import DeviceKind
+from ffd.plugins._runtime.kubernetes.devices.alignment import choose_roots
+from ffd.plugins._runtime.kubernetes.inventory.nodes import pool_node
+from ffd.plugins._runtime.kubernetes.settings import PodTemplate
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
 NAMESPACED = f"{ROOT}/namespaces/ffd"

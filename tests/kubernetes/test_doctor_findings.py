@@ -8,8 +8,8 @@ from kubernetes_world import KubernetesWorld, in_cluster, with_settings
 from test_autoscaling import POOL
 from test_pod_defaults import settings_of
 
+from ffd.plugins._runtime.kubernetes.checks.doctor import check_cluster
 from ffd.plugins.ports import Finding
-from ffd.plugins.runtime.kubernetes.doctor import check_cluster
 
 
 async def findings_of(world: KubernetesWorld) -> dict[str, Finding]:

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from ffd.errors import Unavailable
-from ffd.plugins.runtime.kubernetes.exec_shell import MARKER_START
-from ffd.plugins.runtime.kubernetes.pod_streams import MarkedStream
+from ffd.plugins._runtime.kubernetes.streams.exec_shell import MARKER_START
+from ffd.plugins._runtime.kubernetes.streams.pod_streams import MarkedStream
 
 TAG = b"ID=7"
 

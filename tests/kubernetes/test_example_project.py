@@ -26,7 +26,7 @@ from servers.package_index import PROJECT, package_index, wheels
 from test_docs import ROOT, PageRunner
 from test_real_nodes import CONFIG, DAEMON, run_in_namespaces
 
-from ffd.plugins.auth.tokens import add_token
+from ffd.plugins._auth.tokens import add_token
 
 SHARED = {"name": "shared", "defaults": {"python": {"requirements": ["threadpoolctl"]}}}
 SHARED["tasks"] = {"one": {"run": "true"}, "two": {"needs": ["one"], "command": ["python", "-m", "threadpoolctl"]}}
@@ -81,7 +81,7 @@ def team_daemon(home: Path, address: str, settings: str) -> Iterator[dict[str, s
 
 
 def ffd(user: dict[str, str], *arguments: object) -> str:
-    command = [sys.executable, "-m", "ffd.cli.main", *map(str, arguments)]
+    command = [sys.executable, "-m", "ffd._cli.main", *map(str, arguments)]
     result = subprocess.run(command, env=os.environ | user, capture_output=True, text=True, timeout=300)
     assert result.returncode == 0 and "warning" not in result.stderr, result.stdout + result.stderr
     return result.stdout

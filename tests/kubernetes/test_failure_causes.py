@@ -19,10 +19,10 @@ from kubernetes_world import A, KubernetesWorld, fake_world, in_cluster, with_se
 from test_kubernetes_daemon import config_of, until_succeeded
 
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited
-from ffd.plugins.runtime.kubernetes import _late_starts
-from ffd.plugins.runtime.kubernetes._client.objects import Pod
-from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._runtime.kubernetes.client.objects import Pod
+from ffd.plugins._runtime.kubernetes.lifecycle import late_starts
+from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.conformance.runtime import Watched, Wish, launched_waiting, opened
 
 PODS = "/api/v1/namespaces/ffd/pods"
@@ -143,7 +143,7 @@ async def test_a_node_that_was_deleted_while_no_daemon_ran_is_lost(world: Kubern
 def test_a_rank_that_never_started_fails_its_launch(
     fault: str, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_late_starts, "SKEW_S", 0)
+    monkeypatch.setattr(late_starts, "SKEW_S", 0)
 
     async def scenario() -> None:
         async with fake_world(tmp_path) as world:

@@ -30,20 +30,20 @@ from test_gangs import GPUS, Test, run
 from ffd.core.effects import Launch, Stop, Waiting
 from ffd.core.spec import Gang, Resources, Task, _GangRole
 from ffd.errors import Unavailable
-from ffd.plugins import optional
-from ffd.plugins.runtime.kubernetes import _late_starts
-from ffd.plugins.runtime.kubernetes._client.objects import Pod
-from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes._gangs.gang_kueue import summarize_status
-from ffd.plugins.runtime.kubernetes.api_errors import NoQuota
-from ffd.plugins.runtime.kubernetes.autoscaling import placeholder_pod
-from ffd.plugins.runtime.kubernetes.inline_files import write_commands
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
-from ffd.plugins.runtime.kubernetes.resource_quota import QuotaLine, QuotaStatus, ResourceQuota, Shortage
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings, PodTemplate, PoolSettings
-from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
-from ffd.plugins.runtime.launch import Unstartable
+from ffd.plugins._interfaces import optional
+from ffd.plugins._runtime.kubernetes.api_errors import NoQuota
+from ffd.plugins._runtime.kubernetes.capacity.autoscaling import placeholder_pod
+from ffd.plugins._runtime.kubernetes.capacity.resource_quota import QuotaLine, QuotaStatus, ResourceQuota, Shortage
+from ffd.plugins._runtime.kubernetes.client.objects import Pod
+from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
+from ffd.plugins._runtime.kubernetes.gangs.gang_kueue import summarize_status
+from ffd.plugins._runtime.kubernetes.lifecycle import late_starts
+from ffd.plugins._runtime.kubernetes.manifest.inline_files import write_commands
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate, PoolSettings
+from ffd.plugins._runtime.launch import Unstartable
 from ffd.testing.conformance.runtime import attempt_of, exits_of, opened
 
 Json = dict[str, Any]
@@ -249,7 +249,7 @@ async def test_a_spared_service_keeps_its_pod_until_the_second_stop(world: Kuber
 def test_only_a_late_pod_of_the_same_role_is_blamed_for_a_crash(
     is_same_role: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_late_starts, "SKEW_S", 0)
+    monkeypatch.setattr(late_starts, "SKEW_S", 0)
     roles = [("server", [0, 1], {})] if is_same_role else [("server", [0], {}), ("trainer", [1], {})]
 
     async def scenario(world: KubernetesWorld) -> None:

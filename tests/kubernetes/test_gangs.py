@@ -24,8 +24,8 @@ from test_sidecar_pods import a_gang_with_sidecars_runs
 
 from ffd.core.reports import LaunchFailed
 from ffd.errors import PluginError, Unavailable
-from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
-from ffd.plugins.runtime.kubernetes._gangs.gang_kueue import summarize_status
+from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
+from ffd.plugins._runtime.kubernetes.gangs.gang_kueue import summarize_status
 from ffd.testing.conformance.runtime import CHECKS, Wish, attempt_of, opened
 
 A = attempt_of("a")

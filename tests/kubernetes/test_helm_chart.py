@@ -26,10 +26,10 @@ from helm_chart import (
 )
 
 import ffd
-from ffd.api.server import SERVICES
-from ffd.plugins.auth.tokens import TokenAuth, add_token
-from ffd.plugins.runtime.kubernetes._credentials import generate
-from ffd.plugins.tenant_policy import expand_tenant
+from ffd._api.server import SERVICES
+from ffd.plugins._auth.tokens import TokenAuth, add_token
+from ffd.plugins._runtime.kubernetes.credentials import generate
+from ffd.plugins._support.tenant_policy import expand_tenant
 
 SETUPS = {"default": {}, "head nodes": HEAD_NODES, "shared volume": SHARED_VOLUME, "everything": EVERYTHING}
 

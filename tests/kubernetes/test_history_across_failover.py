@@ -22,7 +22,7 @@ from servers.redis import redis_server
 from servers.s3 import s3_server
 from test_kubernetes_daemon import config_of, until_succeeded
 
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 PATIENCE_S = 120
@@ -69,7 +69,7 @@ def logs_command(daemon: RealDaemon, task: Task, *options: str) -> list[str]:
         f"FFD_ADDRESS={daemon.address}",
         sys.executable,
         "-m",
-        "ffd.cli.main",
+        "ffd._cli.main",
         "logs",
         task.workflow,
         *options,

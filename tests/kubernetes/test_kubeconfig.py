@@ -27,9 +27,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from ffd.errors import PluginError, WrongSettings
-from ffd.plugins.runtime.kubernetes._client import credential_plugin, kubeconfig
-from ffd.plugins.runtime.kubernetes._client.api import Api
-from ffd.plugins.runtime.kubernetes._client.kubeconfig import find_access, token_expiry_s
+from ffd.plugins._runtime.kubernetes.client import credential_plugin, kubeconfig
+from ffd.plugins._runtime.kubernetes.client.api import Api
+from ffd.plugins._runtime.kubernetes.client.kubeconfig import find_access, token_expiry_s
 
 Json = dict[str, Any]
 SERVER_NAME = "kubernetes.test"

@@ -20,9 +20,9 @@ from forked_cli import run_ffd
 from harness import RealDaemon
 from kubernetes_world import KubernetesWorld, add_backend, fake_world
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.errors import Unavailable
-from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
+from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.testing._polling import next_poll
 
 KILLS_COUNT = 2

@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from jwt.algorithms import RSAAlgorithm
 
 from ffd.errors import PluginError, Refusal
-from ffd.plugins.runtime.kubernetes import pod_tokens
-from ffd.plugins.runtime.kubernetes._client.api import Api, Refused
-from ffd.plugins.runtime.kubernetes.pod_tokens import ISSUER, PodTokens
+from ffd.plugins._runtime.kubernetes import pod_tokens
+from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
+from ffd.plugins._runtime.kubernetes.pod_tokens import ISSUER, PodTokens
 
 ISSUER_URL = "https://cluster.example"
 KEYS = {name: rsa.generate_private_key(public_exponent=65537, key_size=2048) for name in ("one", "two")}

@@ -12,12 +12,12 @@ from kubernetes_world import A, KubernetesWorld, final_report, in_cluster, with_
 
 from ffd.core.model import AttemptId
 from ffd.core.reports import ReplicaExited
-from ffd.plugins.logs.files import FileLogs
-from ffd.plugins.runtime.kubernetes import logs as log_module
-from ffd.plugins.runtime.kubernetes._client.api import Api
-from ffd.plugins.runtime.kubernetes._client.kubeconfig import find_access
-from ffd.plugins.runtime.kubernetes.log_resume import GAP, MIN_ROTATION_BYTES, ONE_FILE_BYTES
-from ffd.plugins.runtime.kubernetes.logs import TAIL_COUNT, LogCollector
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._runtime.kubernetes.client.api import Api
+from ffd.plugins._runtime.kubernetes.client.kubeconfig import find_access
+from ffd.plugins._runtime.kubernetes.streams import logs as log_module
+from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP, MIN_ROTATION_BYTES, ONE_FILE_BYTES
+from ffd.plugins._runtime.kubernetes.streams.logs import TAIL_COUNT, LogCollector
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 

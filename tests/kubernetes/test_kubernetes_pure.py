@@ -11,17 +11,21 @@ from typing import Any
 import msgspec
 import pytest
 
+from ffd._config.settings import build, load
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place, Use
 from ffd.core.spec import Resources, Volume
 from ffd.errors import Refusal
-from ffd.plugins.ports import Offer
-from ffd.plugins.runtime.exit_report import Outputs, parse_outputs
-from ffd.plugins.runtime.kubernetes._client.api import Refused
-from ffd.plugins.runtime.kubernetes._client.objects import KubeNode, Pod
-from ffd.plugins.runtime.kubernetes._gangs.gang_ffd import FfdGangs
-from ffd.plugins.runtime.kubernetes.api_errors import NoQuota, classify_error
-from ffd.plugins.runtime.kubernetes.log_resume import (
+from ffd.plugins._runtime.exit_report import Outputs, parse_outputs
+from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, classify_error
+from ffd.plugins._runtime.kubernetes.client.api import Refused
+from ffd.plugins._runtime.kubernetes.client.objects import KubeNode, Pod
+from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import FfdGangs
+from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of, quantity, use_of
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import key_of, name_of, pod_of, tombstone_pod
+from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, classify_pod
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._runtime.kubernetes.streams.log_resume import (
     GAP,
     MIN_ROTATION_BYTES,
     MIN_ROTATION_INTERVAL_NS,
@@ -30,12 +34,8 @@ from ffd.plugins.runtime.kubernetes.log_resume import (
     Position,
     missing_tail,
 )
-from ffd.plugins.runtime.kubernetes.nodes import node_of, quantity, use_of
-from ffd.plugins.runtime.kubernetes.pod_spec import key_of, name_of, pod_of, tombstone_pod
-from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.plugins.runtime.launch import Unstartable
-from ffd.settings import build, load
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins.ports import Offer
 
 A = AttemptId(42, "train_all", 3, 2)
 SETTINGS = KubernetesSettings(image="python")

@@ -15,9 +15,9 @@ from kubernetes_world import A, KubernetesWorld, fake_world, final_report, in_cl
 
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
-from ffd.plugins.runtime.kubernetes._client import reflector
-from ffd.plugins.runtime.kubernetes._client.objects import Pod
-from ffd.plugins.runtime.kubernetes.pod_status import classify_pod
+from ffd.plugins._runtime.kubernetes.client import reflector
+from ffd.plugins._runtime.kubernetes.client.objects import Pod
+from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
 from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched_waiting, opened
 
 PODS = "/api/v1/namespaces/ffd/pods"

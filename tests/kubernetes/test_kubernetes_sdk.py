@@ -18,9 +18,9 @@ from fake_api import error_response
 from kubernetes_world import A, KubernetesWorld, in_cluster
 from test_kubernetes_pure import SETTINGS, expanded, make_launch
 
-from ffd.plugins.runtime.kubernetes import pod_client
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.plugins.runtime.kubernetes.sdk_volume import sdk_map
+from ffd.plugins._runtime.kubernetes import pod_client
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 MAPS = "/api/v1/namespaces/ffd/configmaps"

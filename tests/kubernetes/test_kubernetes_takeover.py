@@ -19,9 +19,9 @@ from harness import RealDaemon
 from kubernetes_world import KubernetesWorld, fake_world
 from test_kubernetes_daemon import config_of, until_empty, until_succeeded
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.testing._polling import next_poll
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
 

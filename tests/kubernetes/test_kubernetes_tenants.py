@@ -13,12 +13,12 @@ from harness import RealDaemon
 from kubernetes_world import fake_world, with_settings
 from test_kubernetes_daemon import config_of, doctor
 
+from ffd._config.settings import build
 from ffd.core.effects import Stop
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins import optional
-from ffd.plugins.runtime.kubernetes import previous_namespaces
-from ffd.settings import build
+from ffd.plugins._interfaces import optional
+from ffd.plugins._runtime.kubernetes.lifecycle import previous_namespaces
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 A, B = attempt_of("a"), attempt_of("b")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from kubernetes_world import A, KubernetesWorld, TeamRuntime, in_cluster
 
 from ffd.errors import Unavailable
-from ffd.plugins.blobs.memory import MemoryBlobStore
-from ffd.plugins.logs.cold_blobs import BlobColdLogs
-from ffd.plugins.logs.files import FileLogs
-from ffd.plugins.logs.tiered import TieredLogs
+from ffd.plugins._blobs.memory import MemoryBlobStore
+from ffd.plugins._logs.cold_blobs import BlobColdLogs
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._logs.tiered import TieredLogs
 from ffd.testing.conformance.runtime import launched_waiting, opened
 
 

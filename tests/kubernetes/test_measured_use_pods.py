@@ -20,13 +20,13 @@ from test_sidecar_daemon import run_container
 from test_sidecar_pods import CREDENTIALS, SETTINGS
 
 from ffd.core.effects import Staging
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
 from ffd.testing._ports import free_ports
 
 WORKFLOW = {"name": "w", "tasks": {"t": {"command": ["cat"], "resources": {"gpus": 1}, "gang": 2}}}
 WRAPPER = f"""import os, sys; sys.path.append('{SDK_DIR}/sdk.zip')
-from ffd.sdk._use_reports import reporting_use
+from ffd._runner.use_reports import reporting_use
 with reporting_use(os.environ, True):
     sys.stdin.read()"""
 

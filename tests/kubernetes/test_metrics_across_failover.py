@@ -23,8 +23,8 @@ from servers.python39 import python39
 from servers.s3 import s3_server
 from test_kubernetes_daemon import config_of, until_succeeded
 
-from ffd.sdk_files import sdk_files
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd._host.sdk_files import sdk_files
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 # Reports 100 steps for each line of input. A forked worker reports the last 100.

@@ -9,21 +9,21 @@ import pytest
 from kubernetes_world import KubernetesWorld, in_cluster
 from test_pod_defaults import settings_of
 
-from ffd.cli.fit_check import verdict
-from ffd.core.cluster.capacity import could_host
+from ffd._cli.authoring.fit_check import verdict
+from ffd.core._cluster.capacity import could_host
+from ffd.core._views.cluster import node_pages
+from ffd.core._views.why import explain
 from ffd.core.events import ItemAdmitted
 from ffd.core.model import Node, Use
 from ffd.core.pages import Explain
-from ffd.core.views.cluster import node_pages
-from ffd.core.views.why import explain
 from ffd.errors import FfdError
-from ffd.plugins.runtime.kubernetes._client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
-from ffd.plugins.runtime.kubernetes._node_report import MAX_GROUPS, node_findings
-from ffd.plugins.runtime.kubernetes.doctor import check_cluster
-from ffd.plugins.runtime.kubernetes.nodes import _sum, node_of, use_of
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.testing.builders import from_yaml, gpus, spec, submit, task
-from ffd.testing.cluster import Cluster
+from ffd.plugins._runtime.kubernetes.checks.doctor import check_cluster
+from ffd.plugins._runtime.kubernetes.checks.node_report import MAX_GROUPS, node_findings
+from ffd.plugins._runtime.kubernetes.client.objects import Condition, KubeNode, Meta, NodeSpec, NodeStatus
+from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of, sum_uses, use_of
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.testing._builders import from_yaml, gpus, spec, submit, task
+from ffd.testing._cluster import Cluster
 
 PRODUCT, MEMORY, GKE = "nvidia.com/gpu.product", "nvidia.com/gpu.memory", "cloud.google.com/gke-accelerator"
 ZONE, LAYER, EFA = "topology.kubernetes.io/zone", "topology.k8s.aws/network-node-layer-", "vpc.amazonaws.com/efa"
@@ -193,7 +193,7 @@ def test_rdma_devices_are_counted() -> None:
     assert "too few RDMA devices (1, and a replica takes 4)" in reasons(
         run(nodes_of(H100, rdma=1, settings=settings), fields)[1]
     )
-    assert _sum([use_of([{"rdma/hca": "2"}], "nvidia.com/gpu", "rdma/hca")] * 2).rdma_count == 4
+    assert sum_uses([use_of([{"rdma/hca": "2"}], "nvidia.com/gpu", "rdma/hca")] * 2).rdma_count == 4
 
 
 def test_an_operator_adds_labels_and_sizes() -> None:

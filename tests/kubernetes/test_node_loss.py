@@ -9,11 +9,11 @@ import msgspec
 import pytest
 from anyio.lowlevel import checkpoint
 
-from ffd.plugins.runtime.kubernetes import _node_loss
-from ffd.plugins.runtime.kubernetes._client.health import Health
-from ffd.plugins.runtime.kubernetes._client.objects import KubeNode
-from ffd.plugins.runtime.kubernetes.nodes import Use, node_of
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._runtime.kubernetes.client.health import Health
+from ffd.plugins._runtime.kubernetes.client.objects import KubeNode
+from ffd.plugins._runtime.kubernetes.inventory import node_loss
+from ffd.plugins._runtime.kubernetes.inventory.nodes import Use, node_of
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
 
 class Cluster:
@@ -22,12 +22,12 @@ class Cluster:
     def __init__(self, patch: pytest.MonkeyPatch, count: int, control_count: int = 0, pools: tuple = ()) -> None:
         self.now_s, self.lost, self._control_count = 1, set(), control_count
         self._alarms: dict[int, asyncio.Event] = {}
-        patch.setattr(_node_loss, "time", SimpleNamespace(time=lambda: self.now_s))
+        patch.setattr(node_loss, "time", SimpleNamespace(time=lambda: self.now_s))
         timers = SimpleNamespace(sleep=self._sleep, get_running_loop=asyncio.get_running_loop)
-        patch.setattr(_node_loss, "asyncio", timers)
+        patch.setattr(node_loss, "asyncio", timers)
         api = SimpleNamespace(health=Health(), call=lambda *_: checkpoint())
         settings = SimpleNamespace(lost_ms=20_000, outage_ms=3_600_000, pools=pools)
-        self._loss = _node_loss.NodeLoss(
+        self._loss = node_loss.NodeLoss(
             api, settings, lambda: False, lambda name, _: self.lost.add(int(name)), lambda *_: None
         )
         self.mark("True", *range(count))
@@ -37,7 +37,7 @@ class Cluster:
 
     def mark(self, status: str, *numbers: int) -> None:
         for number in numbers:
-            taints = [{"key": _node_loss.CONTROL_PLANE}] if number < self._control_count else []
+            taints = [{"key": node_loss.CONTROL_PLANE}] if number < self._control_count else []
             conditions = [{"type": "Ready", "status": status}]
             node = {"metadata": {"name": str(number)}, "spec": {"taints": taints}, "status": {"conditions": conditions}}
             self._loss.update(msgspec.convert(node, KubeNode), True)

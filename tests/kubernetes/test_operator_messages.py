@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from ffd._view import formatting
 from ffd.core.pages import NodePage
-from ffd.plugins.runtime.kubernetes._client.api import Refused
-from ffd.plugins.runtime.kubernetes.api_errors import as_retryable
-from ffd.view import formatting
+from ffd.plugins._runtime.kubernetes.api_errors import as_retryable
+from ffd.plugins._runtime.kubernetes.client.api import Refused
 
 
 @pytest.mark.parametrize(

@@ -8,17 +8,17 @@ import msgspec
 import pytest
 from test_kubernetes_pure import A, make_launch
 
-from ffd.core.cluster.node_capacity import could_host
+from ffd._config.settings import load
+from ffd.core._cluster.node_capacity import could_host
 from ffd.core.model import NOTHING_USED
 from ffd.core.spec import Checkpoint, Resources, Spec, Task, Volume
 from ffd.errors import Refusal
-from ffd.plugins import tenant_policy
-from ffd.plugins.runtime.kubernetes._client.objects import KubeNode
-from ffd.plugins.runtime.kubernetes.nodes import node_of
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of, tombstone_pod
-from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
-from ffd.settings import load
+from ffd.plugins._runtime.kubernetes.client.objects import KubeNode
+from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of, tombstone_pod
+from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._support import tenant_policy
 
 GIB = 1 << 30
 

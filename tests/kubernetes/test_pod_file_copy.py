@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from ffd.core.effects import Launch, Staging
 from ffd.core.spec import Volume
 from ffd.errors import Refusal
-from ffd.plugins._task_files import FileRequest
+from ffd.plugins._interfaces.task_files import FileRequest
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._runtime.kubernetes.streams import checkpoint_reader, file_copy, pod_streams
 from ffd.plugins.replica_access import Command, Output
-from ffd.plugins.runtime.kubernetes import _checkpoint_reader, _file_copy, pod_streams
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.conformance.runtime import Wish
 
 LAUNCH = Launch(A, "w.1", "team", (), keeps_checkpoint=True, checkpoint_path="out", staging=Staging(code="0" * 64))
@@ -72,7 +72,7 @@ def test_a_running_pod_sends_its_files_and_a_reader_pod_those_of_an_ended_one(
                     return (await sender.read()).stdout
 
             monkeypatch.setattr(pod_streams, "_run_in_pod", run_in_pod)
-            monkeypatch.setattr(_checkpoint_reader, "POLL_S", 0.01)
+            monkeypatch.setattr(checkpoint_reader, "POLL_S", 0.01)
             world.api.controllers.append(schedule)
             runtime, order = await world.open(), replace(world.order(A, Wish(waits=True)), keeps_checkpoint=True)
             try:
@@ -115,5 +115,5 @@ def test_a_running_pod_sends_its_files_and_a_reader_pod_those_of_an_ended_one(
 def test_what_an_ended_pod_has_lost_is_explained(changes: dict[str, Any], path: str, claim: str, hint: str) -> None:
     request = FileRequest(replace(LAUNCH, **changes), 0, path)
     with pytest.raises(Refusal) as error:
-        _file_copy.program_for_ended(replace(SETTINGS, checkpoint_claim=claim), request)
+        file_copy.program_for_ended(replace(SETTINGS, checkpoint_claim=claim), request)
     assert hint in error.value.hint

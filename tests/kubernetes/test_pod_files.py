@@ -16,9 +16,9 @@ from test_kubernetes_pure import SETTINGS, make_launch
 from ffd.core.effects import Artifact
 from ffd.core.model import AttemptId
 from ffd.core.spec import Gang, Volume
-from ffd.plugins.runtime.exit_report import parse_outputs
-from ffd.plugins.runtime.kubernetes._pod_layout import CHECKPOINTS
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
+from ffd.plugins._runtime.exit_report import parse_outputs
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 
 WITH_CLAIMS = msgspec.structs.replace(SETTINGS, claims=("data",), checkpoint_claim="ckpt", env={"TEXT": "$TEXT/d"})
 

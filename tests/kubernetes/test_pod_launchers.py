@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from test_kubernetes_pure import SETTINGS, make_launch
 
+from ffd._runner.wrapper import fit_outputs
 from ffd.core.effects import Staging
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR
-from ffd.sdk.wrapper import _fit_outputs
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
 
 CREDENTIALS = {"FFD_ADDRESS": "grpcs://ffd:7443", "FFD_TOKEN": "t"}
 PROGRAMS = ({"argv": ("python3", "a.py")}, {"argv": (), "script": "python3 a.py"}, {"argv": (), "function": "a:f"})
@@ -48,5 +48,5 @@ def test_mpi_in_one_pod_with_python_gets_the_launcher() -> None:
 
 def test_the_task_wrapper_passes_on_the_error_of_a_launcher() -> None:
     setup: Any = None
-    lines = _fit_outputs(setup, "rows=3\nFFD_FAILURE=error Ray has lost its node\n", has_succeeded=False)
+    lines = fit_outputs(setup, "rows=3\nFFD_FAILURE=error Ray has lost its node\n", has_succeeded=False)
     assert lines == ["FFD_FAILURE=error Ray has lost its node"]

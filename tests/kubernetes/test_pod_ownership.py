@@ -12,12 +12,12 @@ from kubernetes_world import KubernetesWorld, fake_world, in_cluster
 from test_api_faults import ENDLESS, degraded, running_daemon, until
 from test_kubernetes_daemon import until_succeeded
 
-from ffd.daemon import bootstrap
+from ffd._config.settings import build
+from ffd._daemon import bootstrap
 from ffd.errors import WrongSettings, only_error
-from ffd.plugins.runtime.kubernetes.ownership import STORE
-from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.settings import build
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.plugins._runtime.kubernetes.lifecycle.ownership import STORE
+from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 NAME = "ffd-1-serve-0-1-0"
 PATH = f"/api/v1/namespaces/ffd/pods/{NAME}"

@@ -21,7 +21,7 @@ from shared_cluster import apply
 from test_kubernetes_daemon import until_succeeded
 from test_real_nodes import CONFIG, run_in_namespaces, volume
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 
 
 def in_run_dir(script: str, path: str, **fields: object) -> dict[str, object]:

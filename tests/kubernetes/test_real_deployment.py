@@ -34,7 +34,7 @@ from servers.package_index import PROJECT, package_index, wheels
 from servers.s3 import GARAGE_KEYS, garage_server
 from test_real_nodes import run_in_namespaces
 
-from ffd.testing import postgres
+from ffd.testing import _postgres
 from tools.binary.build import PYTHON
 
 WAIT_S = 600
@@ -57,8 +57,8 @@ sys.stdout.buffer.write(max(models, key=lambda model: model[0])[1])
 
 @pytest.mark.timeout(1500)
 def test_the_chart_installs_upgrades_and_uninstalls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if postgres.programs() is None:
-        pytest.skip(postgres.NO_POSTGRES)
+    if _postgres.programs() is None:
+        pytest.skip(_postgres.NO_POSTGRES)
     # Download everything now, because the namespaces have no network.
     helm.program(), nginx.program(), oidc_provider.node_modules(), garage_server(tmp_path), wheels(PYTHON)
     try:
@@ -188,8 +188,8 @@ def check_model(directory: Path) -> None:
 @contextmanager
 def company_servers(plane: ControlPlane, directory: Path, certificate: Path) -> Iterator[tuple[dict, Any]]:
     """Run the servers outside the cluster, and yield the chart's values for them and the identity provider."""
-    database = postgres.server()
-    postgres.new_database("team")
+    database = _postgres.server()
+    _postgres.new_database("team")
     with (
         garage_server(directory) as bucket,
         package_index(wheels(PYTHON), directory / "index", GATEWAY) as index,

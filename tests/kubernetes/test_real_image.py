@@ -87,7 +87,7 @@ def test_the_portable_python_runs_the_sdk_where_there_is_no_libc(image, tmp_path
     program = """
 import os, socket, ssl, subprocess, sys
 sys.path.insert(0, "/sdk")
-import ffd.sdk.wrapper
+import ffd._runner.wrapper
 print(socket.gethostbyname("daemon"), bool(ssl.create_default_context().get_ca_certs()), os.environ["LD_LIBRARY_PATH"])
 subprocess.run([sys.executable, "-c", "print('child')"], check=True)
 """

@@ -18,7 +18,7 @@ from shared_cluster import apply, container, injecting
 from test_kubernetes_daemon import until_succeeded
 from test_real_nodes import CONFIG, run_in_namespaces, volume
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.testing._polling import next_poll
 
 PATIENCE_S = 180

@@ -29,8 +29,8 @@ from images import BUSYBOX, PYTHON
 from real_nodes import GATEWAY, NAMESPACES, programs, real_cluster, remove_cgroups
 from test_kubernetes_daemon import until_succeeded
 
-from ffd.client.client import Client
-from ffd.plugins.runtime.kubernetes.log_resume import GAP
+from ffd.client._client import Client
+from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP
 
 CONFIG = Path(__file__).parents[2] / "config" / "kubernetes"
 LIMIT_S = 400  # The test normally takes about a minute.
@@ -141,7 +141,7 @@ def main(directory: Path) -> None:
             f"-addext subjectAltName=IP:{GATEWAY} -keyout tls.key -out tls.crt"
         )
         subprocess.run(openssl.split(), check=True)
-        subprocess.run([sys.executable, "-m", "ffd.cli.main", "daemon", "token", "me", "--config", config], check=True)
+        subprocess.run([sys.executable, "-m", "ffd._cli.main", "daemon", "token", "me", "--config", config], check=True)
         anyio.run(
             run_workflow, plane, RealDaemon(directory / "d", "--config", str(config), "--listen", DAEMON), directory
         )

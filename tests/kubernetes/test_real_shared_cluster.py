@@ -26,7 +26,7 @@ from test_kubernetes_daemon import config_of, until_empty, until_succeeded
 from test_pod_defaults import settings_of
 from test_volumes_and_events import ZONE, zonal_volume
 
-from ffd.client.client import Client
+from ffd.client._client import Client
 from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import CHECKS, Check
 

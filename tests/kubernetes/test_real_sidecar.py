@@ -110,7 +110,7 @@ def submit(daemon: RealDaemon, project: Path, **document: object) -> ffd.Run:
 def kill_sidecars() -> None:
     for process in Path("/proc").glob("[0-9]*"):  # Only this cluster's processes are visible.
         with suppress(OSError):
-            if b"_sidecar.shipper" in (process / "cmdline").read_bytes():
+            if b"sidecar.shipper" in (process / "cmdline").read_bytes():
                 os.kill(int(process.name), signal.SIGKILL)
 
 

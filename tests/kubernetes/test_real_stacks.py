@@ -20,7 +20,7 @@ from test_real_secrets import VALUE, objects
 
 import ffd
 from ffd.errors import Refusal
-from ffd.protocol.stack_text import format_report
+from ffd.protocol._stack_text import format_report
 from ffd.testing._polling import next_poll
 
 WAIT_S = 180

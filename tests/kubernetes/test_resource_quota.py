@@ -18,7 +18,7 @@ from test_kubernetes_daemon import until_empty, until_succeeded
 
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Unavailable
-from ffd.plugins.runtime.kubernetes._gangs.gang import BACKENDS
+from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
 __all__ = ["kubeconfig", "plane", "short_delays"]  # fixtures

@@ -11,15 +11,15 @@ from fake_nodes import Life
 from kubernetes_world import A, KubernetesWorld, final_report, in_cluster
 from test_kubernetes_pure import SETTINGS, TERMINATING, classify, disrupted, exited, make_launch, status_unknown
 
-from ffd.core.cluster.node_capacity import NodeCapacity, could_host
+from ffd.core._cluster.node_capacity import NodeCapacity, could_host
 from ffd.core.model import NODE_CAUSES, NOTHING_USED, Node, Use
 from ffd.core.reports import ReplicaExited
 from ffd.core.spec import Resources, Volume
-from ffd.plugins.runtime.kubernetes._client.objects import KubeNode, Pod
-from ffd.plugins.runtime.kubernetes.nodes import node_of
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.plugins.runtime.kubernetes.pod_status import PodOutcome, classify_pod, outputs_of
-from ffd.plugins.runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._runtime.kubernetes.client.objects import KubeNode, Pod
+from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, classify_pod, outputs_of
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.conformance.runtime import opened
 
 RUNNING: dict[str, Any] = {"running": {}}

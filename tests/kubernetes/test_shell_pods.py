@@ -9,12 +9,12 @@ import pytest
 from msgspec.structs import replace
 from test_kubernetes_pure import SETTINGS, A, make_launch
 
-from ffd.cli._shell import _use
-from ffd.cli._shell_session import ShellSession
+from ffd._cli.debugging.shell import use_shell
+from ffd._cli.debugging.shell_session import ShellSession
+from ffd._host.sdk_files import sdk_files
 from ffd.core.effects import Staging
 from ffd.errors import Refusal
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.sdk_files import sdk_files
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 
 
 def test_the_original_checkpoint_is_mounted_read_only() -> None:
@@ -31,7 +31,7 @@ def test_the_original_checkpoint_is_mounted_read_only() -> None:
         "readOnly"
     )
     assert mounts["/ffd/run"]["subPath"] == "900/run"
-    assert plan["shell"] == shell and "_shell/host.py" in sdk_files()
+    assert plan["shell"] == shell and "_runner/shell/host.py" in sdk_files()
 
 
 @pytest.mark.anyio
@@ -44,7 +44,7 @@ async def test_a_detached_shell_is_refused_if_the_cluster_forbids_exec() -> None
 
     opened = ShellSession(SimpleNamespace(items=items, _exec=forbid), 1, "shell.1")
     with pytest.raises(Refusal, match="pods/exec"):
-        await _use(opened, "shell.1", detach=True)
+        await use_shell(opened, "shell.1", detach=True)
     assert not opened.has_entered, "the command then cancels the shell"
 
 

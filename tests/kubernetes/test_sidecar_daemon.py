@@ -16,8 +16,8 @@ from harness import RealDaemon
 from kubernetes_world import KubernetesWorld, in_cluster
 from test_kubernetes_daemon import until_succeeded
 
-from ffd.plugins.runtime.kubernetes._sidecar import SPOOL
-from ffd.plugins.runtime.kubernetes.sdk_volume import SDK_DIR, sdk_map
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
+from ffd.plugins._runtime.kubernetes.manifest.sidecar import SPOOL
 from ffd.testing._ports import free_ports
 
 WORKFLOW = {"name": "w", "tasks": {"t": {"command": ["cat"]}}}

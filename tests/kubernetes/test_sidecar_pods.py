@@ -16,25 +16,25 @@ from test_kubernetes_pure import make_launch
 from test_log_hand_over import ColdStore, lead_from
 from test_pod_defaults import GIB, request_of, settings_of
 
-from ffd._sidecar.remainder import format_line
-from ffd.core.document.item_requests import request_of as item_request
+from ffd._runner.sidecar.remainder import format_line
+from ffd.core._document.item_requests import request_of as item_request
+from ffd.core._views.why import explain
 from ffd.core.spec import Resources, Task
-from ffd.core.views.why import explain
 from ffd.errors import Refusal
-from ffd.plugins import tenant_policy
-from ffd.plugins._log_batches import LogBatch
-from ffd.plugins.blobs.memory import MemoryBlobStore
-from ffd.plugins.runtime import _log_receiver
-from ffd.plugins.runtime.kubernetes import pod_client
-from ffd.plugins.runtime.kubernetes._client.objects import ForeignSpec, Pod
-from ffd.plugins.runtime.kubernetes.log_resume import GAP
-from ffd.plugins.runtime.kubernetes.nodes import requests_of, use_of
-from ffd.plugins.runtime.kubernetes.pod_spec import pod_of
-from ffd.plugins.runtime.kubernetes.pod_status import SIDECAR, classify_pod
-from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.plugins.runtime.kubernetes.task_resources import with_defaults
-from ffd.testing.builders import from_yaml, nodes, submit
-from ffd.testing.cluster import Cluster
+from ffd.plugins._blobs.memory import MemoryBlobStore
+from ffd.plugins._interfaces.log_batches import LogBatch
+from ffd.plugins._runtime import log_receiver
+from ffd.plugins._runtime.kubernetes import pod_client
+from ffd.plugins._runtime.kubernetes.client.objects import ForeignSpec, Pod
+from ffd.plugins._runtime.kubernetes.inventory.nodes import requests_of, use_of
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins._runtime.kubernetes.pod_status import SIDECAR, classify_pod
+from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP
+from ffd.plugins._support import tenant_policy
+from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.testing._cluster import Cluster
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
 SETTINGS = 'sidecar_image = "ffd"\n'
@@ -94,7 +94,7 @@ def test_the_sidecar_gets_neither_secrets_nor_volumes() -> None:
     (sidecar,), (task,) = spec["initContainers"], spec["containers"]
     assert {variable["name"] for variable in sidecar["env"]} == {"FFD_ADDRESS", "FFD_RANK", "FFD_TOKEN_FILE"}
     assert {mount["name"] for mount in sidecar["volumeMounts"]} == {"sdk", "identity", "sidecar", "sidecar-log"}
-    assert "command" not in task and "_sidecar.relay" in task["args"][4]
+    assert "command" not in task and "sidecar.relay" in task["args"][4]
 
 
 @pytest.mark.parametrize(
@@ -196,7 +196,7 @@ async def test_batches_replace_the_stream_and_notes_go_between_them(world: Kuber
     ("printed", "ending"),
     [
         (b"ffd: retrying\n" + format_line(2, b"e\ntwo\n") + format_line(8, b""), b"two\n"),
-        (format_line(6, b"o\n") + format_line(8, b""), _log_receiver.GAP + b"o\n"),
+        (format_line(6, b"o\n") + format_line(8, b""), log_receiver.GAP + b"o\n"),
         (b"", GAP + b"Error\n"),
     ],
 )
@@ -279,7 +279,7 @@ async def test_another_head_node_asks_again_for_what_was_not_shipped(world: Kube
     logs = lead_from(world, "c", cold)
     async with opened(world) as watched:
         await watched.exits(A)
-    assert (await logs.read(A, 0, 0, 1_000)).data == _log_receiver.GAP + b"one\ntwo\n"
+    assert (await logs.read(A, 0, 0, 1_000)).data == log_receiver.GAP + b"one\ntwo\n"
 
 
 @in_cluster

@@ -16,19 +16,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from ffd._sidecar import remainder
-from ffd._sidecar.shipper import Shipper
-from ffd._sidecar.spool import SpoolReader, SpoolWriter
+from ffd._runner.sidecar import remainder
+from ffd._runner.sidecar.shipper import Shipper
+from ffd._runner.sidecar.spool import SpoolReader, SpoolWriter
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins._log_batches import LogBatch
-from ffd.plugins.logs.files import FileLogs
-from ffd.plugins.runtime import _log_receiver
-from ffd.plugins.runtime._log_receiver import GAP, LogReceiver
+from ffd.plugins._interfaces.log_batches import LogBatch
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._runtime import log_receiver
+from ffd.plugins._runtime.log_receiver import GAP, LogReceiver
 from ffd.sdk.errors import Superseded
 
 KEY = (AttemptId(1, "train", 0, 1), 0)
-RELAY = "import sys; from ffd._sidecar.relay import main; main(sys.argv[1:])"
+RELAY = "import sys; from ffd._runner.sidecar.relay import main; main(sys.argv[1:])"
 
 
 def start_relay(directory: Path, *command: str, **env: str) -> subprocess.Popen[bytes]:
@@ -253,7 +253,7 @@ def test_a_replica_is_idle_only_for_as_long_as_it_was_seen_silent(
     receiver, now_ms = LogReceiver(FileLogs(tmp_path), f"{tmp_path}/runs", 1 << 30), 1_000_000
 
     def idle_ms(after_ms: int) -> int:
-        monkeypatch.setattr(_log_receiver, "_now_ms", lambda: now_ms + after_ms)
+        monkeypatch.setattr(log_receiver, "_now_ms", lambda: now_ms + after_ms)
         return now_ms + after_ms - receiver.active_at_ms(KEY)
 
     receiver.expect(KEY)

@@ -11,9 +11,9 @@ from fake_api import error_response
 from kubernetes_world import A, KubernetesWorld, in_cluster, with_settings
 from test_kubernetes_logs import log_of
 
-from ffd.plugins._unobserved import unseen_activity_ms
-from ffd.plugins.runtime.kubernetes._client.objects import timestamp_ms
-from ffd.plugins.runtime.kubernetes.log_resume import GAP
+from ffd.plugins._interfaces.unobserved import unseen_activity_ms
+from ffd.plugins._runtime.kubernetes.client.objects import timestamp_ms
+from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP
 from ffd.testing.conformance.runtime import launched_waiting, opened
 
 STARTED, LATER = "2020-01-01T00:00:00Z", "2020-01-01T01:00:00Z"

@@ -28,8 +28,8 @@ from test_real_gangs import take_second_node
 
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources
-from ffd.plugins.runtime.kubernetes._gangs.gang_volcano import ROOT
-from ffd.plugins.runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import ROOT
+from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
 NUMBERS = itertools.count()

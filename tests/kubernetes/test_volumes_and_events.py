@@ -18,7 +18,7 @@ from harness import RealDaemon
 from kubernetes_world import A, KubernetesWorld, fake_world, in_cluster, with_settings
 from test_kubernetes_daemon import config_of, until_succeeded
 
-from ffd.plugins.runtime.kubernetes.volume_topology import NodeSelector, selects
+from ffd.plugins._runtime.kubernetes.inventory.volume_topology import NodeSelector, selects
 from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import Wish, opened
 

@@ -8,10 +8,11 @@ import time
 import pytest
 from fake_issuer import WAIT_S, WRITERS, daemon_with, ffd
 
-from ffd import connect, contexts
-from ffd.api._auth import roles
-from ffd.client.client import Client
-from ffd.credentials import TokenSource
+from ffd import connect
+from ffd._api.auth import roles
+from ffd._portable import contexts
+from ffd._portable.credentials import TokenSource
+from ffd.client._client import Client
 from ffd.errors import Refusal, Unavailable
 
 PROJECT = WRITERS["project"]

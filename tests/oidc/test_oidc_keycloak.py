@@ -12,8 +12,9 @@ from servers import keycloak as keycloak_server
 from servers.nginx import SOURCE, Nginx
 from web import chromium
 
-from ffd import connect, oauth
-from ffd.credentials import LoginFile, TokenSource
+from ffd import connect
+from ffd._portable import oauth
+from ffd._portable.credentials import LoginFile, TokenSource
 from ffd.errors import Refusal
 
 pytestmark = pytest.mark.server
@@ -64,7 +65,7 @@ def test_browser_login_parallel_refresh_and_logout(address):
 
 
 def test_device_login_and_a_session_that_the_provider_ends(address, monkeypatch):
-    monkeypatch.setattr("ffd.cli.login._show_code", lambda url, code: keycloak_server.browse(url, "outsider"))
+    monkeypatch.setattr("ffd._cli.access.login._show_code", lambda url, code: keycloak_server.browse(url, "outsider"))
     result = ffd("login", "--device")
     assert "logged in as sso:outsider" in result.stderr and "you have no role" in result.stderr
     assert ffd("ls").exit_code == 4

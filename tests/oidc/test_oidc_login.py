@@ -20,17 +20,17 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 from ffd import aio, connect
-from ffd.client.client import Client
-from ffd.client.login_flows import LoginFlow
+from ffd._host.sdk_files import sdk_files
+from ffd._portable.credentials import LoginFile, TokenSource
+from ffd.client._client import Client
+from ffd.client._login_flows import LoginFlow
 from ffd.core.pages import WorkflowPage
-from ffd.credentials import LoginFile, TokenSource
 from ffd.errors import Refusal, Unavailable
 from ffd.proto.ffd.v1.login_pb2 import Provider
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.proto.ffd.v1.workflows_pb2 import StoryRequest
-from ffd.sdk.blob_client import BlobClient
-from ffd.sdk_files import sdk_files
-from ffd.tui.feed import Feed
+from ffd.sdk._blobs.client import BlobClient
+from ffd.tui._feed import Feed
 
 ADDRESS = "grpcs://ffd.invalid:443"  # names a saved login; nothing connects to it
 PROJECT = WRITERS["project"]
@@ -183,7 +183,7 @@ def test_parallel_processes_and_threads_refresh_once_with_the_standalone_sdk(iss
         (home / "copy/ffd" / name).parent.mkdir(parents=True, exist_ok=True)
         (home / "copy/ffd" / name).write_bytes(content)
     file = log_in(issuer, refresh_at_s=0)
-    code = f"from ffd.credentials import *; print(flush=True); print(TokenSource({ADDRESS!r}).token())"
+    code = f"from ffd._portable.credentials import *; print(flush=True); print(TokenSource({ADDRESS!r}).token())"
     with ThreadPoolExecutor(8) as pool:
         with file.locked():  # so that all of them find the stale token
             threads = [pool.submit(TokenSource(ADDRESS).token) for _ in range(8)]
@@ -255,7 +255,7 @@ def test_streams_outlive_their_tokens_without_a_gap_or_duplicate(issuer, home):
         (home / "count.yaml").write_text(COUNTER % (home / "stop"))
         run = connect(address, project=PROJECT).submit(home / "count.yaml")
 
-        command = [sys.executable, "-m", "ffd.cli.main", "--address", address]
+        command = [sys.executable, "-m", "ffd._cli.main", "--address", address]
         options = {"capture_output": True, "text": True, "timeout": 2 * WAIT_S, "cwd": Path(__file__).parents[2]}
         commands = [
             pool.submit(subprocess.run, [*command, *arguments], **options)

@@ -14,13 +14,14 @@ from fake_issuer import FakeIssuer, daemon_with, ffd, get, public_jwk
 from servers.certificates import write_certificate
 from test_oidc_tokens import GOOD, Verifier, encoded
 
-from ffd import oauth, settings
-from ffd.client.login_flows import LoginFlow
-from ffd.credentials import LoginFile, TokenSource
+from ffd._config import settings
+from ffd._portable import oauth
+from ffd._portable.credentials import LoginFile, TokenSource
+from ffd.client._login_flows import LoginFlow
 from ffd.errors import Refusal, Unavailable
-from ffd.plugins.auth.oidc import _userinfo, keys
-from ffd.plugins.auth.oidc.auth import check_issuer
-from ffd.plugins.auth.oidc.settings import Issuer
+from ffd.plugins._auth.oidc import keys, userinfo
+from ffd.plugins._auth.oidc.auth import check_issuer
+from ffd.plugins._auth.oidc.settings import Issuer
 from ffd.proto.ffd.v1.login_pb2 import Provider
 
 pytestmark = pytest.mark.anyio
@@ -150,8 +151,8 @@ async def test_a_claim_that_is_null_counts_as_missing(issuer, monkeypatch):
 
 
 async def test_the_cache_counts_the_groups_from_userinfo(issuer, monkeypatch):
-    monkeypatch.setattr("ffd.plugins.auth.oidc.auth.MAX_CACHE_CHARS", 50_000)
-    monkeypatch.setattr(_userinfo, "RETRY_S", 0)
+    monkeypatch.setattr("ffd.plugins._auth.oidc.auth.MAX_CACHE_CHARS", 50_000)
+    monkeypatch.setattr(userinfo, "RETRY_S", 0)
     verifier, tokens = Verifier(issuer.entry(userinfo=True)), [issuer.token(groups=None) for _ in range(4)]
     issuer.userinfo = {key: {"sub": "ana", "groups": [f"{number:0100}" for number in range(200)]} for key in tokens}
     for token in (*tokens, tokens[-1], tokens[0]):
@@ -161,7 +162,7 @@ async def test_the_cache_counts_the_groups_from_userinfo(issuer, monkeypatch):
 
 @pytest.mark.parametrize(("status", "error"), [(429, Unavailable), (401, Refusal)])
 async def test_retries_with_a_failed_token_do_not_reach_the_provider(issuer, monkeypatch, status, error):
-    monkeypatch.setattr(_userinfo, "RETRY_S", 3_600)
+    monkeypatch.setattr(userinfo, "RETRY_S", 3_600)
     verifier, token, other = Verifier(issuer.entry(userinfo=True)), issuer.token(), issuer.token()
     issuer.overrides["/userinfo"] = (status, {})
     for _ in range(5):
@@ -172,7 +173,7 @@ async def test_retries_with_a_failed_token_do_not_reach_the_provider(issuer, mon
 
 
 async def test_a_failure_of_userinfo_is_temporary_and_never_drops_the_groups(issuer, monkeypatch):
-    monkeypatch.setattr(_userinfo, "RETRY_S", 0)
+    monkeypatch.setattr(userinfo, "RETRY_S", 0)
     verifier, token = Verifier(issuer.entry(userinfo=True)), issuer.token(groups=None)
     issuer.userinfo[token] = {"sub": "00u1", "groups": ["/research/llm"]}
     bodies = ("a.signed.response", {}, {"error": "try later"}, {"sub": "00u1", "team": "\ud800"})

@@ -16,19 +16,19 @@ import pytest
 from company import PROJECT, TICK, WAITS, Company, ended
 from fake_issuer import WAIT_S, FakeIssuer, daemon_with, ffd
 
-from ffd.api import server_context
-from ffd.api._auth import blocks
-from ffd.api._auth.blocks import BLOCKED
-from ffd.api._auth.identities import GROUPS, user_key
-from ffd.api._operations.schedule_owners import NO_LOOKUP_WARNING
+from ffd._api import server_context
+from ffd._api.auth import blocks
+from ffd._api.auth.blocks import BLOCKED
+from ffd._api.auth.identities import GROUPS, user_key
+from ffd._api.operations.schedule_owners import NO_LOOKUP_WARNING
+from ffd._daemon.clock import SystemClock
+from ffd._daemon.export.event_reader import EventFilter, EventReader
+from ffd._daemon.offline.fsck import check as fsck
+from ffd._daemon.queries.ref_resolver import NO_OWNER
 from ffd.core.model import AttemptId
-from ffd.daemon._offline.fsck import check as fsck
-from ffd.daemon._queries.ref_resolver import NO_OWNER
-from ffd.daemon.clock import SystemClock
-from ffd.daemon.export.event_reader import EventFilter, EventReader
 from ffd.errors import Refusal
-from ffd.plugins.auth.local import LocalAuth
-from ffd.plugins.store.memory import MemoryStore
+from ffd.plugins._auth.local import LocalAuth
+from ffd.plugins._store.memory import MemoryStore
 
 pytestmark = pytest.mark.anyio
 

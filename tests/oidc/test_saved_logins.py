@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from ffd.credentials import Login, LoginFile
+from ffd._portable.credentials import Login, LoginFile
 from ffd.errors import Refusal
 
 

@@ -18,21 +18,21 @@ import msgspec
 import pytest
 from wire_proxy import ANSWERED, Action, Message, WireProxy
 
-from ffd import settings
-from ffd.client import connection
-from ffd.client.client import Client
+from ffd._config import settings
+from ffd._daemon import bootstrap
+from ffd._daemon.clock import SystemClock
+from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.offline import fsck
+from ffd.client import _connection
+from ffd.client._client import Client
 from ffd.core.effects import Launch
 from ffd.core.model import Node
-from ffd.daemon import bootstrap
-from ffd.daemon._offline import fsck
-from ffd.daemon.clock import SystemClock
-from ffd.daemon.dependencies import Dependencies
 from ffd.errors import Unavailable
-from ffd.plugins.runtime.virtual.runtime import VirtualCluster, VirtualRuntime
-from ffd.plugins.store.postgres import retention, schema
-from ffd.plugins.store.postgres.settings import PostgresSettings
-from ffd.plugins.store.postgres.store import PostgresStore
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs, server
+from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
+from ffd.plugins._store.postgres import retention, schema
+from ffd.plugins._store.postgres.settings import PostgresSettings
+from ffd.plugins._store.postgres.store import PostgresStore
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs, server
 
 pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
@@ -134,8 +134,8 @@ class SweepWatcher:
 def test_every_task_runs_exactly_once_whichever_message_is_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr(connection, "FIRST_PAUSE_S", 0.01)
-    monkeypatch.setattr(connection, "LONGEST_PAUSE_S", 0.02)
+    monkeypatch.setattr(_connection, "FIRST_PAUSE_S", 0.01)
+    monkeypatch.setattr(_connection, "LONGEST_PAUSE_S", 0.02)
     new_database("cuts")
     anyio.run(run_with_cuts, tmp_path, Cutter(seed), SweepWatcher(monkeypatch))
 

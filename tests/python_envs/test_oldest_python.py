@@ -9,11 +9,11 @@ import pytest
 from servers.python39 import python39
 from tiny_wheels import publish
 
-from ffd.daemon.bootstrap import running
-from ffd.plugins.runtime import staging
-from ffd.plugins.runtime.local import prepare
-from ffd.sdk_files import sdk_files
-from ffd.settings import build
+from ffd._config.settings import build
+from ffd._daemon.bootstrap import running
+from ffd._host.sdk_files import sdk_files
+from ffd.plugins._runtime import staging
+from ffd.plugins._runtime.local import prepare
 
 pytestmark = pytest.mark.server
 
@@ -38,8 +38,9 @@ def flow():
     read.step(write.map(size=[3, 9_000_000]).result)
 
 if __name__ == "__main__":
-    for module in pkgutil.iter_modules(ffd.sdk.__path__):
-        importlib.import_module(f"ffd.sdk.{module.name}")
+    for module in pkgutil.walk_packages(ffd.__path__, "ffd."):
+        importlib.import_module(module.name)
+    assert importlib.import_module("ffd.sdk.authoring").task is ffd.task  # an old path
     run = ffd.connect(sys.argv[1]).submit(flow).wait(120, check=True)
     run["write"][1].download("result", sys.argv[2])
     print(json.dumps(run["read"].outputs["result"]))

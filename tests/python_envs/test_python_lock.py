@@ -21,13 +21,13 @@ import pytest
 import uv
 from tiny_wheels import publish, wheel
 
+from ffd._runner.python_env import locking, uv_runner
+from ffd._runner.python_env.build_inputs import BuildInputs, current
+from ffd._runner.python_env.project_commands import declared_commands
+from ffd._runner.python_env.requirements_files import RequirementSources
+from ffd._runner.python_env.setup import CODE_ROOT
+from ffd._runner.python_env.uv_runner import Uv, is_usable
 from ffd.errors import Refusal
-from ffd.sdk import python_lock, uv_runner
-from ffd.sdk._build_inputs import BuildInputs, current
-from ffd.sdk._project_commands import declared_commands
-from ffd.sdk.python_setup import CODE_ROOT
-from ffd.sdk.requirements_files import RequirementSources
-from ffd.sdk.uv_runner import Uv, is_usable
 
 PROJECT = """[project]
 name = "mine"
@@ -55,11 +55,11 @@ class Machine:
         return Uv(uv.find_uv_bin(), self.env, tempfile.mkdtemp(dir=self.home), self.mirror)
 
     def resolve(self, **request: object) -> str:
-        return python_lock.resolve(self.uv(), request, str(self.root))
+        return locking.resolve(self.uv(), request, str(self.root))
 
     def build(self, lock: str, *, is_reused: bool = False) -> Path:
         venv = Path(tempfile.mkdtemp(dir=self.home), "venv")
-        python_lock.build(self.uv(), lock, str(self.root), str(venv), is_reused=is_reused)
+        locking.build(self.uv(), lock, str(self.root), str(venv), is_reused=is_reused)
         return venv
 
     def use_image(self, *wheels: Path) -> Path:
@@ -510,7 +510,7 @@ def test_an_unmet_required_version_is_reported_and_the_other_settings_apply(
         if not unmet:
             machine.uv().run("lock", "--default-index", machine.mirror, cwd=str(machine.root))
         runner, before = machine.uv(), file.stat()
-        lock = python_lock.resolve(runner, request_, str(machine.root))
+        lock = locking.resolve(runner, request_, str(machine.root))
         low = "2.0" if name == "uv.toml" and "project" in request_ else "1.0"  # `uv lock` takes no constraints from it
         assert pins(lock) == [f"low=={low}", "top==1.0"] and (runner.unmet_version or [None])[0] == unmet
         assert (machine.build(lock) / "bin/top").exists()

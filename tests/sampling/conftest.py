@@ -7,7 +7,7 @@ import shutil
 import nvml_stand_in
 import pytest
 
-from ffd._sampling import gpus
+from ffd._runner.sampling import gpus
 
 
 @pytest.fixture(scope="session")
@@ -22,6 +22,6 @@ def driver(library: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> dict[str
     """Install the stand-in, and let the program that reads it do so a hundred times a second."""
     for name, value in library.items():
         monkeypatch.setenv(name, value)
-    faster = "import ffd._sampling.nvml as n; n.INTERVAL_S, n.MAX_CPU_SHARE = 0.01, 1; main("
+    faster = "import ffd._runner.sampling.nvml as n; n.INTERVAL_S, n.MAX_CPU_SHARE = 0.01, 1; main("
     monkeypatch.setattr(gpus, "START", gpus.START.replace("main(", faster))
     return library

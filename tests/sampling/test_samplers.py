@@ -19,14 +19,14 @@ import msgspec
 import pytest
 from nvml_stand_in import set_devices
 
-from ffd._sampling import container, gpus, handover, merging, nvml
-from ffd._sampling.gpus import GpuMonitor
+from ffd._runner.sampling import container, gpus, handover, merging, nvml
+from ffd._runner.sampling.gpus import GpuMonitor
 from ffd.core.model import AttemptId
-from ffd.plugins import _use_samples
-from ffd.plugins._use_samples import GpuUse, UseSample
-from ffd.plugins.runtime.local import _process_use
-from ffd.plugins.runtime.local._process_use import Process, ProcessMeter, ProcessScanner
-from ffd.plugins.runtime.local._use_sampler import Target, UseSampler
+from ffd.plugins._interfaces import use_samples
+from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
+from ffd.plugins._runtime.local import process_use
+from ffd.plugins._runtime.local.process_use import Process, ProcessMeter, ProcessScanner
+from ffd.plugins._runtime.local.use_sampler import Target, UseSampler
 
 MIB = 1 << 20
 TOTAL = {"total_memory_bytes": 81920 * MIB}
@@ -141,7 +141,7 @@ def test_merging_weights_by_time_and_never_turns_a_missing_value_into_a_number()
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_sidecar_sends_each_sample_at_most_once_and_in_a_valid_form(seed: int, tmp_path: Path) -> None:
-    assert merging.MAX_COVERED_MS == _use_samples.MAX_COVERED_MS
+    assert merging.MAX_COVERED_MS == use_samples.MAX_COVERED_MS
     rng, reader = random.Random(seed), handover.SampleReader(str(tmp_path))
 
     def samples() -> Any:
@@ -194,8 +194,8 @@ def test_a_slow_driver_is_still_read_within_each_sample(monkeypatch: pytest.Monk
 
 def test_a_large_replica_that_forks_is_not_counted_once_for_each_worker(monkeypatch: pytest.MonkeyPatch) -> None:
     clock = SimpleNamespace(monotonic=lambda: now_s, thread_time=count(step=0.25).__next__)
-    monkeypatch.setattr(_process_use, "time", clock)
-    monkeypatch.setattr(_process_use, "_unshared_part", lambda pid: 1 / processes_count)
+    monkeypatch.setattr(process_use, "time", clock)
+    monkeypatch.setattr(process_use, "_unshared_part", lambda pid: 1 / processes_count)
     meter, pages_count, found = ProcessMeter(), (1 << 30) // os.sysconf("SC_PAGE_SIZE"), []
     for now_s, processes_count in [(0, 1), (5, 2), (10, 2), (15, 8), (60, 8), (65, 8), (70, 4), (75, 1)]:  # noqa: B007
         found.append(meter.memory_bytes(dict.fromkeys(range(processes_count), Process(1, 1, 0, pages_count))))

@@ -48,4 +48,4 @@ def fresh_session(monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatc
 @pytest.fixture
 def small_heap(monkeypatch: pytest.MonkeyPatch) -> None:
     """Build workflows without searching the session's many frozen objects. The test must import its own files."""
-    monkeypatch.setattr("ffd.sdk._operator_hooks._all_objects", gc.get_objects)
+    monkeypatch.setattr("ffd.sdk._authoring.operator_hooks._all_objects", gc.get_objects)

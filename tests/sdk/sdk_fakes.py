@@ -22,14 +22,14 @@ from typing import Any, NamedTuple
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from ffd.api._auth.authz import TokenMinter
-from ffd.api._connections.listen import Tls
-from ffd.api.server import ApiServer
+from ffd._api.auth.authz import TokenMinter
+from ffd._api.connections.listen import Tls
+from ffd._api.server import ApiServer
+from ffd._daemon.execution.ephemeral import Ephemeral
 from ffd.core.model import AttemptId
 from ffd.core.reports import CheckpointReported, OutputsReported
-from ffd.daemon._execution.ephemeral import Ephemeral
 from ffd.errors import FfdError, Refusal
-from ffd.plugins.auth.local import LocalAuth
+from ffd.plugins._auth.local import LocalAuth
 from ffd.protocol._report_pace import ReportPace
 from ffd.protocol.series_shapes import PointBatch
 from ffd.protocol.shapes import BarrierState, TaskInputs
@@ -71,7 +71,7 @@ class Gate(NamedTuple):
 
 
 class Daemon:
-    """A fake daemon that implements the task-facing part of `api.engine.Engine`.
+    """A fake daemon that implements the task-facing part of `_api.engine.Engine`.
 
     Attributes:
         calls: The calls received so far, in order.

@@ -10,11 +10,11 @@ import sys
 import pytest
 from msgspec.structs import replace
 
-from ffd.cli.source import read_source, render_diagnostics
+from ffd._cli.source import read_source, render_diagnostics
+from ffd._source import compile_source
 from ffd.core.spec import INPUT
 from ffd.errors import Refusal
-from ffd.sdk.placeholders import AuthoringError
-from ffd.source import compile_source
+from ffd.sdk._authoring.placeholders import AuthoringError
 
 TASKS = """
 from __future__ import annotations
@@ -297,7 +297,7 @@ def test_the_command_line_runs_files_between_tasks_and_names_the_line_of_an_erro
     def ffd(*args):
         env = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
         env["FFD_STATE"] = str(tmp_path / "state")
-        return subprocess.run([sys.executable, "-m", "ffd.cli.main", *args], capture_output=True, text=True, env=env)
+        return subprocess.run([sys.executable, "-m", "ffd._cli.main", *args], capture_output=True, text=True, env=env)
 
     project = tmp_path / "project"
     project.mkdir()

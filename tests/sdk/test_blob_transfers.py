@@ -11,11 +11,11 @@ from random import Random
 
 import pytest
 
-from ffd.daemon import project_blobs
+from ffd._daemon import project_blobs
 from ffd.errors import Refusal, Unavailable
-from ffd.sdk import blob_manifest, blobs
-from ffd.sdk.blob_manifest import MAGIC
-from ffd.sdk.blobs import download, parse_uri, upload, uri_of
+from ffd.sdk._blobs import manifest, transfer
+from ffd.sdk._blobs.manifest import MAGIC
+from ffd.sdk._blobs.transfer import download, parse_uri, upload, uri_of
 
 
 class FakeBlobs(dict):
@@ -35,7 +35,7 @@ class FakeBlobs(dict):
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch):
-    monkeypatch.setattr(blobs, "CHUNK_BYTES", 100)
+    monkeypatch.setattr(transfer, "CHUNK_BYTES", 100)
 
 
 def contents(path):
@@ -165,4 +165,4 @@ def test_uris_and_limits_agree():
     for uri in ("ffd://" + "a" * 64, "ffd://../" + "a" * 64, "ffd://p/abc", "s3://p/" + "a" * 64):
         with pytest.raises(Refusal):
             parse_uri(uri)
-    assert blob_manifest.MAX_BLOB_BYTES == project_blobs.MAX_BLOB_BYTES
+    assert manifest.MAX_BLOB_BYTES == project_blobs.MAX_BLOB_BYTES

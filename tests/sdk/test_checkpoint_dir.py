@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._checkpoint_dir import CheckpointLink, can_link
+from ffd._portable.checkpoint_dir import CheckpointLink, can_link
+from ffd._runner.artifacts.leftovers import Leftovers
+from ffd._runner.s3.copier import files_in
 from ffd.errors import Refusal
-from ffd.sdk._leftovers import Leftovers
-from ffd.sdk.s3_copy import _files_in
 
 FILES = {"a": "1", "b/c": "2", "b/d": "3", "inner": "2", "outer/e": "4"}
 
@@ -94,7 +94,7 @@ def test_link_in_the_snapshot_leads_to_the_checkpoint_directory(tmp_path: Path) 
 def test_copy_to_s3_includes_the_checkpoint_directory(tmp_path: Path) -> None:
     link = new_attempt(tmp_path, "1")
     link.create(link.recover(), "1")
-    names = _files_in(f"{tmp_path}/1", link.directory, skipped=[])
+    names = files_in(f"{tmp_path}/1", link.directory, skipped=[])
     assert sorted(names) == ["data/e", *(f"out/{name}" for name in FILES)]
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from ffd.errors import Refusal
-from ffd.sdk import code_archive
-from ffd.sdk.code_archive import Archive, pack, unpack
+from ffd.sdk._code import archive
+from ffd.sdk._code.archive import Archive, pack, unpack
 
 FILE, LINK = stat.S_IFREG | 0o644, stat.S_IFLNK | 0o777
 
@@ -86,8 +86,8 @@ def test_absolute_path_and_existing_link_are_refused(tmp_path: Path) -> None:
 
 
 def test_limits_apply_to_the_expanded_tree(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(code_archive, "EXPANDED_BYTES", 10_000)
-    monkeypatch.setattr(code_archive, "FILES_COUNT", 2)
+    monkeypatch.setattr(archive, "EXPANDED_BYTES", 10_000)
+    monkeypatch.setattr(archive, "FILES_COUNT", 2)
     with pytest.raises(Refusal, match="expands to more than 10,000 bytes"):
         Archive(zipped(("x", FILE, "0" * 10_001)))
     with pytest.raises(Refusal, match="more than 2 files"):

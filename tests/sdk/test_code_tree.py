@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from ffd.errors import Refusal
-from ffd.sdk import code_archive, code_tree
-from ffd.sdk.code_tree import IGNORED, Pattern, Tree
-from ffd.sdk.code_upload import local_module_warnings, select_tree, take_snapshot, tree_warnings
+from ffd.sdk._code import archive, tree
+from ffd.sdk._code.tree import IGNORED, Pattern, Tree
+from ffd.sdk._code.upload import local_module_warnings, select_tree, take_snapshot, tree_warnings
 
 CODE = {"path": ".", "max_bytes": 1 << 20}
 
@@ -151,10 +151,10 @@ def test_limits_name_the_largest_parts(tmp_path: Path, monkeypatch: pytest.Monke
         Refusal, match=r"has 4 KiB, more than limits.code_bytes \(1 KiB\).* src/data/ \(4 KiB\), readme"
     ):
         take_snapshot({**CODE, "max_bytes": 1024}, b"", "<text>", str(tmp_path), None)
-    monkeypatch.setattr(code_archive, "ARCHIVE_BYTES", 100)
+    monkeypatch.setattr(archive, "ARCHIVE_BYTES", 100)
     with pytest.raises(Refusal, match=r"after compression.* src/data/"):
         take_snapshot(CODE, b"", "<text>", str(tmp_path), None)
-    monkeypatch.setattr(code_tree, "FILES_COUNT", 3)
+    monkeypatch.setattr(tree, "FILES_COUNT", 3)
     with pytest.raises(Refusal, match=r"more than 3 files.* src/ \(3 files\)"):
         take_snapshot(CODE, b"", "<text>", str(tmp_path), None)
 

@@ -16,12 +16,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from ffd._runner.artifacts import gang_store, space_wait, store
+from ffd._runner.artifacts.gang_store import TEMPORARY
+from ffd._runner.setup import Setup, StagingError
 from ffd.errors import Refusal
-from ffd.sdk import _gang_store, _space_wait, blobs, wrapper_store
-from ffd.sdk._gang_store import TEMPORARY
-from ffd.sdk.blob_client import BlobClient
-from ffd.sdk.blob_manifest import MAGIC, decode_manifest
-from ffd.sdk.wrapper_setup import Setup, StagingError
+from ffd.sdk._blobs import transfer
+from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk._blobs.manifest import MAGIC, decode_manifest
 
 PHASES = ("listed", "uploaded", "finished")
 NAMES = ("a", "a.b", "b", "d", "d/a", "d/b", "d/e/a", "d-e", "f/a", "é")
@@ -81,12 +82,12 @@ class Gang:
             return [answers[0]]
 
     def start(self):
-        self.artifacts = [wrapper_store.locate_artifacts(setup) for setup in self.setups]
+        self.artifacts = [store.locate_artifacts(setup) for setup in self.setups]
 
     def store(self):
         """Return the lines of each replica."""
         with ThreadPoolExecutor(len(self.paths)) as pool:
-            return list(pool.map(wrapper_store.store_artifacts, self.setups, self.artifacts))
+            return list(pool.map(store.store_artifacts, self.setups, self.artifacts))
 
     def surplus(self, lines):
         """Return the blobs that are neither part of the artifact nor a message."""
@@ -98,7 +99,7 @@ class Gang:
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch):
-    monkeypatch.setattr(blobs, "CHUNK_BYTES", CHUNK_BYTES)
+    monkeypatch.setattr(transfer, "CHUNK_BYTES", CHUNK_BYTES)
 
 
 def change(rng: Random, root: Path, has_links: bool) -> None:
@@ -155,7 +156,7 @@ def digest_of_shards(directory, count, size):
     directory.mkdir()
     for rank in range(count):
         (directory / f"shard-{rank}").write_bytes(Random(rank).randbytes(size))
-    return blobs.upload(Gang(directory.parent / "unused", 1).setups[0].daemon.blobs, directory).digest
+    return transfer.upload(Gang(directory.parent / "unused", 1).setups[0].daemon.blobs, directory).digest
 
 
 def test_rank_0_fetches_less_than_a_chunk_for_each_shard(tmp_path):
@@ -163,7 +164,7 @@ def test_rank_0_fetches_less_than_a_chunk_for_each_shard(tmp_path):
     write_shards(gang, 1_030)
     lines = gang.store()
     assert lines[0][-1].endswith(digest_of_shards(tmp_path / "whole", 8, 1_030)) and gang.surplus(lines) == []
-    fragments = [data[_gang_store.MARK_BYTES :] for data in gang.fetched if not data.startswith(b"[[")]
+    fragments = [data[gang_store.MARK_BYTES :] for data in gang.fetched if not data.startswith(b"[[")]
     assert 0 < sum(map(len, fragments)) <= 7 * CHUNK_BYTES
     assert os.listdir(gang.paths[0]) == ["shard-0"]
 
@@ -181,7 +182,7 @@ def test_a_single_file_is_uploaded_only_by_the_lowest_rank_that_has_it(tmp_path,
 
 @pytest.mark.parametrize("rank", [0, 1])
 def test_a_file_that_changes_after_it_was_listed_is_stored_as_changed(tmp_path, monkeypatch, rank):
-    gang, upload_share = Gang(tmp_path, 2), _gang_store.ReplicaCopy.upload_share
+    gang, upload_share = Gang(tmp_path, 2), gang_store.ReplicaCopy.upload_share
     write_shards(gang, 250)
 
     def change_first(copy, layout):
@@ -189,8 +190,8 @@ def test_a_file_that_changes_after_it_was_listed_is_stored_as_changed(tmp_path, 
             (gang.paths[rank] / f"shard-{rank}").write_bytes(b"later" * 70)
         return upload_share(copy, layout)
 
-    monkeypatch.setattr(_gang_store.ReplicaCopy, "upload_share", change_first)
-    blobs.download(Client(gang), gang.store()[0][-1].rpartition("/")[2], tmp_path / "got")
+    monkeypatch.setattr(gang_store.ReplicaCopy, "upload_share", change_first)
+    transfer.download(Client(gang), gang.store()[0][-1].rpartition("/")[2], tmp_path / "got")
     assert (tmp_path / f"got/shard-{rank}").read_bytes() == b"later" * 70 and len(os.listdir(tmp_path / "got")) == 2
 
 
@@ -198,7 +199,7 @@ def test_a_file_that_changes_after_it_was_listed_is_stored_as_changed(tmp_path, 
 
 
 def refused_pods(tmp_path, monkeypatch, ranks_count, ran_s, **plan):
-    monkeypatch.setattr(_space_wait, "POLL_S", 0.01)
+    monkeypatch.setattr(space_wait, "POLL_S", 0.01)
     gang = Gang(tmp_path, ranks_count, **{"shared": [], **plan})
     write_shards(gang, 250)
     gang.artifacts = [[each._replace(located_s=each.located_s - ran_s)] for (each,) in gang.artifacts]

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from ffd.sdk._import_path import snapshot_entries
+from ffd.sdk._code.import_path import snapshot_entries
 
 
 @pytest.mark.parametrize(

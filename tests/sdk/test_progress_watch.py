@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd._checkpoint_dir import CheckpointLink
-from ffd.sdk import _progress_watch
+from ffd._portable.checkpoint_dir import CheckpointLink
+from ffd._runner import progress_watch
 
 
 def test_running_program_gets_one_warning_about_its_checkpoint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(_progress_watch, "INTERVAL_S", 0.01)
+    monkeypatch.setattr(progress_watch, "INTERVAL_S", 0.01)
     (tmp_path / "initial.pt").touch()
     warnings = queue.Queue()
     daemon = SimpleNamespace(_warn_of_lost_progress=warnings.put)
@@ -22,7 +22,7 @@ def test_running_program_gets_one_warning_about_its_checkpoint(tmp_path: Path, m
     setup = SimpleNamespace(
         rank=0, plan=plan, env=env, directory=str(tmp_path.resolve()), checkpoint=None, daemon=daemon
     )
-    watch = _progress_watch.ProgressWatch(setup)
+    watch = progress_watch.ProgressWatch(setup)
     (tmp_path / "config.json").touch()  # While the program runs, only the names of checkpoints count.
     with watch.watching():
         (tmp_path / "last.ckpt").touch()
@@ -41,7 +41,7 @@ def test_link_that_is_replaced_after_a_save_gets_a_warning(tmp_path: Path, monke
     plan, env = {"checkpoint": "out"}, {"FFD_RANK": "0", "FFD_CHECKPOINT_DIR": str(shared)}
     daemon = SimpleNamespace(_warn_of_lost_progress=warnings.append)
     setup = SimpleNamespace(rank=0, plan=plan, env=env, directory=str(work), checkpoint=link, daemon=daemon)
-    watch = _progress_watch.ProgressWatch(setup)
+    watch = progress_watch.ProgressWatch(setup)
     (work / "out/state").touch()
     watch.check(has_ended=False)
     assert not warnings

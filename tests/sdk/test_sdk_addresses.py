@@ -17,7 +17,7 @@ from cryptography.x509.oid import NameOID
 from grpclib.const import Status
 from sdk_fakes import TIMEOUT_S, Daemon, Reject, Task, in_background
 
-from ffd.api._connections.listen import Tls
+from ffd._api.connections.listen import Tls
 from ffd.errors import Unavailable
 from ffd.sdk.target import Target
 from ffd.testing._ports import free_ports

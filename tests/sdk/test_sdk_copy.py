@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from sdk_fakes import TIMEOUT_S, Daemon, Task, in_background
 
-from ffd.cli.sdk import copy_to
+from ffd._cli.authoring.sdk import copy_to
 from ffd.errors import Refusal
 
 INTERPRETERS = [sys.executable, *(f"python3.{minor}" for minor in range(9, 15))]  # skipped if not installed
@@ -84,7 +84,7 @@ def test_ranks_with_and_without_grpc_work_together(daemon: Daemon, program_dir: 
 def test_copy_overwrites_only_an_earlier_copy(tmp_path: Path) -> None:
     from click.testing import CliRunner
 
-    from ffd.cli.sdk import sdk
+    from ffd._cli.authoring.sdk import sdk
 
     assert CliRunner().invoke(sdk, ["--copy", str(tmp_path)]).exit_code == 0
     (tmp_path / "ffd" / "errors.py").write_text("")

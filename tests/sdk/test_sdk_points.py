@@ -11,7 +11,7 @@ from msgspec.structs import asdict, fields
 from sdk_fakes import Daemon, DropReply, Reject, Task
 from test_sdk_process import run_json
 
-from ffd.api.http import schemas, server
+from ffd._api.http import schemas, server
 from ffd.sdk.live import PROGRESS_INTERVAL_S
 from ffd.sdk.values import Progress
 

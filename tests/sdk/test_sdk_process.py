@@ -42,7 +42,8 @@ def run_json(code: str, task: Task | None = None, **env: str) -> object:
 
 HEAVY = (
     "asyncio", "concurrent.futures", "grpclib", "google.protobuf", "msgspec", "textual", "kubernetes_asyncio",
-    "aiohttp", "ssl", "ffd.core", "ffd.daemon", "ffd.api", "ffd.plugins", "ffd.proto", "ffd.settings", "ffd.cli",
+    "aiohttp", "ssl", "ffd.core", "ffd._daemon", "ffd._api", "ffd.plugins", "ffd.proto", "ffd._config.settings",
+    "ffd._cli",
 )  # fmt: skip
 
 
@@ -55,7 +56,7 @@ def test_importing_the_sdk_loads_no_heavy_modules() -> None:
 def test_importing_ffd_loads_no_submodules() -> None:
     loaded = run_json("import sys; before = set(sys.modules); import ffd; import json; "
                       "print(json.dumps([n for n in sys.modules if n.startswith('ffd')]))")  # fmt: skip
-    assert loaded == ["ffd"]
+    assert loaded == ["ffd._compat", "ffd"]
 
 
 def test_ffd_aio_is_importable_as_a_module() -> None:
@@ -71,7 +72,7 @@ def test_sdk_calls_load_no_daemon_modules(daemon: Daemon, task: Task) -> None:
     """
     loaded = run_json(code, task)
     assert isinstance(loaded, list)
-    assert [name for name in loaded if name.startswith(("ffd.core", "ffd.daemon", "ffd.api", "ffd.plugins"))] == []
+    assert [name for name in loaded if name.startswith(("ffd.core", "ffd._daemon", "ffd._api", "ffd.plugins"))] == []
     assert ("grpclib" in loaded, "msgspec" in loaded) == (task.wire == "grpc", False)
     assert daemon.outputs == {"loss": 1}
 

@@ -10,15 +10,15 @@ from email.utils import formatdate
 
 import pytest
 
+from ffd._runner.daemon_link import DaemonLink
 from ffd.errors import Refusal
 from ffd.sdk import link
-from ffd.sdk._problems import parse_problem
-from ffd.sdk.blob_client import BlobClient
+from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk._http.problems import parse_problem
 from ffd.sdk.calls import Calls
 from ffd.sdk.context import read_env
 from ffd.sdk.json_transport import JsonTransport
 from ffd.sdk.retry import SystemClock
-from ffd.sdk.wrapper_daemon import DaemonLink
 
 
 def page(status, body="<html>Sorry</html>", headers="Content-Type: text/html\r\n"):

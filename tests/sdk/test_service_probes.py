@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 
 import ffd
-from ffd.sdk._service import Service, probe
-from ffd.sdk.wrapper_setup import StagingError
+from ffd._runner.service_role import Service, probe
+from ffd._runner.setup import StagingError
 
 
 @pytest.mark.parametrize(

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from ffd.sdk import wrapper_store
+from ffd._runner.artifacts import store
 
 
 def test_a_task_with_gpus_repeats_its_phase_without_an_idle_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(wrapper_store, "_PHASE_REPEAT_S", 0.01)
+    monkeypatch.setattr(store, "_PHASE_REPEAT_S", 0.01)
     phases: queue.Queue[str] = queue.Queue()
     setup = SimpleNamespace(plan={"idle_s": 0}, env={"FFD_GPU_COUNT": "1"}, daemon=SimpleNamespace(phase=phases.put))
-    with wrapper_store._staying_active(setup, "storing"):
+    with store._staying_active(setup, "storing"):
         assert [phases.get(timeout=30) for _ in range(2)] == ["storing"] * 2

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ffd.testing.histories import commit_digests, play, preempted
+from ffd.testing._histories import commit_digests, play, preempted
 
 SEEDS = range(24)
 MANY_SEEDS = range(1_000, 1_400)

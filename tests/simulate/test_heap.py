@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from ffd.simulate import heap as simulate_heap
-from ffd.simulate.heap import COLLAPSE, GROWN_BYTES, Heap
+from ffd._simulate import heap as simulate_heap
+from ffd._simulate.heap import COLLAPSE, GROWN_BYTES, Heap
 
 HUGE_PAGE_SIZE_FILE = Path("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
 

@@ -19,10 +19,10 @@ from runtime_worlds import LocalWorld
 from ffd.core.effects import Launch, _BatchWaiting
 from ffd.core.model import AttemptId, Place
 from ffd.core.spec import Gang, Resources
-from ffd.plugins.logs.files import FileLogs
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
+from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins.ports import Credentials, Found, StoreIdentity
-from ffd.plugins.runtime._slurm.runtime import SlurmRuntime
-from ffd.plugins.runtime._slurm.settings import SlurmSettings
 from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import CHECKS, PATIENCE_S, Check, Wish
 

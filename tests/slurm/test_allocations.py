@@ -9,10 +9,10 @@ import pytest
 
 from ffd.core.effects import _BatchWaiting
 from ffd.core.spec import Gang, Resources
-from ffd.plugins.runtime._slurm import allocations, commands, layout, protocol
-from ffd.plugins.runtime._slurm.pools import pools_of
-from ffd.plugins.runtime._slurm.settings import SlurmSettings
-from ffd.plugins.runtime._slurm.workers import Worker
+from ffd.plugins._runtime.slurm import allocations, commands, layout, protocol
+from ffd.plugins._runtime.slurm.pools import pools_of
+from ffd.plugins._runtime.slurm.settings import SlurmSettings
+from ffd.plugins._runtime.slurm.workers import Worker
 from ffd.testing._polling import next_poll
 
 NODES = "".join(f"n{index}|n{index}|main*|up|1:00:00|1-infinite|32|64000|gpu:h100:8|x\n" for index in range(4))

@@ -11,14 +11,14 @@ import threading
 import pytest
 
 from ffd.core.model import AttemptId
-from ffd.plugins.logs.files import FileLogs
-from ffd.plugins.runtime._slurm import journal, protocol, tls
-from ffd.plugins.runtime._slurm.guard import Lease
-from ffd.plugins.runtime._slurm.log_copy import LogCopies, read_log
-from ffd.plugins.runtime._slurm.node_runtime import has_shared_locks
-from ffd.plugins.runtime._slurm.replicas import Replicas
-from ffd.plugins.runtime._slurm.workers import Worker
-from ffd.plugins.runtime.log_truncation import MIN_LIMIT_BYTES, trim
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._runtime.log_truncation import MIN_LIMIT_BYTES, trim
+from ffd.plugins._runtime.slurm import journal, protocol, tls
+from ffd.plugins._runtime.slurm.guard import Lease
+from ffd.plugins._runtime.slurm.log_copy import LogCopies, read_log
+from ffd.plugins._runtime.slurm.node_runtime import has_shared_locks
+from ffd.plugins._runtime.slurm.replicas import Replicas
+from ffd.plugins._runtime.slurm.workers import Worker
 
 KEY = (AttemptId(1, "a", 0, 1), 0)
 

@@ -11,8 +11,8 @@ import pytest
 from fake_client import NOW_MS, FakeClient
 from tui_driver import Driver, Open, wait_for_idle_loop
 
-from ffd.client.client import Client
-from ffd.tui.app import Dashboard
+from ffd.client._client import Client
+from ffd.tui._app import Dashboard
 
 
 @pytest.fixture

@@ -11,13 +11,13 @@ import pytest
 from fake_client import FAILED, FakeClient, nodes, tasks, workflows
 from tui_driver import Driver, Open
 
-from ffd.cli import why
+from ffd._cli.viewing import why
 from ffd.core.overview_pages import RackPage
 from ffd.core.pages import Explain, NodePage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
-from ffd.tui.screens.frame import Frame
-from ffd.tui.widgets.table import _natural_key
+from ffd.tui._screens.frame import Frame
+from ffd.tui._widgets.table import natural_key
 
 Steps = Callable[[Driver], Awaitable[None]]
 
@@ -182,7 +182,7 @@ def test_a_list_stays_sorted(dashboard: Open, client: FakeClient) -> None:
 
 
 def test_numbers_in_strings_sort_numerically() -> None:
-    assert sorted(["n-10", "n-9", "", "N-1", "1,204", "47"], key=_natural_key) == [
+    assert sorted(["n-10", "n-9", "", "N-1", "1,204", "47"], key=natural_key) == [
         "",
         "47",
         "1,204",
@@ -191,7 +191,7 @@ def test_numbers_in_strings_sort_numerically() -> None:
         "n-10",
     ]
     values = ["loss=-2e-05", "loss=-0.5", "loss=0.02", "loss=1e-05", "loss=3.5"]
-    assert sorted(values, key=_natural_key) == ["loss=-0.5", "loss=-2e-05", "loss=1e-05", "loss=0.02", "loss=3.5"]
+    assert sorted(values, key=natural_key) == ["loss=-0.5", "loss=-2e-05", "loss=1e-05", "loss=0.02", "loss=3.5"]
 
 
 def test_command_prompt_accepts_the_project_option(dashboard: Open, client: FakeClient) -> None:

@@ -9,9 +9,9 @@ import pytest
 from fake_client import FakeClient
 from tui_driver import Open
 
+from ffd._demo.curves import DemoSeries
+from ffd._demo.logs import AttemptLog
 from ffd.core.model import AttemptId
-from ffd.demo.curves import DemoSeries
-from ffd.demo.logs import AttemptLog
 from ffd.errors import Refusal
 from ffd.protocol.series_shapes import Series, SeriesPage
 

@@ -10,15 +10,15 @@ from fake_client import FakeClient, overview
 from msgspec.structs import replace
 from tui_driver import Open
 
+from ffd._view import terminal
 from ffd.core.overview_pages import Alert, MapNode, OverviewPage, PendingGroup, RackPage, TenantUse
 from ffd.core.pages import WorkflowPage
-from ffd.tui.screens import workflows
-from ffd.tui.screens.overview_tables import pending_total
-from ffd.tui.tenant_styles import TenantStyles
-from ffd.tui.widgets.rack_map import cells_of
-from ffd.tui.widgets.table import shorten_name
-from ffd.tui.widgets.timeline import Timeline
-from ffd.view import terminal
+from ffd.tui._screens import workflows
+from ffd.tui._screens.overview_tables import pending_total
+from ffd.tui._tenant_styles import TenantStyles
+from ffd.tui._widgets.rack_map import cells_of
+from ffd.tui._widgets.table import shorten_name
+from ffd.tui._widgets.timeline import Timeline
 
 pytestmark = pytest.mark.anyio
 

@@ -12,14 +12,14 @@ from fake_client import ACTIONS, FakeClient, overview, racks
 from msgspec.structs import replace
 from tui_driver import Open
 
-from ffd.cli import tui
+from ffd._cli.viewing import tui
+from ffd._view.refs import parse
 from ffd.core.overview_pages import MapNode, OverviewPage, RackPage, TenantUse
 from ffd.core.pages import FailureArtifactPage, ItemPage, TaskPage, WorkflowPage
 from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
+from ffd.tui._overview_layout import regions
 from ffd.tui._shell_command import shell_command
-from ffd.tui.overview_layout import regions
-from ffd.view.refs import parse
 
 pytestmark = pytest.mark.anyio
 

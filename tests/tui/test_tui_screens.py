@@ -9,7 +9,7 @@ import anyio
 import pytest
 from tui_driver import Open
 
-from ffd.tui.widgets.question import Question
+from ffd.tui._widgets.question import Question
 
 GOLDEN = Path(__file__).parent / "golden"
 SIZES = ((180, 48), (80, 24))

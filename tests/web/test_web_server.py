@@ -15,14 +15,14 @@ from click.testing import CliRunner
 from servers.lifecycle import free_ports
 from web_daemon import WAITS, request
 
-from ffd import settings
-from ffd._web import proxy as proxy_module
+from ffd._cli.main import main
+from ffd._cli.viewing import web_proxy as proxy_module
+from ffd._config import settings
+from ffd._daemon.series.curves import Curve
 from ffd._web.site import CONTENT_TYPES, STATIC_DIR, Site
-from ffd.cli.main import main
-from ffd.daemon.series.curves import Curve
 from ffd.errors import Refusal
+from ffd.plugins._sinks.webhook import WebhookSink
 from ffd.plugins.event_sink import Message, PublicEvent, SinkContext, SinkSettings
-from ffd.plugins.sinks.webhook import WebhookSink
 
 PUBLIC_URL = "https://ffd.test/ml"
 
@@ -122,7 +122,7 @@ def test_notifications_carry_the_link(form, field, start, monkeypatch):
 
 def test_the_policy_allows_only_a_providers_own_endpoints(monkeypatch):
     found = {"token_endpoint": "https://tokens.test/t", "revocation_endpoint": "https://a;script-src/r"}
-    monkeypatch.setattr("ffd.oauth.discover", lambda issuer, ca_file: found)
+    monkeypatch.setattr("ffd._portable.oauth.discover", lambda issuer, ca_file: found)
     monkeypatch.setattr("ffd._web.site.DISCOVERY_WAIT_S", 120)
     (provider,) = Site([SimpleNamespace(issuer="https://sso.test:8443/realm", ca_file="")])._providers
     assert anyio.run(provider.origins) == {"https://sso.test:8443", "https://tokens.test"}

@@ -20,11 +20,11 @@ from servers.lifecycle import Server, free_ports, responds
 from servers.nginx import Nginx
 from web_daemon import WAITS, request
 
-from ffd.testing.postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
 pytestmark = pytest.mark.server
 
-FFD = (sys.executable, "-m", "ffd.cli.main")
+FFD = (sys.executable, "-m", "ffd._cli.main")
 CANCEL = """async (id) => {
   const { authorize } = await import("./session.js");
   return (await fetch(`../api/v1/workflows/${id}:cancel`, { method: "POST", headers: await authorize() })).status;

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import anyio.from_thread
 
-from ffd import settings
-from ffd.daemon import bootstrap
-from ffd.plugins.auth.tokens import digest
+from ffd._config import settings
+from ffd._daemon import bootstrap
+from ffd.plugins._auth.tokens import digest
 
 WAITS = {"name": "waits", "tasks": {"t": {"run": "a", "approve": ["user:writer"]}}}
 ROLES = {"reader": '["read"]', "writer": '["read", "write"]'}

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core.model import REMOVED, Listing, Rows
-from ffd.plugins import optional
-from ffd.plugins._search import label_keys, ran_in_period, user_hash
+from ffd.plugins._interfaces import optional
+from ffd.plugins._interfaces.records import LAST_CHAR
+from ffd.plugins._interfaces.search import label_keys, ran_in_period, user_hash
 from ffd.plugins.ports import Lease, ListQuery, Store, is_within
-from ffd.plugins.records import LAST_CHAR
-from ffd.testing.conformance.store_setup import AT_MS, Opener, Part, accepted, added, commit, ended, leading, reopened
+from ffd.testing.conformance._store_setup import AT_MS, Opener, Part, accepted, added, commit, ended, leading, reopened
 
 LABELS = (("team", "a"), ("team", "b"), ("é\0", ""), ("", "é\0"), ("long", "x" * 9_000))
 PROJECTS = ("project-0", "project-1", "project-1/below", "project-1/below/a/b", "project-10")

@@ -19,7 +19,7 @@ from ffd.core.effects import _ROLE_FIELDS, Launch, Waiting, _RoleLaunch
 from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.core.spec import _METRICS, Gang, Resources, _GangRole
-from ffd.plugins import optional
+from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Found, Runtime
 
 __all__ = ["CHECKS", "Check", "Wish", "World"]

@@ -1,0 +1,517 @@
+"""Project-level access control (tenant isolation) for the gRPC and HTTP APIs.
+
+A caller can see only the workflows in its own projects. Other workflows appear not to exist, even in error messages.
+`request_context` checks the caller's role in a project and audits changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from hashlib import sha256
+from typing import Any, TypeVar, get_args
+
+import anyio
+import msgspec
+
+from ffd._api.auth.permissions import ALL as ALL
+from ffd._api.auth.permissions import holds, owner_of
+from ffd._api.auth.request_context import RequestContext
+from ffd._api.auth.user_names import display_names
+from ffd._api.limits import check_name, check_non_negative, limit_exceeded, page_size
+from ffd._api.logs import LogQuery
+from ffd.core._document.scalars import MAX_DURATION_MS
+from ffd.core._explain.answers import outage_page
+from ffd.core._text import some
+from ffd.core._views import public_events, workflows
+from ffd.core.commands import (
+    Approve,
+    Cancel,
+    CancelItem,
+    Cordon,
+    Done,
+    Drain,
+    NodesMarked,
+    Resume,
+    Retry,
+    SetPriority,
+    Suspend,
+    Uncordon,
+)
+from ffd.core.model import AttemptId, WorkflowState
+from ffd.core.pages import (
+    DrainPage,
+    Explain,
+    HoldPage,
+    ItemPage,
+    NodeDetail,
+    NodePage,
+    QueuePage,
+    RetryPage,
+    StopPage,
+    TaskPage,
+    WorkflowPage,
+)
+from ffd.core.spec import Spec
+from ffd.errors import Refusal, Unavailable
+from ffd.plugins.ports import ListQuery
+from ffd.protocol.shapes import EventBatch, WatchPage
+
+OUTAGE_WAIT_S = 1.0  # how long `why` waits for a store that is known to be failing
+VERSIONS = (0, public_events.VERSION)  # event format versions: internal (0) and public
+STATES = get_args(WorkflowState)
+NodeCommand = TypeVar("NodeCommand", Cordon, Uncordon, Drain)
+Control = TypeVar("Control", Cancel, CancelItem, Suspend, Resume, Retry, SetPriority, Approve)
+
+
+class Change(msgspec.Struct, frozen=True):
+    """The changes that a user supplies when retrying a workflow.
+
+    Attributes:
+        spec: The compiled form of the updated workflow file, or None to keep the original definition.
+        params: The parameter values supplied with the updated file.
+        warnings: Warnings about those values, which the preview shows.
+        code, code_commit, file_digests: The code snapshot for the updated file, if any, as in the `Retry` command.
+    """
+
+    spec: Spec | None = None
+    params: dict[str, Any] = {}
+    warnings: tuple[str, ...] = ()
+    code: str = ""
+    code_commit: str = ""
+    file_digests: dict[str, str] = {}
+
+
+class Access(RequestContext, frozen=True):
+    """The caller's view of the daemon for one request. It limits the `Engine` operations to the caller's projects.
+
+    In its methods, `ref` is a workflow reference such as `train.3`, and `project` narrows the search for that workflow.
+    """
+
+    # --------------------------------------------------------------------------------------------------- workflows
+
+    async def locate(self, ref: str, project: str = "", *, to_change: bool = False) -> int:
+        """Resolve a workflow reference to an ID, searching only the projects that the caller can access.
+
+        Args:
+            ref: The reference, such as `train.3`, `train` or a numeric ID.
+            project: If given, search only this project. Ignored if `ref` is a numeric ID.
+            to_change: Whether the caller intends to modify the workflow. If so, a name that exists in several projects
+                is rejected. Otherwise, the newest match is returned.
+
+        Raises:
+            Refusal: If no workflow matches (`not_found`) or the reference is ambiguous (`conflict`), or if the caller
+                can see the workflow but may not perform the request's operation on it (`forbidden`).
+        """
+        try:
+            workflow = await self._resolve(ref, project, to_change)
+        except Refusal as refusal:
+            # An attempt to change another team's workflow looks like this too.
+            raise (self.refused(refusal) if self.needs_more_than_read else self.roles_error or refusal) from None
+        if self.needs_more_than_read and not self.may(self.verb, ALL):
+            page = await self.engine.workflow(workflow)
+            self.require(self.verb, page.project, page.handle, owner=owner_of(page))
+        return workflow
+
+    async def _resolve(self, ref: str, project: str, to_change: bool) -> int:
+        check_name(ref, "ref", self.limits)
+        check_name(project, "project", self.limits)
+        if ref.isdecimal():
+            project = ""
+        if self.sees_all and not project:
+            return await self.engine.resolve(ref, to_change=to_change)
+        scopes = [project] if project else self.scopes
+        if not scopes or not self.may_use(scopes[0]):  # the engine would treat an empty list as all projects
+            raise Refusal(f"there is no workflow {ref!r}", code="not_found", field="ref")
+        return await self.engine.resolve(ref, *scopes, to_change=to_change)
+
+    async def workflow(self, ref: str, project: str = "") -> WorkflowPage:
+        (page,) = await self.with_display_names([await self.engine.workflow(await self.locate(ref, project))])
+        return page
+
+    async def with_display_names(self, pages: list[WorkflowPage]) -> list[WorkflowPage]:
+        name_of = await display_names(self.engine)
+        return [
+            msgspec.structs.replace(
+                page, by_display_name=name_of(page.by), retried_by_display_name=name_of(page.retried_by)
+            )
+            for page in pages
+        ]
+
+    async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
+        """List the matching workflows that the caller can access, newest first.
+
+        Each result's `ref` field identifies the workflow uniquely. The field normally holds the name and run number,
+        such as `train.3`. If the caller can access a `train.3` in another project too, the field holds the numeric ID.
+        """
+        pages = await self.with_display_names(await self._list_visible(query))
+        shared = await self.engine.shared_handles(pages, *(() if self.sees_all else self.scopes))
+        return [msgspec.structs.replace(page, ref=str(page.id) if page.id in shared else page.handle) for page in pages]
+
+    async def _list_visible(self, query: ListQuery) -> list[WorkflowPage]:
+        query = self._validate_query(query)
+        if self.sees_all:
+            return await self.engine.workflows(query)
+        if query.project:
+            return await self.engine.workflows(query) if self.may_use(query.project) else []
+        pages = []
+        for scope in self.scopes:
+            pages += await self.engine.workflows(msgspec.structs.replace(query, project=scope))
+        return sorted(pages, key=lambda page: -page.id)[: query.limit]
+
+    async def live_workflows(self, query: ListQuery, order: str, skip: int) -> list[WorkflowPage]:
+        """List unfinished workflows, omitting the first `skip`.
+
+        `order` is the sort order, such as "priority". `core._views.workflows.ORDERS` lists the choices.
+        """
+        query = self._validate_query(query)
+        if order not in workflows.ORDERS:
+            hint = f"use one of {', '.join(workflows.ORDERS)}"
+            raise Refusal(f"unknown sort order {order[:80]!r}", field="order", hint=hint)
+        pages = await self.engine.live_workflows(
+            query, self._scopes_of(query.project), order, check_non_negative(skip, "skip")
+        )
+        return await self.with_display_names(pages)
+
+    def _validate_query(self, query: ListQuery) -> ListQuery:
+        for state in query.states:
+            if state not in STATES:
+                raise Refusal(
+                    f"unknown workflow state {state[:80]!r}", field="state", hint=f"use one of {', '.join(STATES)}"
+                )
+        if len(query.labels) > self.limits.labels_count:
+            raise limit_exceeded("labels_count", "the number of labels in the filter exceeds", self.limits.labels_count)
+        return msgspec.structs.replace(query, limit=page_size(query.limit, self.limits))
+
+    async def tasks(self, ref: str, project: str, after: str, limit: int) -> list[TaskPage]:
+        size = page_size(limit, self.limits)
+        return await self.engine.tasks(await self.locate(ref, project), check_name(after, "after", self.limits), size)
+
+    async def items(
+        self, ref: str, project: str, task: str, after: int, limit: int, history: bool = False, state: str = ""
+    ) -> list[ItemPage]:
+        size, name = page_size(limit, self.limits), check_name(task, "task", self.limits)
+        workflow, only = await self.locate(ref, project), {"state": state} if state else {}  # older engines lack it
+        return await self.engine.items(workflow, name, max(after, -1), size, history=history, **only)
+
+    async def attempts(self, ref: str, project: str, task: str, item: int) -> list[AttemptId]:
+        return await self.engine.attempts(
+            await self.locate(ref, project), check_name(task, "task", self.limits), check_non_negative(item, "item")
+        )
+
+    async def spec(self, ref: str, project: str) -> dict[str, Any]:
+        return await self.engine.spec(await self.locate(ref, project))
+
+    async def why(self, ref: str, project: str, task: str, item: int, what_if: Sequence[str] = ()) -> Explain:
+        """Explain the status of a workflow, task or task instance without revealing details of other tenants.
+
+        If an outage prevents the answer, the outage is the explanation, whether or not the workflow exists.
+        """
+        for text in what_if:
+            check_name(text, "what_if", self.limits)
+        check_name(task, "task", self.limits)
+        check_name(ref, "ref", self.limits)
+        with anyio.move_on_after(OUTAGE_WAIT_S if (outage := self.engine.outage()) else None):
+            try:
+                projects = None if self.sees_all else frozenset(filter(self.may_use, await self.engine.projects()))
+                return await self.engine.why(await self.locate(ref, project), task, max(item, -1), projects, what_if)
+            except Unavailable:
+                if not (outage := self.engine.outage()):
+                    raise
+        return outage_page(ref, outage)
+
+    async def control(
+        self, kind: type[Control], ref: str, project: str, key: str, *, if_round: int = 0, **arguments: Any
+    ) -> Done:
+        """Send a command to the workflow `ref`, and return the result once it is stored.
+
+        Args:
+            kind: The command class, such as `Cancel` or `Suspend`.
+            key: An idempotency key, scoped to the workflow's project.
+            if_round: The only round of the workflow that the command applies to, or 0 for any.
+            arguments: The fields that are specific to the command.
+        """
+        check_name(key, "key", self.limits)
+        page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
+        payload = msgspec.json.encode([kind.__name__, page.id, sorted(arguments.items())])
+        if check_non_negative(if_round, "if_round"):  # not in the digest, because a repeated retry sees the next round
+            arguments["if_round"] = if_round
+        if kind in (Retry, Approve):
+            is_admin = holds(self.principal, "project_admin", page.project)
+            arguments |= {"groups": self.principal.groups, "is_admin": is_admin}
+        command = kind(
+            by=self.principal.name,
+            project=page.project,
+            key=key,
+            payload_digest=sha256(payload).hexdigest(),
+            workflow=page.id,
+            **arguments,
+        )
+        answer = await self.ask(command, target=page.handle)
+        assert isinstance(answer, Done)
+        return answer
+
+    async def cancel_item(self, ref: str, project: str, key: str, task: str, item: int) -> Done:
+        """Fail one item without retrying it. `item` is -1 for a task that is not a fan-out."""
+        name = check_name(task, "task", self.limits)
+        return await self.control(CancelItem, ref, project, key, task=name, item=max(item, -1))
+
+    async def retry(
+        self,
+        ref: str,
+        project: str,
+        key: str,
+        change: Change | None,
+        may_lose: bool = False,
+        task: str = "",
+        keep_checkpoints: bool = False,
+        if_round: int = 0,
+    ) -> Done:
+        """Rerun a workflow's unsuccessful tasks and the tasks downstream of them.
+
+        Args:
+            key: An idempotency key.
+            change: An updated definition and parameters, or None to keep the original ones.
+            may_lose: Whether the retry may discard checkpoints, or the results of tasks that already succeeded.
+            task: Retry only this task and its downstream tasks.
+            keep_checkpoints: Whether failed tasks resume from their checkpoints although `change` modifies them.
+        """
+        # Unused options are omitted, so that an idempotency key still matches the digest of an earlier release.
+        arguments: dict[str, Any] = {}
+        if change is not None:
+            arguments |= {"mended": change.spec, "given": change.params, "may_lose": may_lose}
+            if change.code:
+                arguments |= {
+                    "code": change.code,
+                    "code_commit": change.code_commit,
+                    "file_digests": change.file_digests,
+                }
+        if task:
+            arguments |= {"task": check_name(task, "task", self.limits), "may_lose": may_lose}
+        if keep_checkpoints:
+            arguments["keep_checkpoints"] = True
+        return await self.control(Retry, ref, project, key, if_round=if_round, **arguments)
+
+    async def approve(
+        self, ref: str, project: str, key: str, task: str, *, reject: bool = False, reason: str = "", if_round: int = 0
+    ) -> Done:
+        """Approve or reject a task that is waiting for manual approval.
+
+        If the caller is not an approver, raise a `Refusal` (`forbidden`) that lists the approvers.
+        """
+        check_name(reason, "reason", self.limits)
+        await self._check_only_waiting_run(ref, project)
+        return await self.control(
+            Approve,
+            ref,
+            project,
+            key,
+            task=check_name(task, "task", self.limits),
+            if_round=if_round,
+            reject=reject,
+            reason=reason,
+            groups=self.principal.groups,
+            is_admin=holds(self.principal, "admin"),  # part of the idempotency digest; `control` sets the final value
+        )
+
+    async def _check_only_waiting_run(self, ref: str, project: str) -> None:
+        """Raise `Refusal` (`conflict`) if `ref` is a bare name, and an older run of that name is waiting for approval.
+
+        The name refers to the newest run, which may not be the one that the approver has reviewed.
+        """
+        page = await self.engine.workflow(await self.locate(ref, project, to_change=True))
+        if ref != page.name:
+            return
+        query = ListQuery(name=page.name, limit=self.limits.page_count)
+        runs = await self.engine.live_workflows(query, (page.project,), "oldest", 0)
+        waiting = [run.handle for run in runs if run.counts.get("unapproved") and run.id != page.id]
+        if waiting:
+            raise Refusal(
+                f"{ref!r} is ambiguous: it could refer to {some([page.handle, *waiting], 5)}",
+                code="conflict",
+                field="ref",
+                hint=f"include the number of the run that you reviewed, as in {waiting[0]}",
+            )
+
+    async def non_default_params(self, ref: str, project: str) -> dict[str, Any]:
+        """Return the workflow's parameters that a user set, and that therefore do not follow a new default."""
+        return await self.engine.given_params(await self.locate(ref, project, to_change=True))
+
+    async def project_of(self, ref: str, project: str) -> str:
+        """Return the project that a workflow belongs to."""
+        return (await self.engine.workflow(await self.locate(ref, project, to_change=True))).project
+
+    async def preview_retry(
+        self, ref: str, project: str, change: Change | None, task: str = "", keep_checkpoints: bool = False
+    ) -> RetryPage:
+        change = change or Change()
+        workflow, name = await self.locate(ref, project, to_change=True), check_name(task, "task", self.limits)
+        page = await self.engine.preview_retry(
+            workflow, change.spec, change.params, name, keep_checkpoints, change.code, change.file_digests
+        )
+        return msgspec.structs.replace(page, warnings=change.warnings + page.warnings)
+
+    # ------------------------------------------------------------------------------------------------ events, queue
+
+    async def watch(
+        self, ref: str, project: str, token: str, *, version: int = 0, scope: str = "", follow: bool = True
+    ) -> AsyncIterator[WatchPage | EventBatch]:
+        """Subscribe to events, and return an iterator that the caller must close.
+
+        Args:
+            ref: The workflow to watch, or "" to watch the projects that `scope` selects.
+            project: The project in which to look up `ref`.
+            token: The event log position to start after, or "" for new events only.
+            version: 1 for the stable public event format, or 0 for the internal format.
+            scope: The project to watch if `ref` is empty. A trailing slash includes subprojects, and "" selects all
+                projects that the caller can access.
+            follow: If false, stop after the existing events.
+        """
+        check_name(token, "token", self.limits)
+        _check_version(version)
+        watch = self.engine.events if version else self.engine.watch
+        if ref:
+            return watch(await self.locate(ref, project), token, follow=follow)
+        return watch(0, token, projects=self._scopes_of(scope), follow=follow)
+
+    def _scopes_of(self, scope: str) -> tuple[str, ...]:
+        """Convert the requested project, `scope`, to a project filter for the engine.
+
+        An empty `scope` selects all of the caller's projects. An empty result means that no filter is needed, because
+        the caller can access every project.
+
+        Raises `Refusal` (`forbidden`) if the caller cannot access `scope` or has no projects.
+        """
+        if scope:
+            self.check_project(scope.removesuffix("/"))
+            return (scope,)
+        if self.sees_all:
+            return ()
+        if not self.scopes:  # the engine would treat an empty tuple as all projects
+            raise Refusal(f"{self.principal.name} does not have access to any project", code="forbidden", field="scope")
+        return tuple(self.scopes)
+
+    async def read_event_log(
+        self, ref: str, project: str, token: str, limit: int, *, version: int = 0
+    ) -> WatchPage | EventBatch:
+        """Read up to about `limit` events from a workflow's event log, starting after the position `token`.
+
+        If `ref` is empty, read the events of all workflows and the cluster. This requires access to all projects.
+        `version` is 1 for the stable public event format, or 0 for the internal format.
+        """
+        check_name(token, "token", self.limits)
+        _check_version(version)
+        size = page_size(limit, self.limits)
+        if not ref and not self.sees_all:
+            hint = "specify a workflow; to read the past events of all your projects, stream them from position 0.0"
+            raise Refusal(
+                "reading the full event log requires access to all projects", code="forbidden", field="ref", hint=hint
+            )
+        read = self.engine.past_events if version else self.engine.story
+        return await read(await self.locate(ref, project) if ref else 0, token, size)
+
+    async def queue(self, project: str = "") -> list[QueuePage]:
+        """List the scheduling queue of one project, or of all projects if `project` is empty.
+
+        Entries from projects that the caller cannot access show only their position and the amount of pending work.
+        Consecutive hidden entries are merged into one.
+        """
+        if project and not self.may_use(project):
+            return []
+        pages = await self.engine.queue(project)
+        if project or self.sees_all:
+            return pages
+        visible: list[QueuePage] = []
+        for page in pages:
+            if not page.project or self.may_use(page.project):  # a final entry without a project sums up the rest
+                visible.append(page)
+            elif visible and not visible[-1].project:
+                total = visible[-1].waiting_count + page.waiting_count
+                visible[-1] = msgspec.structs.replace(visible[-1], waiting_count=total)
+            else:
+                count = page.waiting_count
+                visible.append(
+                    QueuePage(position=page.position, project="", gang="", waiting_count=count, head="", reason="")
+                )
+        return visible
+
+    # --------------------------------------------------------------------------------------------------------- nodes
+
+    async def nodes(self, after: str = "") -> list[NodePage]:
+        """List up to `limits.page_count` nodes in name order, starting after the node named `after`.
+
+        A shorter list means that there are no more nodes.
+        """
+        return await self.engine.nodes(check_name(after, "after", self.limits), self.limits.page_count)
+
+    async def node(self, name: str) -> NodeDetail:
+        """Return a node's status and resource allocations.
+
+        Allocations of projects that the caller cannot access are combined into one entry without names.
+        """
+        page = await self.engine.node(check_name(name, "name", self.limits))
+        own = tuple(allocation for allocation in page.holds if self.may_use(allocation.project))
+        others = [allocation for allocation in page.holds if not self.may_use(allocation.project)]
+        if not others:
+            return page
+        gpus = tuple(sorted(gpu for allocation in others for gpu in allocation.gpus))
+        merged = HoldPage(replica_count=sum(allocation.replica_count for allocation in others), gpus=gpus)
+        return NodeDetail(node=page.node, holds=(*own, merged))
+
+    async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
+        """Report what a drain would stop. Gangs of projects that the caller cannot access have no names."""
+        self._check_selection(nodes, labels)
+        page = await self.engine.preview_drain(tuple(nodes), dict(labels), _validate_grace(grace_ms))
+        stops = tuple(stop if self.may_use(stop.project) else _without_names(stop) for stop in page.stops)
+        return msgspec.structs.replace(page, stops=stops)
+
+    async def mark_nodes(
+        self, kind: type[NodeCommand], nodes: Sequence[str], labels: Mapping[str, str], key: str, **arguments: Any
+    ) -> NodesMarked:
+        """Cordon, uncordon or drain the nodes that are named in `nodes` or have all of the `labels`.
+
+        `kind` is the command class: `Cordon`, `Uncordon` or `Drain`. `key` is an idempotency key.
+        """
+        check_name(key, "key", self.limits)
+        self._check_selection(nodes, labels)
+        _validate_grace(arguments.get("grace_ms"))
+        payload = msgspec.json.encode([kind.__name__, sorted(nodes), sorted(labels.items()), sorted(arguments.items())])
+        command = kind(
+            by=self.principal.name,
+            project="",
+            key=key,
+            payload_digest=sha256(payload).hexdigest(),
+            nodes=tuple(nodes),
+            labels=dict(labels),
+            **arguments,
+        )
+        answer = await self.ask(command)
+        assert isinstance(answer, NodesMarked)
+        return answer
+
+    def _check_selection(self, nodes: Sequence[str], labels: Mapping[str, str]) -> None:
+        if len(labels) > self.limits.labels_count:
+            raise limit_exceeded(
+                "labels_count", "the number of labels in the node selector exceeds", self.limits.labels_count
+            )
+        for text in (*nodes, *labels, *labels.values()):
+            check_name(text, "nodes", self.limits)
+
+    async def log_query(self, ref: str, project: str, **query: Any) -> LogQuery:
+        check_name(query["task"], "task", self.limits)
+        return LogQuery(workflow=await self.locate(ref, project), **query)
+
+
+def _without_names(stop: StopPage) -> StopPage:
+    return msgspec.structs.replace(stop, workflow="", project="", task="", item=-1, attempt=0)
+
+
+def _check_version(version: int) -> None:
+    if version not in VERSIONS:
+        hint = f"use one of {', '.join(map(str, VERSIONS))}"
+        raise Refusal(f"unsupported event format version {version}", code="unsupported", field="version", hint=hint)
+
+
+def _validate_grace(grace_ms: int | None) -> int | None:
+    if grace_ms is not None and check_non_negative(grace_ms, "grace_ms") > MAX_DURATION_MS:
+        raise Refusal(f"grace_ms must be at most {MAX_DURATION_MS} (10 years), got {grace_ms}", field="grace_ms")
+    return grace_ms

@@ -1,0 +1,31 @@
+"""The `Secrets` gRPC service."""
+
+from __future__ import annotations
+
+from ffd._api.access import Access
+from ffd._api.grpc.server import unary
+from ffd._api.server_context import ServerContext
+from ffd.proto.ffd.v1 import secrets_grpc
+from ffd.proto.ffd.v1 import secrets_pb2 as pb
+from ffd.protocol.secret_shapes import KeyRotation, SecretList, SecretPage
+
+
+class Secrets(secrets_grpc.SecretsBase):
+    def __init__(self, serving: ServerContext) -> None:
+        self.serving = serving
+
+    @unary("set_secret")
+    async def Set(self, access: Access, request: pb.SetSecretRequest) -> SecretPage:
+        return await self.serving.secrets.set(access, request.project, request.name, request.value)
+
+    @unary("secrets")
+    async def List(self, access: Access, request: pb.ListSecretsRequest) -> SecretList:
+        return await self.serving.secrets.page(access, request.project, request.after)
+
+    @unary("remove_secret")
+    async def Remove(self, access: Access, request: pb.SecretRequest) -> SecretPage:
+        return await self.serving.secrets.remove(access, request.project, request.name)
+
+    @unary("rotate_secret_key")
+    async def Rotate(self, access: Access, request: pb.RotateKeyRequest) -> KeyRotation:
+        return await self.serving.secrets.rotate(access)

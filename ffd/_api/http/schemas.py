@@ -1,0 +1,507 @@
+"""The schemas of HTTP query strings, request bodies and responses.
+
+Unknown request fields are rejected. A query parameter with a tuple type may be repeated. An empty `project` filter
+matches any project.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta
+
+from ffd.core.commands import NodesMarked
+from ffd.core.model import ItemState
+from ffd.core.pages import (
+    _MIN_IDLE_MS,
+    DrainPage,
+    EventPage,
+    GpuPage,
+    ItemPage,
+    NodePage,
+    PublicEvent,
+    QueuePage,
+    QuotaPage,
+    SharePage,
+    TaskPage,
+    TenantPage,
+    WorkflowPage,
+)
+from ffd.protocol.series_shapes import PointBatch
+
+DEFAULT_PAGE_COUNT = 100
+Int = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]  # the store and gRPC use 64-bit integers
+
+# ---------------------------------------------------------------------------------------------------------- queries
+
+
+class Query(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """The base class for query string schemas."""
+
+
+class Scope(Query):
+    project: str = ""
+
+
+class ListIdleGpus(Query):
+    min_idle_ms: Int = _MIN_IDLE_MS
+    project: str = ""
+
+
+class GetUsage(Query):
+    since_at_ms: Int = 0
+    by: tuple[str, ...] = ()
+    project: str = ""
+    until_at_ms: Int = 0
+
+
+class ListWorkflows(Scope):
+    """The filters of the workflow list.
+
+    Each `label` has the form KEY=VALUE, and a workflow must have all of them. `since_at_ms` excludes the workflows that
+    ended before that time, and `until_at_ms` those that were submitted after it.
+    """
+
+    name: str = ""
+    state: tuple[str, ...] = ()
+    by: str = ""
+    before: Annotated[int, Meta(ge=0, le=(1 << 63) - 1)] = 0
+    limit: Int = DEFAULT_PAGE_COUNT
+    archived: bool = False
+    outputs: bool = False
+    label: tuple[str, ...] = ()
+    since_at_ms: Int = 0
+    until_at_ms: Int = 0
+
+
+class ListTasks(Scope):
+    after: str = ""
+    limit: Int = DEFAULT_PAGE_COUNT
+    fanout_outputs: bool = True  # whether to include a fan-out's outputs, which have a value for each item
+
+
+class ListItems(Scope):
+    after: Int = -1
+    limit: Int = DEFAULT_PAGE_COUNT
+    history: bool = False
+    state: ItemState | None = None
+
+
+class Readiness(Query):
+    """With `standby`, a standby that can reach the store and knows the leader also counts as ready."""
+
+    standby: bool = False
+
+
+class ListNodes(Query):
+    after: str = ""
+
+
+class OfItem(Scope):
+    item: Int = 0
+
+
+class OfRestart(Query):
+    """The query parameters for reading a checkpoint.
+
+    A task's training processes can restart without ending the attempt, and `restart` counts these restarts. Requests
+    with the same positive `restart` get the same checkpoint, so that all processes resume from the same point.
+    """
+
+    restart: Int = 0
+
+
+class Why(Scope):
+    task: str = ""
+    item: Int = -1
+    what_if: tuple[str, ...] = ()
+
+
+class Events(Scope):
+    """The query parameters for reading a workflow's events.
+
+    Attributes:
+        version: 1 for the stable public event format, or 0 for the internal format, which can change.
+        follow: If false, a stream ends after the existing events.
+    """
+
+    token: str = ""
+    limit: Int = DEFAULT_PAGE_COUNT
+    version: Int = 0
+    follow: bool = True
+
+
+class AllEvents(Scope):
+    token: str = ""
+    version: Int = 0
+    follow: bool = True
+
+
+class LogOptions(Scope):
+    """The query parameters for reading one chunk of a log or for streaming logs.
+
+    When reading a chunk, `item` and `rank` default to 0, and `limit_bytes` limits the chunk's size.
+
+    When streaming, omitting `item` selects all task instances, and omitting `rank` selects all replicas. `since_at_ms`,
+    `follow` and `cursor` apply only to streaming.
+    """
+
+    item: Int | None = None
+    attempt: Int = 0
+    rank: Int | None = None
+    offset: Int = 0
+    limit_bytes: Int = 256 << 10
+    since_at_ms: Int = 0
+    follow: bool = True
+    cursor: str = ""
+
+
+class Logs(LogOptions):
+    task: str = ""
+
+
+class SubmitOptions(Query):
+    """The submission options, given as query parameters when the request body is just the workflow file."""
+
+    filename: str = "<http>"
+    project: str = ""
+    priority: Int | None = None
+    dry_run: bool = False
+    no_cache: bool = False
+
+
+class CancelOptions(Scope):
+    now: bool = False
+
+
+# ----------------------------------------------------------------------------------------------------------- bodies
+
+
+class Body(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """A JSON request body. An empty body is treated as `{}`."""
+
+
+class Envelope(Body):
+    """A workflow file together with its parameters and submission options.
+
+    Attributes:
+        source: The contents of the workflow file, as YAML or JSON.
+        project: Overrides the project in the workflow file.
+        default_project: The project to use if neither `project` nor the file sets one.
+        documents: The contents of the sub-workflow files, keyed by path.
+        code: The SHA-256 digest of the code snapshot, which must already be a blob in the project.
+        code_commit: The git commit of the snapshot.
+    """
+
+    source: str
+    filename: str = "<http>"
+    format: str = "auto"
+    params: dict[str, Any] = {}
+    project: str = ""
+    priority: Int | None = None
+    base_dir: str = ""
+    dry_run: bool = False
+    labels: dict[str, str] = {}
+    default_project: str = ""
+    no_cache: bool = False
+    documents: dict[str, str] = {}
+    code: str = ""
+    code_commit: str = ""
+
+
+class RoundBody(Body):
+    if_round: Int = 0
+
+
+class CancelBody(Body):
+    now: bool = False
+    if_round: Int = 0
+
+
+class CancelItemBody(Body):
+    """A request to fail one item. `item` is the item's index, which is required if the task is a fan-out."""
+
+    task: str
+    item: int = -1
+
+
+class RetryBody(Body):
+    """A request to retry a workflow. All fields are optional.
+
+    Attributes:
+        source: The contents of an updated workflow file to use for the retry.
+        may_lose: Whether the retry may discard checkpoints, and rerun or remove tasks that already succeeded.
+        task: Retry only this task and its downstream tasks, even if it succeeded.
+        keep_checkpoints: Whether failed tasks resume from their checkpoints even if the updated file changes them.
+        code, code_commit: A new code snapshot to use with `source`, as for a submission.
+    """
+
+    source: str = ""
+    filename: str = "<http>"
+    format: str = "auto"
+    params: dict[str, Any] = {}
+    may_lose: bool = False
+    documents: dict[str, str] = {}
+    task: str = ""
+    keep_checkpoints: bool = False
+    code: str = ""
+    code_commit: str = ""
+    if_round: Int = 0
+
+
+class ApproveBody(Body):
+    """A request to approve a task. If `reject` is true, the task fails with the given `reason` instead of starting."""
+
+    task: str
+    reject: bool = False
+    reason: str = ""
+    if_round: Int = 0
+
+
+class PriorityBody(Body):
+    priority: Int
+
+
+class NodesBody(Body):
+    """The nodes to cordon, uncordon or drain.
+
+    `nodes` selects nodes by name, and is ignored if the URL path names a node. `labels` additionally selects every node
+    that has all of the given labels.
+    """
+
+    nodes: tuple[str, ...] = ()
+    labels: dict[str, str] = {}
+
+
+class CordonBody(NodesBody):
+    why: str = ""
+
+
+class DrainBody(CordonBody):
+    """A request to drain nodes.
+
+    Attributes:
+        grace_ms: How long each attempt may take to stop. Defaults to the task's checkpoint grace period.
+        preview: If true, report what the drain would do without changing anything.
+        at_ms: If set, schedule the drain for this time. A scheduled drain has no preview.
+    """
+
+    grace_ms: Int | None = None
+    preview: bool = False
+    at_ms: Annotated[int, Meta(ge=1, le=(1 << 63) - 1)] | None = None
+
+
+class TenantBody(Body):
+    """A request to create or update a tenant. Omitted or null fields stay unchanged."""
+
+    weight: float | None = None
+    enabled: bool | None = None
+    parent: str | None = None
+    max_priority: Int | None = None
+    max_run_ms: Int | None = None
+    user_fair_share: bool | None = None
+    implicit_subprojects: bool | None = None
+
+
+class QuotaBody(Body):
+    """A tenant's complete set of quotas, keyed by resource.
+
+    A quota can be a single amount, such as 64 or "512Gi", which the tenant cannot exceed. It can also be an object in
+    which `nominal` is the tenant's own quota. The optional `borrow_max` and `lend_max` limit how much unused quota the
+    tenant may borrow from or lend to other tenants.
+    """
+
+    quotas: dict[str, Any]
+
+
+class MetricsBody(Body):
+    """Progress and metrics of a task. Without a batch of `points`, the step and the metrics are stored as one point."""
+
+    rank: Int = 0
+    step: Int | None = None
+    total: Int | None = None
+    status: str = ""
+    metrics: dict[str, float | Literal["nan", "inf", "-inf"]] = {}
+    points: PointBatch | None = None
+
+
+class OutputsBody(Body):
+    """A task's output values, keyed by their declared names. With `is_text`, strings are parsed as in $FFD_OUTPUT."""
+
+    outputs: dict[str, Any]
+    is_text: bool = False
+
+
+class CheckpointBody(Body):
+    value: dict[str, Any]
+
+
+class RankBody(Body):
+    """A request that identifies the calling replica by its rank."""
+
+    rank: Int = 0
+
+
+class PhaseBody(RankBody, kw_only=True):
+    """What a replica's task wrapper is doing, and the digest of its part of each stored artifact."""
+
+    phase: str
+    parts: dict[str, str] = {}
+
+
+class BarrierBody(RankBody, kw_only=True):
+    name: str
+
+
+# ---------------------------------------------------------------------------------------------------------- replies
+
+
+class WorkflowList(msgspec.Struct):
+    """A page of workflows. Pass `next` as `before` to get the next page. `next` is null on the last page."""
+
+    workflows: list[WorkflowPage]
+    next: int | None
+
+
+class TaskList(msgspec.Struct):
+    """A page of tasks. Pass `next` as `after` to get the next page. `next` is null on the last page."""
+
+    tasks: list[TaskPage]
+    next: str | None
+
+
+class ItemList(msgspec.Struct):
+    """A page of task instances (items).
+
+    Pass `next` as `after` to get the next page. `next` is null on the last page.
+    """
+
+    items: list[ItemPage]
+    next: int | None
+
+
+class Attempt(msgspec.Struct):
+    workflow: int
+    task: str
+    item: int
+    attempt: int
+
+
+class AttemptList(msgspec.Struct):
+    """The attempts to run one task instance (item), oldest first."""
+
+    attempts: list[Attempt]
+
+
+class NodeList(msgspec.Struct):
+    """A page of nodes. Pass `next` as `after` to get the next page. `next` is null on the last page."""
+
+    nodes: list[NodePage]
+    next: str | None
+
+
+class GpuList(msgspec.Struct):
+    gpus: list[GpuPage]
+
+
+class Drained(msgspec.Struct):
+    """The result of a drain request.
+
+    Attributes:
+        marked: The nodes being drained, or null for a preview.
+        preview: The tasks that a drain would stop, or null if no preview was requested.
+    """
+
+    marked: NodesMarked | None
+    preview: DrainPage | None
+
+
+class QueueList(msgspec.Struct):
+    queue: list[QueuePage]
+
+
+class TenantList(msgspec.Struct):
+    tenants: list[TenantPage]
+
+
+class QuotaList(msgspec.Struct):
+    quotas: list[QuotaPage]
+
+
+class ShareList(msgspec.Struct):
+    shares: list[SharePage]
+
+
+class EventList(msgspec.Struct):
+    """A page of events in the daemon's internal format.
+
+    Pass `token` in the next request to continue. An empty page means that there are no more events yet.
+    """
+
+    events: tuple[EventPage, ...]
+    token: str
+
+
+class PublicEventList(msgspec.Struct):
+    """A page of events in the stable public format (`version=1`).
+
+    Pass `token` in the next request to continue. An empty page means that there are no more events yet.
+    """
+
+    events: tuple[PublicEvent, ...]
+    token: str
+
+
+class LogPiece(msgspec.Struct):
+    """A chunk of one replica's log.
+
+    `text` is decoded as UTF-8, with invalid bytes replaced. Offsets count bytes, not characters.
+    """
+
+    attempt: int
+    rank: int
+    offset: int
+    next_offset: int
+    dropped_bytes: int
+    eof: bool
+    text: str
+    dropped_reason: str = ""  # "missing", "expired", or "" for truncation
+    dropped_detail: str = ""  # what happened to missing bytes, unless the cold store has lost them
+
+
+class LogText(msgspec.Struct):
+    """Consecutive lines from one replica, as part of a log stream event."""
+
+    task: str
+    item: int
+    attempt: int
+    rank: int
+    offset: int
+    next_offset: int
+    dropped_bytes: int
+    text: str
+    dropped_reason: str = ""  # "missing", "expired", or "" for truncation
+    dropped_detail: str = ""  # what happened to missing bytes, unless the cold store has lost them
+
+
+class LogEvent(msgspec.Struct):
+    """One event in a log stream. Send its `id` as `Last-Event-ID` to resume all replicas' logs after this event."""
+
+    lines: list[LogText]
+
+
+class Health(msgspec.Struct):
+    status: str
+
+
+class Checkpoint(msgspec.Struct):
+    """A task's latest checkpoint. `value` is null if no checkpoint has been saved."""
+
+    value: dict[str, Any] | None
+
+
+class StopReason(msgspec.Struct):
+    """A heartbeat response. `stop_reason` says why the attempt should stop, or is empty if it should continue."""
+
+    stop_reason: str

@@ -1,0 +1,36 @@
+"""The HTTP routes for a project's blob usage and cached results."""
+
+from __future__ import annotations
+
+from ffd._api.http.route import PREFIX, Call, Route
+from ffd._api.http.schemas import Scope
+from ffd._api.operations import storage
+from ffd.protocol.shapes import CacheDropped, StoragePage
+
+
+class DropCache(Scope):
+    """The cached results to drop.
+
+    Attributes:
+        workflow: Drop only the results of workflows with this name.
+        task: Drop only the results of tasks with this name.
+    """
+
+    workflow: str = ""
+    task: str = ""
+
+
+async def get_storage(call: Call) -> StoragePage:
+    return await storage.storage(call.access, call.query.project)
+
+
+async def drop_cache(call: Call) -> CacheDropped:
+    return await storage.drop_cache(call.access, call.query.project, call.query.workflow, call.query.task)
+
+
+STORAGE_ROUTES: tuple[Route, ...] = (
+    Route(
+        "GET", f"{PREFIX}/storage", "storage", "Get a project's blob usage and cache", get_storage, StoragePage, Scope
+    ),
+    Route("DELETE", f"{PREFIX}/cache", "drop_cache", "Drop cached results", drop_cache, CacheDropped, DropCache),
+)

@@ -1,0 +1,123 @@
+"""The HTTP routes that running tasks call, equivalent to the `Tasks` gRPC service.
+
+The task token identifies the calling attempt. All calls are safe to retry. The header `Prefer: wait=SECONDS` makes
+`heartbeat`, `barrier` and `phase` long polls of at most that length.
+"""
+
+from __future__ import annotations
+
+from ffd._api.http import schemas as shapes
+from ffd._api.http.route import PREFIX, Call, Reply, Route
+from ffd._api.limits import check_metrics, check_name, check_non_negative
+from ffd._api.operations import series
+from ffd.core.reports import CheckpointReported, OutputsReported
+from ffd.errors import Refusal
+from ffd.protocol._report_pace import ReportPace
+from ffd.protocol.shapes import BarrierState, StagingState, TaskInputs
+
+MAX_PARTS = 1_000  # more than a task can have artifacts
+
+
+class _ProgressBody(shapes.MetricsBody):
+    """A progress report of one process. `process` is its index in the replica (its local rank)."""
+
+    process: shapes.Int = 0
+
+
+async def inputs(call: Call) -> TaskInputs:
+    return await call.access.engine.inputs(call.access.attempt)
+
+
+async def set_outputs(call: Call) -> Reply:
+    if not call.body.outputs:
+        raise Refusal("the request must contain at least one output", field="outputs")
+    await call.access.engine.tell(OutputsReported(call.access.attempt, call.body.outputs, call.body.is_text))
+    return Reply(204)
+
+
+async def save_checkpoint(call: Call) -> Reply:
+    await call.access.engine.tell(CheckpointReported(call.access.attempt, call.body.value))
+    return Reply(204)
+
+
+async def get_checkpoint(call: Call) -> shapes.Checkpoint:
+    restart = check_non_negative(call.query.restart, "restart")
+    return shapes.Checkpoint(await call.access.engine.checkpoint(call.access.attempt, restart))
+
+
+async def report_metrics(call: Call) -> Reply:
+    await _record_progress(call, 0)
+    return Reply(204)
+
+
+async def _report_progress(call: Call) -> ReportPace:
+    await _record_progress(call, check_non_negative(call.body.process, "process"))
+    return await series.pace(call.access, call.body.rank, call.body.process, call.body.points)
+
+
+async def _record_progress(call: Call, process: int) -> None:
+    body = call.body
+    values = series.latest_values(call.access, body.points) | check_metrics(body.metrics, call.access.limits)
+    if body.status:
+        values["status"] = check_name(body.status, "status", call.access.limits)
+    values.update({name: value for name, value in (("step", body.step), ("total", body.total)) if value is not None})
+    await call.access.engine.progress(call.access.attempt, check_non_negative(body.rank, "rank"), values)
+    await series.record(call.access, body.rank, body.points, body.step, body.metrics, process)
+
+
+async def heartbeat(call: Call) -> shapes.StopReason:
+    rank = check_non_negative(call.body.rank, "rank")
+    return shapes.StopReason(await call.access.engine.heartbeat(call.access.attempt, rank, call.wait_ms))
+
+
+async def barrier(call: Call) -> BarrierState:
+    name = check_name(call.body.name, "name", call.access.limits)
+    rank = check_non_negative(call.body.rank, "rank")
+    return await call.access.engine.barrier(call.access.attempt, rank, name, call.wait_ms)
+
+
+async def report_phase(call: Call) -> StagingState:
+    body, limits = call.body, call.access.limits
+    if len(body.parts) > MAX_PARTS:
+        raise Refusal(f"the request has more than {MAX_PARTS} parts", code="limit", field="parts")
+    parts = {check_name(key, "parts", limits): check_name(value, "parts", limits) for key, value in body.parts.items()}
+    rank, phase = check_non_negative(body.rank, "rank"), check_name(body.phase, "phase", limits)
+    return await call.access.engine.report_phase(call.access.attempt, rank, phase, parts, call.wait_ms)
+
+
+T = f"{PREFIX}/task"
+TASK_ROUTES: tuple[Route, ...] = (
+    Route("GET", T + "/inputs", "inputs", "Get the calling task's inputs", inputs, TaskInputs),
+    Route(
+        "POST", T + "/outputs", "set_output", "Set the calling task's outputs", set_outputs, None,
+        body=shapes.OutputsBody, status=204,
+    ),
+    Route(
+        "GET", T + "/checkpoint", "get_checkpoint", "Get the latest checkpoint", get_checkpoint,
+        shapes.Checkpoint, shapes.OfRestart,
+    ),
+    Route(
+        "PUT", T + "/checkpoint", "save_checkpoint", "Save a checkpoint for the next attempt", save_checkpoint, None,
+        body=shapes.CheckpointBody, status=204,
+    ),
+    Route(
+        "POST", T + "/heartbeat", "heartbeat", "Send a heartbeat and check for a stop request", heartbeat,
+        shapes.StopReason, body=shapes.RankBody, waits=True,
+    ),
+    Route(
+        "POST", T + "/barrier", "barrier", "Wait for all replicas to reach a barrier", barrier, BarrierState,
+        body=shapes.BarrierBody, waits=True,
+    ),
+    Route(
+        "POST", T + "/phase", "report_phase", "Report the phase of the task wrapper", report_phase, StagingState,
+        body=shapes.PhaseBody, waits=True,
+    ),
+    Route(
+        "POST", T + "/progress", "progress", "Report progress, and learn when to report next", _report_progress,
+        ReportPace, body=_ProgressBody,
+    ),
+    Route(
+        "POST", "/v1/metrics", "progress", "Report progress and metrics of a task", report_metrics, None,
+        body=shapes.MetricsBody, status=204,
+    ),
+)  # fmt: skip

@@ -1,0 +1,66 @@
+"""The HTTP routes for tenants, quotas, fair shares and usage."""
+
+from __future__ import annotations
+
+import msgspec
+
+from ffd._api.http import schemas as shapes
+from ffd._api.http.route import PREFIX, Call, Route
+from ffd._api.operations import tenants, usage
+from ffd.core.commands import TenantSet
+from ffd.core.pages import UsageReport
+
+
+async def list_tenants(call: Call) -> shapes.TenantList:
+    return shapes.TenantList(await tenants.tenants(call.access))
+
+
+async def list_shares(call: Call) -> shapes.ShareList:
+    return shapes.ShareList(await tenants.shares(call.access))
+
+
+async def list_quotas(call: Call) -> shapes.QuotaList:
+    return shapes.QuotaList(await tenants.quotas(call.access, call.path.get("id", "")))
+
+
+async def get_usage(call: Call) -> UsageReport:
+    by = [name for names in call.query.by for name in names.split(",")]
+    return await usage.usage(call.access, call.query.since_at_ms, by, call.query.project, call.query.until_at_ms)
+
+
+async def set_tenant(call: Call) -> TenantSet:
+    return await tenants.set_tenant(call.access, call.path["id"], call.key, **msgspec.structs.asdict(call.body))
+
+
+async def remove_tenant(call: Call) -> TenantSet:
+    return await tenants.remove_tenant(call.access, call.path["id"], call.key)
+
+
+async def set_quota(call: Call) -> shapes.QuotaList:
+    await tenants.set_quota(call.access, call.path["id"], call.key, call.body.quotas, replace=True)
+    return await list_quotas(call)
+
+
+T = f"{PREFIX}/tenants"
+TENANT_ROUTES: tuple[Route, ...] = (
+    Route("GET", T, "tenants", "List the tenants that you can see", list_tenants, shapes.TenantList),
+    Route(
+        "PATCH", T + "/{id:.+}", "set_tenant", "Create or update a tenant", set_tenant, TenantSet,
+        body=shapes.TenantBody,
+    ),
+    Route(
+        "DELETE", T + "/{id:.+}", "remove_tenant", "Delete an unused tenant", remove_tenant,
+        TenantSet,
+    ),
+    Route("GET", T + "/{id:.+}/quota", "quotas", "Get a tenant's quotas and usage", list_quotas, shapes.QuotaList),
+    Route(
+        "PUT", T + "/{id:.+}/quota", "set_quota", "Replace a tenant's quotas", set_quota, shapes.QuotaList,
+        body=shapes.QuotaBody,
+    ),
+    Route("GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_quotas, shapes.QuotaList),
+    Route("GET", PREFIX + "/shares", "shares", "List each tenant's cluster share", list_shares, shapes.ShareList),
+    Route(
+        "GET", PREFIX + "/usage", "usage", "Report GPU-hours by project, user or model", get_usage, UsageReport,
+        shapes.GetUsage,
+    ),
+)  # fmt: skip

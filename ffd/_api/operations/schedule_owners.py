@@ -1,0 +1,60 @@
+"""Decide whether a schedule's owner may submit. The same check accepts a schedule and starts each of its runs.
+
+A person's groups and claims come from their newest token (see `auth.identities`). The claims of a CI job say nothing
+about other jobs of the same name, so each schedule keeps those of the job that set it, in a record of its own.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd._api.access import Access
+from ffd._api.auth import identities, roles
+from ffd._api.auth.blocks import block_of
+from ffd._api.auth.permissions import holds
+from ffd.errors import Refusal
+from ffd.plugins._interfaces.records import Changes, Records
+from ffd.plugins.ports import Auth, Principal
+
+OWNERS = "schedule-owner/"  # a record prefix, followed by "PROJECT NAME"
+NO_LOOKUP_WARNING = "no run will start at the scheduled times: the daemon's auth plugin cannot look up users"
+
+
+def blocked_reason(name: str) -> str:
+    return f"{name} was blocked"
+
+
+async def check_owner(
+    records: Records, auth: Auth, name: str, project: str, job: bytes | None
+) -> tuple[Principal, str]:
+    """Return the owner with their current roles, and why they may not submit, or "". `job` is the owner's record."""
+    seen = await identities.remembered(records, name)
+    if job is not None:
+        accepted = identities.decode(job)
+        seen = replace(seen, claims=accepted.claims, expires_at_ms=accepted.expires_at_ms)
+    owner = await roles.recall(records, auth, name, seen)
+    if await block_of(records, name):
+        return owner, blocked_reason(name)
+    if holds(owner, "write", project):
+        return owner, ""
+    is_too_old = (seen.groups or seen.claims) and not (owner.groups or owner.claims)
+    detail = ", because the groups and claims of their last token no longer count" if is_too_old else ""
+    return owner, f"{name} may no longer submit to {project}{detail}"
+
+
+async def take_ownership(access: Access, auth: Auth, project: str, key: str) -> tuple[Changes, tuple[str, ...]]:
+    """Return the records that make the caller the owner of the schedule `key`, and any warnings.
+
+    Raises `Refusal` (`forbidden`) if the first run would be refused, although the request's own credentials are enough.
+    """
+    caller = access.principal
+    job = msgspec.json.encode(identities.identity_of(caller)) if caller.is_job else None
+    if not hasattr(auth, "lookup") and not hasattr(auth, "recall"):
+        return {OWNERS + key: job}, (NO_LOOKUP_WARNING,)
+    _, reason = await check_owner(access.engine.records(), auth, caller.name, project, job)
+    if reason:
+        hint = f"use your newest token, or ask for `ffd role grant user:{caller.name} write --project {project}`"
+        refusal = Refusal(f"the schedule would not run: {reason}", code="forbidden", hint=hint)
+        raise access.refused(refusal, project, key.partition(" ")[2])
+    return {OWNERS + key: job}, ()

@@ -1,0 +1,354 @@
+"""Schedules: stored submissions that the leader repeats at the times of a cron expression.
+
+A schedule's records (see `plugins._interfaces.records`) hold its `SchedulePage` and its `Submission`. At a scheduled
+time, one commit both accepts the workflow and advances the page to the next time. A new leader therefore sees either
+both or neither, and each time starts at most one workflow.
+
+For example, a schedule with `0 2 * * *` is next due on Monday, and the daemon is down until Wednesday at 09:00. Monday
+and Tuesday are recorded as missed. Wednesday's run starts, because it is within the catch-up period of 12 hours.
+
+`_daemon.jobs.schedule_runner` calls `fire` when a schedule is due. `schedule_owners` checks the permissions.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from itertools import islice, takewhile
+from weakref import WeakValueDictionary
+
+import anyio
+import msgspec
+from msgspec.structs import replace
+
+from ffd._api.access import Access
+from ffd._api.auth import audit
+from ffd._api.auth.permissions import covers
+from ffd._api.auth.user_names import display_names
+from ffd._api.engine import Engine
+from ffd._api.limits import ApiLimits, check_name, limit_exceeded
+from ffd._api.operations import timetables
+from ffd._api.operations.schedule_owners import OWNERS, blocked_reason, check_owner, take_ownership
+from ffd._api.submit.submission import Submitter
+from ffd.core._text import some
+from ffd.core.commands import Accepted, Answer, Cancel, PauseRecorded, PauseSchedule, Submit
+from ffd.core.model import TERMINAL
+from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.plugins._interfaces.records import Changes, Records
+from ffd.plugins.ports import Auth
+from ffd.protocol.schedule_shapes import ScheduleList, SchedulePage, ScheduleRun, Timetable
+from ffd.protocol.shapes import Submission, SubmitResult
+
+PAGES, SUBMISSIONS = "schedule/", "schedule-submission/"  # record prefixes, followed by "PROJECT NAME"
+NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+LABEL = "schedule"  # the workflow label that names the schedule
+PAUSED_BY = "paused by "  # how the reason starts if a user paused the schedule on purpose
+SUBMISSION_BYTES = 4 << 20
+HISTORY_COUNT, UPCOMING_COUNT = 20, 3
+LIST_COUNT = 500  # schedules per page of a list
+DETAIL_CHARS = 500
+MIN_CATCH_UP_MS = 60_000  # a run that is less than a minute late is on time
+
+_encode = msgspec.msgpack.Encoder().encode
+decode_page = msgspec.msgpack.Decoder(SchedulePage).decode
+
+
+class Locked:
+    """Exclusive access to one schedule, as of one leader term. `page` is None if the schedule does not exist."""
+
+    def __init__(self, engine: Engine, records: Records, key: str, page: SchedulePage | None) -> None:
+        self._engine, self._records = engine, records
+        self.key, self.page = key, page
+
+    def check_term(self) -> None:
+        """Raise Unavailable if another leader may have changed the schedule. Do not await before the next write."""
+        if self._engine.records() is not self._records:
+            raise Unavailable("the leader has changed", hint="try again")
+
+    async def submission(self) -> Submission:
+        return msgspec.msgpack.decode(await self._records.get(SUBMISSIONS + self.key) or b"", type=Submission)
+
+    def changes(self, page: SchedulePage) -> Changes:
+        return {PAGES + self.key: _encode(page)}
+
+    async def write(self, access: Access, page: SchedulePage, changes: Changes, detail: str = "") -> None:
+        self.check_term()
+        with anyio.CancelScope(shield=True):  # keep the lock until the write is visible
+            await access.write(changes, project=page.project, target=page.name, detail=detail)
+
+    async def pause(
+        self, access: Access | None, page: SchedulePage, reason: str, by: str = "", others: Changes | None = None
+    ) -> SchedulePage:
+        """Store `page` as paused, in one commit with its event and the records `others`. Only `access` is audited."""
+        page = replace(page, paused=reason, next_at_ms=0)
+        command = PauseSchedule(by=by, project=page.project, schedule=page.name, owner=page.owner, why=reason)
+
+        def with_page(answer: Answer | FfdError | None) -> Changes:
+            return {**self.changes(page), **(others or {})} if isinstance(answer, PauseRecorded) else {}
+
+        self.check_term()
+        with anyio.CancelScope(shield=True):
+            await (access.ask(command, with_page, target=page.name) if access else self._engine.ask(command, with_page))
+        return page
+
+
+class Schedules:
+    """The operations on schedules. `now_ms` returns the wall-clock time."""
+
+    def __init__(self, engine: Engine, submitter: Submitter, auth: Auth, limits: ApiLimits, now_ms: Callable[[], int]):
+        self._engine = engine
+        self._submitter = submitter
+        self._auth = auth
+        self._limits = limits
+        self._now_ms = now_ms
+        self._locks: WeakValueDictionary[str, anyio.Lock] = WeakValueDictionary()
+        self._waiting: dict[str, ScheduleRun] = {}  # by record key: the due times that could not be handled yet
+
+    # ------------------------------------------------------------------------------------------------ user requests
+
+    async def set(self, access: Access, name: str, timetable: Timetable, submission: Submission) -> SchedulePage:
+        """Create or replace a schedule. The workflow file is validated now, and again at each run.
+
+        A schedule that a user has paused stays paused. One that the daemon has paused continues.
+        """
+        if not NAME.fullmatch(name):
+            hint = "use up to 63 letters, digits, dots, hyphens and underscores"
+            raise Refusal(f"invalid schedule name {name[:80]!r}", field="name", hint=hint)
+        timetables.check(timetable, self._now_ms())
+        submission = replace(submission, key="", dry_run=False, labels={**submission.labels, LABEL: name})
+        checked, _ = await self._submitter.prepare(access, submission)
+        project = checked.project
+        stored = _encode(replace(submission, project=project))
+        if len(stored) > SUBMISSION_BYTES:
+            raise Refusal(f"a scheduled workflow file can have at most {SUBMISSION_BYTES:,} bytes", code="limit")
+        async with self._locked(f"{project} {name}") as locked:
+            if locked.page is None:
+                await self._check_count(project)
+            old = locked.page or SchedulePage(name=name, project=project, timetable=Timetable(""), owner="")
+            owner_changes, warnings = await take_ownership(access, self._auth, project, locked.key)
+            paused = old.paused if old.paused.startswith(PAUSED_BY) else ""
+            is_retimed = (old.timetable.cron, old.timetable.timezone) != (timetable.cron, timetable.timezone)
+            page = replace(old, timetable=timetable, owner=access.principal.name, paused=paused)
+            page = replace(page, filename=submission.filename, code=submission.code)
+            page = self._advanced(page) if (is_retimed or old.paused) and not paused else page
+            changes = {**locked.changes(page), **owner_changes, SUBMISSIONS + locked.key: stored}
+            await locked.write(access, page, changes, f"cron={timetable.cron} timezone={timetable.timezone}")
+        return replace(await self._described(page), warnings=checked.warnings + warnings)
+
+    async def _check_count(self, project: str) -> None:
+        team, limit = project.partition("/")[0], self._limits.schedules_count
+        keys = await self._engine.records().cached(PAGES)
+        if len(keys) >= limit and sum(covers(team, _split(key)[0]) for key in keys) >= limit:
+            raise limit_exceeded("schedules_count", f"the number of schedules in {team} would exceed", limit)
+
+    async def page(self, access: Access, project: str, after: str) -> ScheduleList:
+        """List the caller's schedules in `project` and its subprojects, or in all projects if it is empty."""
+        after = check_name(after, "after", self._limits)
+        stored = await self._engine.records().cached(PAGES)
+        keys = sorted(key for key in stored if key > PAGES + after and access.may_use(_split(key)[0]))
+        keys = [key for key in keys if not project or covers(project, _split(key)[0])]
+        pages = (self._with_waiting(decode_page(stored[key])) for key in keys[:LIST_COUNT])
+        last = keys[LIST_COUNT - 1].removeprefix(PAGES) if len(keys) > LIST_COUNT else ""
+        name_of = await display_names(self._engine)
+        listed = (replace(page, history=page.history[:1], owner_display_name=name_of(page.owner)) for page in pages)
+        return ScheduleList(tuple(listed), last)
+
+    async def owned(self, owner: str) -> list[SchedulePage]:
+        """List a user's schedules in all projects."""
+        pages = map(decode_page, (await self._engine.records().cached(PAGES)).values())
+        return sorted((page for page in pages if page.owner == owner), key=lambda page: (page.project, page.name))
+
+    async def get(self, access: Access, name: str, project: str) -> SchedulePage:
+        async with self._found(access, name, project) as (_, page):
+            return await self._described(self._with_waiting(page))
+
+    async def _described(self, page: SchedulePage) -> SchedulePage:
+        return replace(_with_upcoming(page), owner_display_name=(await display_names(self._engine))(page.owner))
+
+    def _with_waiting(self, page: SchedulePage) -> SchedulePage:
+        """Add why a due run has not started to the history. That entry is never stored."""
+        run = self._waiting.get(f"{PAGES}{page.project} {page.name}")
+        return _noted(page, run) if run is not None and run.due_at_ms == page.next_at_ms else page
+
+    async def pause(self, access: Access, name: str, project: str) -> SchedulePage:
+        async with self._found(access, name, project) as (locked, page):
+            return await locked.pause(access, page, PAUSED_BY + access.principal.name, access.principal.name)
+
+    async def pause_owned(self, access: Access, owner: str) -> None:
+        """Pause the active schedules of a user whom the caller has blocked."""
+        for listed in await self.owned(owner):
+            async with self._locked(f"{listed.project} {listed.name}") as locked:
+                if locked.page is not None and locked.page.owner == owner and not locked.page.paused:
+                    await locked.pause(access, locked.page, blocked_reason(owner), access.principal.name)
+
+    async def resume(self, access: Access, name: str, project: str) -> SchedulePage:
+        """Continue from the next future time. The caller becomes the owner."""
+        async with self._found(access, name, project) as (locked, page):
+            warnings: tuple[str, ...] = ()
+            if page.paused:
+                owner_changes, warnings = await take_ownership(access, self._auth, page.project, locked.key)
+                page = self._advanced(replace(page, paused="", owner=access.principal.name))
+                await locked.write(access, page, {**locked.changes(page), **owner_changes})
+        return replace(await self._described(page), warnings=warnings)
+
+    async def remove(self, access: Access, name: str, project: str) -> SchedulePage:
+        async with self._found(access, name, project) as (locked, page):
+            await locked.write(access, page, {prefix + locked.key: None for prefix in (PAGES, SUBMISSIONS, OWNERS)})
+            self._waiting.pop(PAGES + locked.key, None)
+        return page
+
+    async def run(self, access: Access, name: str, project: str, key: str) -> SubmitResult:
+        """Start an extra run now, as the caller. The scheduled times and the overlap policy are not involved."""
+        async with self._found(access, name, project) as (locked, page):
+            result, command = await self._submitter.prepare(access, replace(await locked.submission(), key=key))
+            assert command is not None
+            accepted = await self._start(access, locked, page, command, self._now_ms(), is_extra=True)
+        return SubmitResult(accepted.workflow, accepted.handle, page.project, accepted.duplicate, result.warnings)
+
+    # --------------------------------------------------------------------------------------------- scheduled times
+
+    async def fire(self, key: str) -> ScheduleRun | None:
+        """Handle the schedule with the record key `key` if it is due, and return what happened.
+
+        Raises `Unavailable`, or `Refusal` for a full disk, if the schedule is still due and must be tried again.
+        """
+        async with self._locked(key.removeprefix(PAGES)) as locked:
+            page, now_ms = locked.page, self._now_ms()
+            if page is None or not 0 < page.next_at_ms <= now_ms:
+                return None
+            try:
+                run = await self._fire_due(locked, page, now_ms)
+            except FfdError as error:
+                detail = f"{error.message}; {error.hint}" if error.hint else error.message
+                self._waiting[key] = ScheduleRun(page.next_at_ms, "waiting", detail=detail[:DETAIL_CHARS])
+                raise
+            self._waiting.pop(key, None)
+            return run
+
+    async def _fire_due(self, locked: Locked, page: SchedulePage, now_ms: int) -> ScheduleRun:
+        records = self._engine.records()
+        job = await records.get(OWNERS + locked.key)
+        owner, reason = await check_owner(records, self._auth, page.owner, page.project, job)
+        access = Access(self._engine, owner, self._limits, "run_schedule", f"schedule {page.name}")
+        earliest_ms = max(page.next_at_ms, now_ms - max(page.timetable.catch_up_ms, MIN_CATCH_UP_MS))
+        times = takewhile(lambda at_ms: at_ms <= now_ms, timetables.times_after(page.timetable, earliest_ms - 1))
+        due_ms = max(times, default=0)
+        if due_ms != page.next_at_ms:
+            detail = "no daemon could start runs from then until the next entry"
+            page = _noted(page, ScheduleRun(page.next_at_ms, "missed", detail=detail))
+        page = self._advanced(page, now_ms)
+        if due_ms and reason:
+            run = ScheduleRun(due_ms, "refused", detail=reason)
+            entry = audit.new_entry(page.owner, access.source, access.verb, page.project, page.name, run.outcome)
+            await locked.pause(None, _noted(page, run), reason, others=audit.records_of(entry))
+            return run
+        if due_ms:
+            run = await self._run_due(access, locked, page, due_ms)
+            if run.outcome == "started":
+                return run
+            page = _noted(page, run)
+        await locked.write(access, page, locked.changes(page), page.history[0].outcome)
+        return page.history[0]
+
+    async def _run_due(self, access: Access, locked: Locked, page: SchedulePage, due_ms: int) -> ScheduleRun:
+        """Apply the overlap policy and submit the workflow. `page` is stored only if the outcome is `started`."""
+        previous = await self._unfinished_run(page) if page.timetable.overlap != "allow" else ""
+        if previous and page.timetable.overlap == "skip":
+            return ScheduleRun(due_ms, "skipped", detail=f"{previous} had not finished")
+        try:
+            _, command = await self._submitter.prepare(access, await locked.submission())
+            assert command is not None
+            if previous:
+                await self._cancel_previous(access, locked, page, previous)
+            return ScheduleRun(due_ms, "started", (await self._start(access, locked, page, command, due_ms)).handle)
+        except Refusal as refusal:
+            if refusal.code == "storage_full":
+                raise
+            return ScheduleRun(due_ms, "refused", detail=refusal.message[:DETAIL_CHARS])
+
+    async def _unfinished_run(self, page: SchedulePage) -> str:
+        """Return the handle of the schedule's last workflow if it has not finished, and "" otherwise."""
+        try:
+            workflow = await self._engine.workflow(page.last_workflow_id) if page.last_workflow_id else None
+        except Refusal:
+            return ""  # retention has deleted it
+        return workflow.handle if workflow is not None and workflow.state not in TERMINAL else ""
+
+    async def _cancel_previous(self, access: Access, locked: Locked, page: SchedulePage, handle: str) -> None:
+        locked.check_term()
+        try:
+            await access.ask(Cancel(by=page.owner, project=page.project, workflow=page.last_workflow_id), target=handle)
+        except Refusal as refusal:
+            if refusal.code != "conflict":  # otherwise it has just finished
+                raise
+
+    async def _start(
+        self, access: Access, locked: Locked, page: SchedulePage, submit: Submit, due_ms: int, *, is_extra: bool = False
+    ) -> Accepted:
+        """Submit the workflow, and store `page` with the new run in the same commit."""
+
+        def with_run(answer: Answer | FfdError | None) -> Changes:
+            if not isinstance(answer, Accepted) or answer.duplicate:
+                return {}
+            run = ScheduleRun(due_ms, "started", answer.handle)
+            last_id = page.last_workflow_id if is_extra else answer.workflow
+            return locked.changes(replace(_noted(page, run), last_workflow_id=last_id))
+
+        locked.check_term()
+        with anyio.CancelScope(shield=True):
+            answer = await access.ask(
+                replace(submit, scheduled_at=timetables.time_text(page.timetable, due_ms)), with_run
+            )
+        assert isinstance(answer, Accepted)
+        return answer
+
+    async def disable(self, key: str, reason: str) -> None:
+        """Pause a schedule on the daemon's own behalf."""
+        async with self._locked(key.removeprefix(PAGES)) as locked:
+            if locked.page is not None:
+                await locked.pause(None, locked.page, reason)
+
+    # -------------------------------------------------------------------------------------------------------- lookup
+
+    def _advanced(self, page: SchedulePage, now_ms: int = 0) -> SchedulePage:
+        return replace(page, next_at_ms=next(timetables.times_after(page.timetable, now_ms or self._now_ms()), 0))
+
+    @asynccontextmanager
+    async def _locked(self, key: str) -> AsyncIterator[Locked]:
+        lock = self._locks.setdefault(key, anyio.Lock())
+        async with lock:
+            records = self._engine.records()
+            stored = (await records.cached(PAGES)).get(PAGES + key)
+            yield Locked(self._engine, records, key, decode_page(stored) if stored else None)
+
+    @asynccontextmanager
+    async def _found(self, access: Access, name: str, project: str) -> AsyncIterator[tuple[Locked, SchedulePage]]:
+        """Lock a schedule that the caller may use. Without a project, the name must be unique among the caller's."""
+        check_name(name, "name", self._limits)
+        keys = [] if project else [key for key in await self._engine.records().cached(PAGES) if _split(key)[1] == name]
+        projects = [project] if project else sorted(filter(access.may_use, (_split(key)[0] for key in keys)))
+        if len(projects) > 1:
+            message = f"there is a schedule {name!r} in several projects: {some(projects)}"
+            raise Refusal(message, code="conflict", field="name", hint="choose one with --project")
+        if projects:
+            async with self._locked(f"{access.check_project(projects[0])} {name}") as locked:
+                if locked.page is not None:
+                    yield locked, locked.page
+                    return
+        message = f"there is no schedule {name!r}" + (f" in {project}" if project else "")
+        raise Refusal(message, code="not_found", field="name", hint="run `ffd schedule ls` to list the schedules")
+
+
+def _split(key: str) -> tuple[str, str]:
+    project, _, name = key.removeprefix(PAGES).partition(" ")
+    return project, name
+
+
+def _noted(page: SchedulePage, run: ScheduleRun) -> SchedulePage:
+    return replace(page, history=(run, *page.history)[:HISTORY_COUNT])
+
+
+def _with_upcoming(page: SchedulePage) -> SchedulePage:
+    times = timetables.times_after(page.timetable, page.next_at_ms - 1) if page.next_at_ms else ()
+    return replace(page, upcoming_at_ms=tuple(islice(times, UPCOMING_COUNT)))

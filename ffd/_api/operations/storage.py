@@ -1,0 +1,59 @@
+"""Report the space that a project uses, and drop its cached results."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+
+from msgspec.structs import replace
+
+from ffd._api.access import Access
+from ffd._api.limits import check_name
+from ffd._api.submit.submission_compiler import DEFAULT_PROJECT
+from ffd.core._cache.entries import CacheEntry
+from ffd.core.commands import DropResults
+from ffd.protocol.shapes import CachedResults, CacheDropped, StoragePage
+
+LISTED_COUNT = 1_000
+DROP_BATCH_COUNT = 10_000  # results per command, so that one step stays short
+
+
+async def storage(access: Access, project: str) -> StoragePage:
+    project = access.check_project(project or DEFAULT_PROJECT)
+    entries = await access.engine.cached_results(project)
+    groups: dict[tuple[str, str], list[CacheEntry]] = defaultdict(list)
+    for entry in entries:
+        groups[entry.workflow, entry.task].append(entry)
+    cached = [
+        CachedResults(
+            workflow,
+            task,
+            count=len(group),
+            expired_count=sum(entry.is_expired for entry in group),
+            blob_bytes=sum(entry.blob_bytes for entry in group),
+            latest_at_ms=max(entry.at_ms for entry in group),
+        )
+        for (workflow, task), group in sorted(groups.items())
+    ]
+    return replace(
+        await access.engine.blob_usage(project),
+        cached_count=len(entries),
+        cached_bytes=sum(each.blob_bytes for each in cached),
+        cached=tuple(sorted(cached, key=lambda each: -each.blob_bytes)[:LISTED_COUNT]),
+    )
+
+
+async def drop_cache(access: Access, project: str, workflow: str, task: str) -> CacheDropped:
+    """Drop the project's cached results. `workflow` and `task` select them by name unless they are empty."""
+    project = access.check_project(project or DEFAULT_PROJECT)
+    check_name(workflow, "workflow", access.limits)
+    check_name(task, "task", access.limits)
+    entries = [
+        entry
+        for entry in await access.engine.cached_results(project)
+        if workflow in ("", entry.workflow) and task in ("", entry.task)
+    ]
+    for start in range(0, max(1, len(entries)), DROP_BATCH_COUNT):
+        keys = tuple(entry.key for entry in entries[start : start + DROP_BATCH_COUNT])
+        command = DropResults(by=access.principal.name, project=project, keys=keys)
+        await access.ask(command, target=f"{workflow or '*'}/{task or '*'}")
+    return CacheDropped(project, len(entries), sum(entry.blob_bytes for entry in entries))

@@ -1,0 +1,193 @@
+"""Warn at submission about workflow features that the daemon's runtime does not support.
+
+Each feature has one entry in the table below. These checks never reject a workflow.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Callable
+from typing import NamedTuple
+
+from ffd.core._document import has_file_artifacts
+from ffd.core._document.cache import RUN_DIR, mentions
+from ffd.core._expr import references
+from ffd.core._roles import all_role_tasks
+from ffd.core._workflow.dag import Dag
+from ffd.core._workflow.upstream_run_dirs import other_run_dirs
+from ffd.core.spec import INPUT, SCHEME, WHOLE_MILLIS, Spec, Task, Template, Text
+from ffd.plugins.ports import Capabilities
+
+
+class CapabilityCheck(NamedTuple):
+    """A check for one workflow feature that a runtime may not support.
+
+    Attributes:
+        is_asked: Returns whether a task uses the feature.
+        is_there: Returns whether the runtime supports the feature.
+        warning: The message to show if the feature is used but not supported.
+        unless_code: Whether a code snapshot makes the feature work on every runtime.
+    """
+
+    is_asked: Callable[[Task], bool]
+    is_there: Callable[[Capabilities], bool]
+    warning: str
+    unless_code: bool = False
+
+
+CAPABILITY_CHECKS = (
+    CapabilityCheck(
+        lambda task: bool(task.image),
+        lambda capabilities: capabilities.runs_images,
+        "`image` is ignored: this daemon runs tasks as local processes, not in containers",
+    ),
+    CapabilityCheck(
+        lambda task: isinstance(task.workdir, str) and task.workdir[:1] not in ("", "/", "$"),
+        lambda capabilities: capabilities.has_files,
+        "a relative `workdir` refers to a directory in the image: tasks on this daemon cannot access the files "
+        "next to the workflow file unless it has `code`",
+        unless_code=True,
+    ),
+    CapabilityCheck(
+        lambda task: task.cache is not None and bool(task.cache.files),
+        lambda capabilities: capabilities.has_files,
+        "tasks with `cache.files` are never cached: this daemon cannot read your local files unless the workflow has "
+        "`code` (for files inside an image, the image name is already part of the cache key)",
+        unless_code=True,
+    ),
+    CapabilityCheck(
+        lambda task: task.cache is not None and has_file_artifacts(task),
+        lambda capabilities: capabilities.has_files,
+        "tasks with a `path` artifact are never cached: this daemon cannot check whether the artifact still exists",
+    ),
+    CapabilityCheck(
+        lambda task: bool(task.volumes),
+        lambda capabilities: capabilities.claims is not None,
+        "`volumes` and `storage` are not mounted: tasks on this daemon see the host's own files at the mount paths",
+    ),
+    CapabilityCheck(
+        lambda task: bool(task.secrets),
+        lambda capabilities: capabilities.secrets is not None,
+        "`secrets` is ignored: this daemon's runtime does not support secrets",
+    ),
+    CapabilityCheck(
+        lambda task: bool(task.template),
+        lambda capabilities: capabilities.templates is not None,
+        "`template` is ignored: this daemon's runtime does not support pod templates",
+    ),
+    CapabilityCheck(
+        lambda task: task.gang.topology_required and task.gang.topology not in ("any", "compact"),
+        lambda capabilities: not capabilities.places_itself,
+        "`topology` is not guaranteed: the cluster's own scheduler chooses the nodes",
+    ),
+    CapabilityCheck(
+        lambda task: not task.image,
+        lambda capabilities: not capabilities.needs_image,
+        "tasks without an `image` will fail: this daemon runs containers and has no default image configured",
+    ),
+    CapabilityCheck(
+        lambda task: bool(task.function),
+        lambda capabilities: capabilities.runs_functions,
+        "tasks with `call` will fail: this daemon supports only `run` and `command`",
+    ),
+    CapabilityCheck(
+        lambda task: task.resources.gpu_count > 0 and task.resources.gpu_millis < WHOLE_MILLIS,
+        lambda capabilities: capabilities.shares_gpus,
+        "tasks that request a fraction of a GPU will fail: this daemon allocates only whole GPUs or MIG profiles",
+    ),
+    CapabilityCheck(
+        lambda task: task.gang.launcher == "mpi" and task.gang.replicas > 1,
+        lambda capabilities: capabilities.spans_mpi,
+        "gangs with `launcher: mpi` will fail: this daemon supports MPI only on a single node",
+    ),
+    CapabilityCheck(
+        lambda task: mentions(task, RUN_DIR),
+        lambda capabilities: capabilities.has_run_dir,
+        "$FFD_RUN_DIR is not set, because this daemon's tasks share no directory: pass files with `store: true` and "
+        "`inputs`, or ask the operator to set kubernetes.run_claim",
+    ),
+    CapabilityCheck(
+        lambda task: task.checkpoint is not None and not _may_outlive_pod(task, task.checkpoint.path),
+        lambda capabilities: capabilities.keeps_checkpoints,
+        "the files in $FFD_CHECKPOINT_DIR are deleted with the pod, so the next attempt cannot resume from them: set "
+        "`checkpoint.path` to a directory on a volume, or ask the operator to set kubernetes.checkpoint_claim",
+    ),
+    CapabilityCheck(
+        lambda task: task.checkpoint is not None and _depends_on_image(task, task.checkpoint.path),
+        lambda capabilities: capabilities.claims is None or not capabilities.keeps_checkpoints,
+        "a task with `volumes` and no `workdir` loses a relative `checkpoint.path` with its pod, unless the image's "
+        "working directory puts it on a volume: set `workdir`, or use an absolute path on a volume",
+        unless_code=True,
+    ),
+)
+RESOLVED_BY_CODE = frozenset(check.warning for check in CAPABILITY_CHECKS if check.unless_code)
+
+
+def capability_warnings(spec: Spec, capabilities: Capabilities) -> tuple[str, ...]:
+    """Return a warning for each feature that the workflow uses and the runtime does not support."""
+    tasks = all_role_tasks(spec.tasks + spec.finally_tasks)
+    missing = [check for check in CAPABILITY_CHECKS if not check.is_there(capabilities)]
+    warnings = tuple(check.warning for check in missing if any(map(check.is_asked, tasks)))
+    return warnings + (_run_dir_warnings(spec) if capabilities.runs_images and capabilities.has_run_dir else ())
+
+
+def _run_dir_warnings(spec: Spec) -> tuple[str, ...]:
+    """Warn of a task that may miss the files of a sub-workflow, and whose container has no shell that could check."""
+    if not any(copy.has_run_dir and copy.shares_run_dir is None for copy in spec.subworkflows):
+        return ()
+    dag = Dag(spec)
+    for task in all_role_tasks(dag.tasks.values()):
+        texts = (
+            text if isinstance(text, str) else " ".join(text.parts[::2]) for text in (*task.argv, *task.env.values())
+        )
+        if task.kind != "run" and not has_file_artifacts(task) and other_run_dirs(dag, task.name, texts):
+            return (
+                f"`{task.name}` has another $FFD_RUN_DIR than a task that it needs, because each copy of a "
+                "sub-workflow has its own; if it reads that task's files there, set `share_run_dir: true` beside "
+                "`use`, or else set it to false",
+            )
+    return ()
+
+
+def shared_files_warnings(spec: Spec) -> tuple[str, ...]:
+    """Return the warnings that apply if the workflow's tasks share the submit directory.
+
+    The items of a fan-out take turns if each needs its own content in a file with a fixed name.
+    """
+    return tuple(
+        f"the items of `{task.name}` will run one at a time, because each needs its own {name} in the submit "
+        "directory; to run them in parallel, put the item's value in the file name"
+        for task in all_role_tasks(spec.tasks)
+        if task.files and task.is_fanout and task.max_parallel != 1 and not _varies(task.workdir)
+        for name, content in task.files.items()
+        if _varies(content) and not _varies(task.file_names.get(name, name))
+    )[:1]
+
+
+def _may_outlive_pod(task: Task, path: Text) -> bool:
+    """Return whether a path is a URI or on one of the task's volumes, or has expressions that may make it so."""
+    if path and _may_be_remote(path):
+        return True
+    if not path or not task.volumes:
+        return False
+    if not isinstance(path, str) or not isinstance(task.workdir, str) or "$" in path + task.workdir:
+        return True
+    place = posixpath.normpath(posixpath.join(task.workdir, path)) + "/"
+    return any(place.startswith(volume.mount.rstrip("/") + "/") for volume in task.volumes)
+
+
+def _depends_on_image(task: Task, path: Text) -> bool:
+    """Return whether only the image's working directory decides if a path is on one of the task's volumes."""
+    start = path if isinstance(path, str) else path.parts[0]
+    is_relative = start[:1] not in ("", "/", "$") and not _may_be_remote(path)
+    return is_relative and bool(task.volumes) and not task.workdir and not any(n.startswith(INPUT) for n in task.env)
+
+
+def _may_be_remote(path: Text) -> bool:
+    return SCHEME.match(path) is not None if isinstance(path, str) else not path.parts[0] or "://" in path.parts[0]
+
+
+def _varies(text: Text) -> bool:
+    """Return whether the text differs between the items of a fan-out."""
+    names = (name for source in text.expressions for name in references(source)) if isinstance(text, Template) else ()
+    return any(name.startswith(("item", "matrix")) for name in names)

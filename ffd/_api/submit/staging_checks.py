@@ -1,0 +1,135 @@
+"""Check at submission that a workflow's code, inputs and stored artifacts can be staged."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ffd._api.engine import Engine
+from ffd._api.submit.local_files import local_files
+from ffd.core._document.staging import STORED_URI
+from ffd.core._roles import LED_LAUNCHERS, all_role_tasks
+from ffd.core.spec import ARTIFACT, INPUT, STORED_SCHEME, Spec, Task, Template
+from ffd.errors import Refusal
+from ffd.plugins.ports import Capabilities
+
+MAX_NAMED_ARTIFACTS = 10_000  # each one costs a request to the blob store
+PRIVATE_DIRECTORY_WARNING = (
+    "a task with `inputs` starts in a private directory, which does not have the script that it runs; "
+    "add `code: .` to the workflow file"
+)
+
+
+class StagingNeeds(NamedTuple):
+    """What a compiled workflow needs staged.
+
+    Attributes:
+        is_staged: Whether any task needs the task wrapper, even without a code snapshot.
+        uris: The place in the workflow file that names each stored artifact, by URI.
+        warnings: The warnings that apply without a code snapshot.
+        code_warnings: The warnings that apply with one.
+        has_roles: Whether any task has gang roles.
+    """
+
+    is_staged: bool
+    uris: dict[str, str]
+    warnings: tuple[str, ...]
+    code_warnings: tuple[str, ...]
+    has_roles: bool = False
+
+
+def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
+    whole = [task for task in spec.tasks + spec.finally_tasks if task.env or task.role_programs]
+    tasks = all_role_tasks(whole)
+    uris = {
+        uri: f"the input {name.removeprefix(INPUT)} of task {task.name}"
+        for task in tasks
+        for name, uri in task.env.items()
+        if name.startswith(INPUT) and isinstance(uri, str) and uri.startswith(STORED_SCHEME)
+    }
+    warnings, code_warnings = (
+        tuple(warning for task in tasks if (warning := _path_warning(task, capabilities, has_code)))[:1]
+        for has_code in (False, True)
+    )
+    readers = tuple(task for task in tasks if any(name.startswith(INPUT) for name in task.env))
+    if capabilities.has_files and local_files(replace(spec, tasks=readers), capabilities.runs_images).warnings:
+        warnings += (PRIVATE_DIRECTORY_WARNING,)
+    is_staged, has_roles = any(task.is_staged for task in whole), any(task.role_programs for task in whole)
+    return StagingNeeds(is_staged, uris, warnings, code_warnings, has_roles)
+
+
+def _path_warning(task: Task, capabilities: Capabilities, has_code: bool) -> str:
+    """Warn about an artifact that is not stored and has a relative path, if its files would be deleted or split up."""
+    workdir = task.workdir.parts[0] or "/" if isinstance(task.workdir, Template) else task.workdir
+    for name in filter(task.is_file_artifact, task.outputs) if not workdir.startswith("/") else ():
+        path = task.env[f"{ARTIFACT}{name}"]
+        if (path.parts[0] if isinstance(path, Template) else path)[:1] in ("", "/", "$"):
+            continue
+        is_private = has_code or any(key.startswith(INPUT) for key in task.env)
+        if not capabilities.keeps_workdir and (is_private or not task.volumes):
+            return (
+                f"task {task.name} will fail, because its artifact {name} would be deleted with the pod; "
+                "add `store: true` to the artifact, or use a `path` on a volume"
+            )
+        if is_private and task.gang.replicas > 1 and task.gang.launcher not in LED_LAUNCHERS:
+            return (
+                f"the artifact {name} of task {task.name} will have only the files of rank 0, because each replica "
+                "has its own directory; add `store: true` to collect the files of all replicas"
+            )
+    return ""
+
+
+async def check_staging(
+    engine: Engine,
+    capabilities: Capabilities,
+    needs: StagingNeeds,
+    project: str,
+    params: Mapping[str, Any],
+    has_code: bool,
+) -> tuple[str, ...]:
+    """Return warnings. Raise `Refusal` if the runtime cannot stage tasks, or the project lacks a named artifact.
+
+    The caller must have checked the access to `project`. The named artifacts are protected from garbage collection.
+    """
+    if needs.has_roles and not capabilities.runs_gang_roles:
+        raise Refusal(
+            "this daemon's runtime does not support gang roles",
+            code="unsupported",
+            hint="use `gang` instead of `roles`, or submit to a daemon with the local, kubernetes or slurm runtime",
+        )
+    if (needs.is_staged or has_code) and not capabilities.stages_tasks:
+        raise Refusal(
+            "this daemon's runtime does not support `code`, `python`, `inputs`, `metrics` or stored artifacts",
+            code="unsupported",
+            hint="remove these fields, or submit to a daemon with the local, kubernetes or slurm runtime",
+        )
+    uris = needs.uris | {uri: f"parameter {name}" for name, value in params.items() for uri in _stored_uris(value)}
+    if len(uris) > MAX_NAMED_ARTIFACTS:
+        message = f"the workflow names more than {MAX_NAMED_ARTIFACTS} stored artifacts"
+        raise Refusal(message, code="limit", field="MAX_NAMED_ARTIFACTS")
+    for uri, where in uris.items():
+        owner, _, digest = uri.removeprefix(STORED_SCHEME).rpartition("/")
+        if owner != project:
+            raise Refusal(
+                f"{where} names an artifact of the project {owner}, but the workflow runs in the project {project}",
+                code="forbidden",
+                hint="projects do not share stored artifacts; submit the workflow to the artifact's project",
+            )
+        try:
+            await engine.project_blobs().require_content(project, digest)
+        except Refusal as error:
+            message = f"{where} names a stored artifact that does not exist: {uri}"
+            raise Refusal(message, code=error.code, hint=error.hint) from None
+    return needs.code_warnings if has_code else needs.warnings
+
+
+def _stored_uris(value: Any) -> Iterator[str]:
+    pending = [value]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, dict | list):
+            pending += value.values() if isinstance(value, dict) else value
+        elif isinstance(value, str) and STORED_URI.fullmatch(value):
+            yield value

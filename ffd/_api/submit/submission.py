@@ -1,0 +1,316 @@
+"""Handle submissions: check the request, resolve its parameters and send a `Submit` command to the engine.
+
+`submission_compiler` compiles the workflow file.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from ffd._api.access import Access, Change
+from ffd._api.auth.roles import subject_warnings
+from ffd._api.auth.user_names import case_warnings
+from ffd._api.connections.rate_limits import RateLimits
+from ffd._api.limits import ApiLimits, check_name, limit_exceeded
+from ffd._api.submit.capability_warnings import RESOLVED_BY_CODE
+from ffd._api.submit.code_snapshots import SnapshotReader, check_code_fields, code_request, missing_snapshot_error
+from ffd._api.submit.secret_checks import check_secrets
+from ffd._api.submit.staging_checks import check_staging
+from ffd._api.submit.submission_compiler import CompiledFile, SubmissionCompiler, source_bytes, submitted_project
+from ffd._web.links import page_url
+from ffd.core._document import cache_file_paths, render, resolve_params
+from ffd.core._document.cache import ADD_CODE_HINT
+from ffd.core._document.params import number_warnings
+from ffd.core._workflow.prebuilt import PrebuiltWorkflow
+from ffd.core.commands import Accepted, Submit
+from ffd.core.spec import Spec
+from ffd.errors import FfdError, Refusal
+from ffd.plugins._support import tenant_policy
+from ffd.plugins.ports import Auth, Capabilities
+from ffd.protocol.shapes import PENDING_CODE, Submission, SubmitResult
+
+if TYPE_CHECKING:
+    from ffd.sdk._code.archive import Archive
+
+FORMATS = ("auto", "yaml", "json")
+NO_BASE_DIR_WARNING = (
+    "tasks with `cache.files` are not cached: the submission has no `base_dir` to locate the files; "
+    "add `code: .` to send them"
+)
+SAME_CODE_WARNING = (
+    "the updated file has no `code`, so the workflow keeps its code snapshot; to send your edits, use --code"
+)
+
+
+class Submitter:
+    """The handler for a server's workflow submissions."""
+
+    def __init__(
+        self,
+        limits: ApiLimits,
+        capabilities: Capabilities,
+        rates: RateLimits | None = None,
+        *,
+        auth: Auth | None = None,
+        public_url: str = "",
+    ) -> None:
+        self._public_url = public_url
+        self._auth = auth
+        self._limits = limits
+        self._rates = rates or RateLimits(limits)
+        self._capabilities = capabilities
+        self._snapshots = SnapshotReader(limits)
+        self._compiler = SubmissionCompiler(limits, capabilities)
+
+    async def submit(self, access: Access, submission: Submission) -> SubmitResult:
+        """Submit a workflow and return once it is stored durably.
+
+        Raises:
+            DocumentRefusal: If the workflow file is invalid.
+            Refusal: If the request is rejected for another reason (`limit`, `invalid`, `forbidden` or `conflict`).
+        """
+        result, command = await self.prepare(access, submission)
+        return result if command is None else await self.ask(access, command, result)
+
+    async def prepare(self, access: Access, submission: Submission) -> tuple[SubmitResult, Submit | None]:
+        """Validate and compile a submission without starting the workflow.
+
+        Returns `(result, command)`. `result` has the project and the warnings, but no workflow ID or handle yet.
+        `command` is the `Submit` command that starts the workflow, or None for a dry run.
+        """
+        self._check(submission)
+        compiled = await self._compiler.compile(submission, access.team)
+        params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
+        project = access.check_project(submitted_project(submission, compiled.spec))
+        secret_warnings = await self._check_policy(access, compiled, project)
+        has_code = bool(submission.code) or compiled.spec.code is not None
+        if has_code and not submission.code and not submission.dry_run:
+            raise missing_snapshot_error()
+        base_dir = submission.base_dir if self._capabilities.has_files and not has_code else ""
+        faults = [fault for fault in compiled.warnings if not (has_code and fault.hint.endswith(ADD_CODE_HINT))]
+        warnings = tuple(render(fault, None, submission.filename) for fault in faults)
+        warnings += tuple(warning for warning in compiled.lacking if not (has_code and warning in RESOLVED_BY_CODE))
+        warnings += secret_warnings + subject_warnings(self._auth, compiled.approvers)
+        warnings += await case_warnings(access.engine, self._auth, compiled.approvers)
+        warnings += number_warnings(compiled.spec, submission.params_text)
+        warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
+        digests: dict[str, str] = {}
+        modules: tuple[str, ...] = ()
+        if compiled.has_python and (submission.code not in ("", PENDING_CODE) or not has_code):
+            compiled = await self._with_python_files(access, compiled, project, submission.code)
+        if submission.code not in ("", PENDING_CODE):
+            digests = await self._snapshots.digests(access.engine, project, submission.code, compiled.cache_files)
+        elif base_dir:
+            warnings += compiled.shared_dir_warnings
+            if compiled.cache_files:
+                digests = await access.engine.file_digests(base_dir, compiled.cache_files)
+        elif not has_code:
+            warnings, modules = warnings + compiled.local_files.warnings, compiled.local_files.modules
+            if compiled.cache_files and self._capabilities.has_files:
+                warnings += (NO_BASE_DIR_WARNING,)
+        result = SubmitResult(0, "", project, warnings=warnings, python_modules=modules)
+        command = Submit(
+            by=access.principal.name,
+            project=project,
+            key=submission.key,
+            payload_digest=_payload_digest(submission, compiled.source_digest, project),
+            spec=compiled.spec,
+            spec_digest=compiled.spec_digest,
+            params=params,
+            priority=submission.priority,
+            base_dir=base_dir,
+            code=submission.code,
+            code_commit=submission.code_commit,
+            no_cache=submission.no_cache,
+            file_digests=digests,
+            given=tuple(sorted({*submission.params, *submission.params_text})),
+            labels=submission.labels,
+            draft=await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, compiled.row)
+            if compiled.row and not submission.dry_run
+            else None,
+        )
+        if compiled.staging.has_roles:  # The core checks this too, but never sees a dry run or a new schedule.
+            await access.engine.check_fit(command)
+        if submission.dry_run:
+            code = code_request(compiled.spec, self._limits) if has_code else None
+            return msgspec.structs.replace(result, code=code), None
+        return result, command
+
+    async def compile_update(self, access: Access, submission: Submission, ref: str, project: str) -> Change:
+        """Compile an updated workflow file (`submission`) for retrying the existing workflow `ref`.
+
+        Some fields of a workflow file need parameter values at compile time. The compiler takes these values from
+        `submission`, or else from the existing workflow.
+
+        Returns the compiled definition and only the newly submitted parameters. The core later merges these parameters
+        with the existing ones.
+        """
+        self._check(submission)
+        existing = await access.non_default_params(ref, project)
+        existing = {name: value for name, value in existing.items() if name not in submission.params_text}
+        owner = await access.project_of(ref, project)
+        merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
+        compiled = await self._compiler.compile(merged, access.team)
+        await self._check_policy(access, compiled, owner)
+        params = _submitted_params(compiled.spec, submission)
+        warnings = number_warnings(compiled.spec, submission.params_text)
+        warnings += subject_warnings(self._auth, compiled.approvers)
+        warnings += await case_warnings(access.engine, self._auth, compiled.approvers)
+        code, commit = submission.code, submission.code_commit
+        if not code and compiled.spec.code is not None:
+            raise missing_snapshot_error()
+        if not code and (page := await access.workflow(ref, project)).code:
+            code, commit, warnings = page.code, page.code_commit, (*warnings, SAME_CODE_WARNING)
+        if compiled.has_python:
+            compiled = await self._with_python_files(access, compiled, owner, code)
+        digests = await self._snapshots.digests(access.engine, owner, code, compiled.cache_files) if code else {}
+        warnings += await check_staging(access.engine, self._capabilities, compiled.staging, owner, params, bool(code))
+        return Change(compiled.spec, params, warnings, code, commit, digests)
+
+    async def _with_python_files(self, access: Access, compiled: CompiledFile, project: str, code: str) -> CompiledFile:
+        """Add the files of the snapshot `code`, if any, that the workflow's Python requirements refer to."""
+        from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
+
+        def complete(snapshot: Archive | None) -> CompiledFile:
+            spec = with_python_files(compiled.spec, snapshot)
+            if spec is compiled.spec:
+                return compiled
+            row = msgspec.msgpack.encode(spec)
+            changes = {"spec": spec, "spec_digest": sha256(row).hexdigest(), "row": compiled.row and row}
+            return msgspec.structs.replace(compiled, cache_files=cache_file_paths(spec), **changes)
+
+        if code:
+            return await self._snapshots.inspect(access.engine, project, code, complete)
+        return await anyio.to_thread.run_sync(complete, None)
+
+    async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
+        answer = await access.ask(command)
+        assert isinstance(answer, Accepted)
+        warnings, modules = prepared.warnings + answer.warnings, prepared.python_modules
+        url = page_url(self._public_url, str(answer.workflow)) if answer.handle else ""
+        return SubmitResult(
+            answer.workflow, answer.handle, answer.project, answer.duplicate, warnings, None, modules, url
+        )
+
+    async def _check_policy(self, access: Access, compiled: CompiledFile, project: str) -> tuple[str, ...]:
+        """Check that the project may use what the workflow requests, and return warnings about its secrets."""
+        try:
+            tenant_policy.check(
+                msgspec.structs.replace(compiled.asked, secrets=frozenset()), project, self._capabilities
+            )
+        except Refusal as refusal:
+            raise access.refused(refusal, project) from None
+        return await check_secrets(access, compiled.asked.secrets, project, self._capabilities)
+
+    def _check(self, submission: Submission) -> None:
+        limits = self._limits
+        if source_bytes(submission) > limits.document_bytes:
+            raise limit_exceeded("document_bytes", "the workflow file is larger than", limits.document_bytes)
+        if submission.format not in FORMATS:
+            raise Refusal(
+                f"unknown workflow file format {submission.format[:40]!r}",
+                field="format",
+                hint=f"use one of {', '.join(FORMATS)}",
+            )
+        if submission.base_dir and not submission.base_dir.startswith("/"):
+            raise Refusal("base_dir must be an absolute path", field="base_dir")
+        if "\0" in submission.base_dir:
+            raise Refusal("base_dir must not contain a NUL character", field="base_dir")
+        if len(submission.labels) > limits.labels_count:
+            raise limit_exceeded("labels_count", "the number of labels exceeds", limits.labels_count)
+        for name, value in submission.labels.items():
+            check_name(name, "labels", limits)
+            check_name(value, "labels", limits)
+        check_code_fields(submission)
+        check_name(submission.key, "key", limits)
+        check_name(submission.filename, "filename", limits)
+        for path in submission.documents:
+            check_name(path, "documents", limits)
+        duplicates = submission.params.keys() & submission.params_text.keys()
+        if duplicates:
+            raise Refusal(f"parameter {min(duplicates)} is set in both params and params_text", field="params")
+        if len(msgspec.json.encode([submission.params, submission.params_text])) > limits.params_bytes:
+            raise limit_exceeded("params_bytes", "the parameters are larger than", limits.params_bytes)
+
+    async def submit_all(
+        self, access: Access, submissions: list[Submission | FfdError]
+    ) -> list[SubmitResult | FfdError]:
+        """Submit a batch of workflows, and return a result or an error for each one.
+
+        All submissions are validated first and then queued together, in order, so that they can share a commit. Raises
+        `Refusal` (`limit`) if the batch has too many entries.
+        """
+        if len(submissions) > self._limits.submits_count:
+            raise limit_exceeded(
+                "submits_count", "the number of workflows in the batch exceeds", self._limits.submits_count
+            )
+        results: list[SubmitResult | FfdError] = []
+        commands: list[tuple[int, Submit]] = []
+        # Each entry counts as a request of the team: half for compiling it, and half for starting it.
+        wait_for_turn = partial(self._rates.wait_for_turn, access.team, cost=0.5, max_wait_s=math.inf)
+        for submission in submissions:
+            await wait_for_turn()
+            try:
+                if isinstance(submission, FfdError):
+                    raise submission
+                result, command = await self.prepare(access, submission)
+            except FfdError as error:
+                results.append(error)
+                continue
+            results.append(result)
+            if command is not None:
+                commands.append((len(results) - 1, command))
+        async with anyio.create_task_group() as group:
+            for index, command in commands:
+                await wait_for_turn()
+                group.start_soon(self._submit_into, access, command, results, index)
+        return results
+
+    async def _submit_into(
+        self, access: Access, command: Submit, results: list[SubmitResult | FfdError], index: int
+    ) -> None:
+        prepared = results[index]
+        assert isinstance(prepared, SubmitResult)
+        try:
+            results[index] = await self.ask(access, command, prepared)
+        except FfdError as error:
+            results[index] = error
+
+
+def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:
+    """Return the submission's `params` and `params_text` merged into one dict.
+
+    The strings in `params_text` are converted to their declared types. The values in `params` are not validated here.
+    """
+    if not submission.params_text:
+        return submission.params
+    declared = tuple(param for param in spec.params if param.name in submission.params_text)
+    texts = {param.name: submission.params_text[param.name] for param in declared}
+    typed = resolve_params(msgspec.structs.replace(spec, params=declared), texts, from_text=True)
+    return {**submission.params_text, **submission.params, **typed}
+
+
+def _payload_digest(submission: Submission, source_digest: str, project: str) -> str:
+    """Hash a submission, to detect an idempotency key that is reused for a different request.
+
+    The file name is not part of the hash.
+    """
+    payload = [
+        source_digest,
+        submission.format,
+        project,
+        submission.priority,
+        submission.code or submission.base_dir,
+        submission.params,
+        submission.params_text,
+        submission.labels,
+    ]
+    payload += ["no_cache"] if submission.no_cache else []  # omitted when false, to match older digests
+    return sha256(msgspec.json.encode(payload, order="sorted")).hexdigest()

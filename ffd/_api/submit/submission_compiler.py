@@ -1,0 +1,256 @@
+"""Compile submitted workflow files without blocking the event loop, and cache the results.
+
+Compiled workflows are kept in an LRU cache. Submitting the same file with different parameters reuses the entry,
+unless the file uses a parameter in a field that is evaluated at compile time.
+
+Large files are compiled in a thread and very large files in a subprocess. Each team compiles one file at a time, so one
+team's backlog cannot block other teams. The compiler itself is in `ffd.core._document`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from hashlib import sha256
+from weakref import WeakValueDictionary
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from ffd._api.limits import ApiLimits
+from ffd._api.submit.capability_warnings import capability_warnings, shared_files_warnings
+from ffd._api.submit.local_files import LocalFiles, local_files
+from ffd._api.submit.staging_checks import StagingNeeds, staging_needs
+from ffd._source import compile_source, compile_worker
+from ffd.core._document import DocumentLimits, Fault, Given, cache_file_paths
+from ffd.core.spec import Spec
+from ffd.errors import Unavailable
+from ffd.plugins._support import tenant_policy
+from ffd.plugins.ports import Capabilities
+from ffd.protocol._problem import DocumentRefusal
+from ffd.protocol.shapes import Submission
+
+_EXPANDS = re.compile(rb"""\buse["']?\s*:|[\s\[{,]&\w|^\xff\xfe|^\xfe\xff""")  # `use`, a YAML anchor or UTF-16
+DEFAULT_PROJECT = "default"
+STORED_BYTES = DocumentLimits().stored_bytes
+SMALL_SPEC_BYTES = 32 << 10  # a larger spec is always submitted with its encoded form, so that its size is known
+
+
+class CompiledFile(msgspec.Struct, frozen=True):
+    spec: Spec
+    spec_digest: str
+    source_digest: str
+    kept_bytes: int  # the size counted against `compile_cache_bytes`
+    warnings: tuple[Fault, ...]
+    lacking: tuple[str, ...]  # warnings about features that the runtime does not support
+    by_params: bool  # whether the spec depends on the parameter values
+    asked: tenant_policy.RequestedResources  # resources that the project needs permission to use
+    cache_files: tuple[str, ...]
+    shared_dir_warnings: tuple[str, ...]  # apply only if tasks run in the submit directory
+    local_files: LocalFiles  # applies only if tasks have neither the submit directory nor a snapshot
+    has_python: bool  # whether a task has a Python environment
+    staging: StagingNeeds
+    approvers: tuple[str, ...]
+    row: bytes = b""  # the encoded spec; empty for small specs that are compiled inline
+
+
+class SubmissionCompiler:
+    """A server's cache of compiled workflows, and the threads and subprocesses that fill it.
+
+    Very large files have their own concurrency limit. An ordinary file therefore never waits for a very large one.
+    """
+
+    def __init__(self, limits: ApiLimits, capabilities: Capabilities) -> None:
+        self._limits = limits
+        self._capabilities = capabilities
+        self._compile_limiters = {
+            is_huge: anyio.CapacityLimiter(limits.compile_threads_count) for is_huge in (False, True)
+        }
+        self._team_locks: WeakValueDictionary[tuple[bool, str], anyio.Lock] = WeakValueDictionary()
+        self._cached_bytes = 0
+        self._compiled: OrderedDict[tuple[str, ...], CompiledFile] = OrderedDict()
+
+    async def compile(self, submission: Submission, team: str) -> CompiledFile:
+        """Return the compiled workflow, or raise `DocumentRefusal` if the file is invalid."""
+        digest = _source_digest(submission)
+        compiled = self._cache_get(submission, digest)
+        if compiled is not None:
+            return compiled
+        size = source_bytes(submission)
+        # Sub-workflows and aliases can make a small file expensive, so it is compiled inline only if it has neither.
+        if size <= self._limits.compile_inline_bytes and not _EXPANDS.search(submission.source):
+            return self._cache_put(submission, _compile(submission, digest, self._capabilities))
+        is_huge = size > self._limits.compile_thread_bytes
+        async with self._compile_slot(is_huge, team):
+            compiled = self._cache_get(submission, digest)  # another request may have compiled it by now
+            if compiled is None:
+                worker_output = await _compile_in_subprocess(submission) if is_huge else None
+                compiled = await _compile_in_thread(submission, digest, self._capabilities, worker_output)
+                self._cache_put(submission, compiled)
+        return compiled
+
+    @asynccontextmanager
+    async def _compile_slot(self, is_huge: bool, team: str) -> AsyncIterator[None]:
+        lock = self._team_locks.get((is_huge, team))
+        if lock is None:
+            lock = self._team_locks[is_huge, team] = anyio.Lock()
+        async with lock, self._compile_limiters[is_huge]:
+            yield
+
+    def _cache_get(self, submission: Submission, digest: str) -> CompiledFile | None:
+        for by_params in (False, True):
+            key = _cache_key(submission, digest, by_params)
+            if key in self._compiled:
+                self._compiled.move_to_end(key)
+                return self._compiled[key]
+        return None
+
+    def _cache_put(self, submission: Submission, compiled: CompiledFile) -> CompiledFile:
+        """Cache a compiled workflow, evicting the least recently used entries as needed.
+
+        A workflow larger than the whole cache is not stored.
+        """
+        key = _cache_key(submission, compiled.source_digest, compiled.by_params)
+        if key not in self._compiled and compiled.kept_bytes <= self._limits.compile_cache_bytes:
+            self._compiled[key] = compiled
+            self._cached_bytes += compiled.kept_bytes
+            while self._cached_bytes > self._limits.compile_cache_bytes:
+                self._cached_bytes -= self._compiled.popitem(last=False)[1].kept_bytes
+        return compiled
+
+
+def submitted_project(submission: Submission, spec: Spec) -> str:
+    return submission.project or spec.project or submission.default_project or DEFAULT_PROJECT
+
+
+def _cache_key(submission: Submission, source_digest: str, by_params: bool) -> tuple[str, ...]:
+    """Return a submission's key in the cache of compiled workflows.
+
+    The key includes the file name because it can determine the workflow's name, and the project because the runtime
+    may adjust resource requests for it. If `by_params` is true, the key also includes the parameter values. Use that
+    for a file whose compiled form depends on its parameters.
+    """
+    key = (source_digest, submission.format, submission.filename, submission.project, submission.default_project)
+    if not by_params:
+        return key
+    params = msgspec.json.encode([submission.params, submission.params_text], order="sorted")
+    return (*key, sha256(params).hexdigest())
+
+
+def source_bytes(submission: Submission) -> int:
+    return len(submission.source) + sum(map(len, submission.documents.values()))
+
+
+def _source_digest(submission: Submission) -> str:
+    """Hash the workflow file together with its sub-workflow files."""
+    digest = sha256(submission.source)
+    for path, text in sorted(submission.documents.items()):
+        digest.update(sha256(path.encode()).digest() + sha256(text).digest())
+    return digest.hexdigest()
+
+
+def _compile_params(submission: Submission) -> Given:
+    """Bundle the submission's typed and string-valued parameters into the form that the workflow compiler accepts."""
+    return Given(submission.params, submission.params_text)
+
+
+async def _compile_in_subprocess(submission: Submission) -> bytes:
+    """Compile the workflow file in a subprocess, and return the encoded result."""
+    request = compile_worker.encode_request(
+        submission.source, submission.filename, submission.format, _compile_params(submission), submission.documents
+    )
+    process = await anyio.run_process(compile_worker.COMMAND, input=request, check=False, stderr=None)
+    if process.returncode:
+        raise Unavailable(
+            f"the process compiling the workflow file exited with code {process.returncode}",
+            hint="try again; if the error persists, the daemon's host may have too little memory for a file this large",
+        )
+    return process.stdout
+
+
+async def _compile_in_thread(
+    submission: Submission, source_digest: str, capabilities: Capabilities, worker_output: bytes | None
+) -> CompiledFile:
+    """Compile the workflow file in a thread, which stops early if the request is cancelled or times out."""
+    has_ended = False
+
+    def checkpoint() -> None:
+        if has_ended:
+            raise Unavailable("the request ended before its workflow file was compiled")
+
+    work = partial(_compile, submission, source_digest, capabilities, worker_output, True, checkpoint)
+    try:
+        return await anyio.to_thread.run_sync(work, abandon_on_cancel=True)
+    finally:
+        has_ended = True
+
+
+def _compile(
+    submission: Submission,
+    source_digest: str,
+    capabilities: Capabilities,
+    worker_output: bytes | None = None,
+    keeps_row: bool = False,
+    checkpoint: Callable[[], None] | None = None,
+) -> CompiledFile:
+    """Compile a submission and build its entry for the cache of compiled workflows.
+
+    Args:
+        worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
+        keeps_row: Whether the entry also keeps the workflow definition in encoded form. The daemon can then store the
+            definition without encoding it again.
+        checkpoint: Called often during the work, which it can abandon by raising an exception.
+    """
+    if worker_output is None:
+        compiled = compile_source(
+            submission.source,
+            submission.filename,
+            submission.format,
+            given=_compile_params(submission),
+            documents=submission.documents,
+            checkpoint=checkpoint,
+        )
+        spec, faults, warnings, by_params = compiled.spec, compiled.faults, compiled.warnings, compiled.by_params
+        row = msgspec.msgpack.encode(spec)
+    else:
+        result = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
+        spec, faults, warnings, by_params, row = (
+            result.spec(),
+            result.faults,
+            result.warnings,
+            result.by_params,
+            result.row,
+        )
+    if spec is None:
+        raise DocumentRefusal(faults, submission.filename)
+    templated = tenant_policy.with_templates(spec, capabilities)
+    templated = tenant_policy.with_adjusted_resources(templated, submitted_project(submission, spec), capabilities)
+    if templated is not spec:
+        spec, row = templated, msgspec.msgpack.encode(templated)
+    if len(row) > STORED_BYTES:
+        message = (
+            f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
+        )
+        raise DocumentRefusal((Fault(message, hint="split the workflow", code="limit"),), submission.filename)
+    kept_bytes = max(source_bytes(submission), len(row))  # sub-workflows can make the spec far larger than its source
+    return CompiledFile(
+        spec,
+        sha256(row).hexdigest(),
+        source_digest,
+        kept_bytes,
+        warnings,
+        capability_warnings(spec, capabilities),
+        by_params,
+        tenant_policy.requested_resources(spec),
+        cache_file_paths(spec),
+        shared_files_warnings(spec),
+        local_files(spec, capabilities.runs_images),
+        any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
+        staging_needs(spec, capabilities),
+        tuple(dict.fromkeys(name for task in (*spec.tasks, *spec.finally_tasks) for name in task.approve)),
+        row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
+    )

@@ -1,0 +1,1 @@
+"""Commands for logins, roles and secrets."""

@@ -1,0 +1,136 @@
+"""The `ffd secret` commands."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable
+from datetime import datetime
+from typing import TYPE_CHECKING, TypeVar
+
+import click
+
+from ffd._cli import embedded, output, runtime_choice
+from ffd._cli.output import Column
+from ffd._cli.session import ClientCommand, Session, pass_session, run_async
+from ffd._view import terminal
+from ffd._view.user_label import user_label
+from ffd.core._text import counted
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+
+T = TypeVar("T")
+NAME = click.argument("name", metavar="NAME/KEY")
+TERMINAL_LINE_BYTES = 4_095  # Linux drops the rest of a longer line
+
+
+@click.group()
+def secret() -> None:
+    """Store secrets for the tasks of a project.
+
+    Tasks receive them through the `secrets` field. None of these commands shows a value.
+    """
+
+
+@secret.command("set", cls=ClientCommand, context_settings={"allow_extra_args": True})
+@NAME
+@pass_session
+def set_(session: Session, name: str) -> None:
+    """Create or replace a secret. The value comes from standard input, or from a hidden prompt.
+
+    \b
+      ffd secret set wandb/api-key
+      ffd secret set git/key --project research/llm < deploy_key
+    """
+    if click.get_current_context().args or "=" in name:
+        raise click.UsageError(
+            "pass the value on standard input or at the prompt; arguments show in `ps` and the shell's history"
+        )
+    value = _read_value(session)
+    page = call_any_daemon(session, lambda client: client.set_secret(name, value))
+    for warning in page.warnings:
+        terminal.say(f"warning: {warning}")
+    output.write(terminal.cell(f"stored the secret {page.name} in project {page.project}") + "\n")
+
+
+def _read_value(session: Session) -> str:
+    from ffd.plugins._secrets.values import value_of
+    from ffd.protocol.secret_shapes import SECRET_BYTES
+
+    from_file = "pass the value on standard input: ffd secret set NAME/KEY < FILE"
+    if sys.stdin is None or (sys.stdin.isatty() and not session.may_ask()):
+        raise click.UsageError(from_file)
+    try:
+        if sys.stdin.isatty():
+            data = click.prompt("Value (one line, hidden)", hide_input=True, err=True).encode()
+            if len(data) >= TERMINAL_LINE_BYTES or data.startswith(b"-----BEGIN") or data.strip() == b"{":
+                raise click.UsageError(f"the prompt takes only one short line; {from_file}")
+        else:
+            data = sys.stdin.buffer.read(2 * SECRET_BYTES)  # leave room for the line ends that `value_of` removes
+            if sys.stdin.buffer.read(1):
+                raise Refusal(f"the value exceeds the size limit for a secret ({SECRET_BYTES:,} bytes)", field="value")
+        return value_of(data)
+    except UnicodeError:
+        raise Refusal("the value is not UTF-8 text", field="value", hint="encode binary data with base64") from None
+
+
+def call_any_daemon(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
+    """Call `work` with a client. If no daemon is running, use a temporary one, as `ffd run` does."""
+    if not session.has_no_daemon():
+        return session.call(work)
+
+    runtime = runtime_choice.temporary_runtime(session.config.state.text, "", "")
+    if runtime == runtime_choice.SLURM:
+        runtime_choice.prepare_for_slurm(session)
+
+    async def body() -> T:
+        async with embedded.daemon(session.config, "", runtime), session.client() as client:
+            return await work(client)
+
+    return run_async(body)
+
+
+@secret.command(cls=ClientCommand)
+@output.output_option
+@pass_session
+def ls(session: Session, form: str) -> None:
+    """List the stored secrets that you can see, without their values."""
+    pages = session.read(lambda client: client.secrets(session.config.project.text))
+    columns = [
+        Column("PROJECT", lambda page: page.project),
+        Column("NAME", lambda page: page.name),
+        Column("UPDATED", lambda page: f"{datetime.fromtimestamp(page.updated_at_ms / 1000):%Y-%m-%d %H:%M:%S}"),
+        Column("BY", lambda page: user_label(page.updated_by, page.updated_by_display_name)),
+        Column("KEY ID", lambda page: page.key_id, wide=True),
+    ]
+    output.emit_list(pages, columns, form, lambda page: page.name, "no secrets; store one with `ffd secret set`")
+    for problem in dict.fromkeys(page.problem for page in pages if page.problem):
+        terminal.say(f"warning: {problem}")
+
+
+@secret.command(cls=ClientCommand)
+@NAME
+@pass_session
+def rm(session: Session, name: str) -> None:
+    """Delete a secret. Running tasks keep the value that they have."""
+    page = call_any_daemon(session, lambda client: client.remove_secret(name))
+    output.write(terminal.cell(f"deleted the secret {page.name} from project {page.project}") + "\n")
+
+
+@secret.command(cls=ClientCommand)
+@pass_session
+def rotate(session: Session) -> None:
+    """Re-encrypt all secrets with a new key.
+
+    If daemon.secret_keys_file is set, put the new key on its first line beforehand. Otherwise, ffd generates the key.
+    """
+    result = call_any_daemon(session, lambda client: client.rotate_secret_key())
+    output.write(f"re-encrypted {counted(result.reencrypted_count, 'secret')} with the key {result.key_id}\n")
+    if result.unreadable_count:
+        raise Refusal(
+            f"could not decrypt {counted(result.unreadable_count, 'secret')}, so keep all old keys for now",
+            code="conflict",
+            hint="run `ffd secret ls` for the reasons",
+        )
+    terminal.say(f"back up {result.key_file}; only older backups of the store need the keys after its first line")

@@ -1,0 +1,82 @@
+"""Find the quotas that limit nothing, or that can never be used in full because a limit or the cluster is smaller.
+
+With `org gpus=4` and `org/a gpus.nominal=8`, the tenant `org/a` is promised 8 GPUs but can use only 4. Such quotas are
+accepted, because an operator may be halfway through several changes.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ffd._view import terminal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.core.pages import QuotaPage, TenantPage
+
+BYTES = ("memory", "storage")
+
+
+async def fetch_quota_warnings(client: Client, tenant: str = "") -> list[str]:
+    pages = await client.quotas()
+    warnings = quota_warnings(await client.tenants(), pages, tenant)
+    unused = [page for page in pages if page.resource.startswith("gpus/") and not (page.capacity or page.used)]
+    if unused := [page for page in unused if tenant in ("", page.tenant)]:
+        warnings += product_warnings(unused, [page.model for page in await client.gpus()])
+    return warnings
+
+
+def quota_warnings(tenants: Sequence[TenantPage], pages: Sequence[QuotaPage], changed: str = "") -> list[str]:
+    """Describe each limit that is too low. With `changed`, check only the limits of that tenant and its ancestors."""
+    parents = {page.tenant: page.parent for page in tenants}
+    quotas = {(page.tenant, page.resource): page for page in pages if page.nominal is not None}
+    capacity = {page.resource: page.capacity for page in pages}
+    chains = {tenant: _chain(tenant, parents) for tenant in parents}
+    below: dict[str, dict[str, float]] = defaultdict(lambda: defaultdict(float))  # what the children are promised
+    warnings = []
+    for tenant in sorted(parents, key=lambda tenant: -len(chains[tenant])):
+        promised = dict(below[tenant])
+        for resource in capacity:
+            if page := quotas.get((tenant, resource)):
+                promised[resource] = max(promised.get(resource, 0), page.nominal or 0)
+        of_models = sum(amount for resource, amount in promised.items() if resource.startswith("gpus/"))
+        for resource in sorted({*promised, *(["gpus"] if of_models else [])}):
+            needed = max(promised.get(resource, 0), of_models if resource == "gpus" else 0)
+            page, total = quotas.get((tenant, resource)), None if parents[tenant] else capacity.get(resource)
+            limit = None if page is None or page.borrow_max is None else (page.nominal or 0) + page.borrow_max
+            for most, holder in ((limit, f"{tenant} is limited to"), (total, "the cluster has")):
+                if (
+                    most is not None
+                    and round(needed - most, 3) > 0
+                    and (not changed or tenant in chains.get(changed, ()))
+                ):
+                    within = f" within {tenant}" if parents[tenant] else ""
+                    amounts = f"{_text(resource, needed)}, but {holder} {_text(resource, most)}"
+                    warnings.append(f"the nominal quotas of {resource}{within} add up to {amounts}")
+        for resource, amount in promised.items():
+            below[parents[tenant]][resource] += amount
+    return warnings
+
+
+def product_warnings(pages: Sequence[QuotaPage], models: Sequence[str]) -> list[str]:
+    """Describe the quotas that name GPUs as only a request can, such as `gpus/A100-80GB` instead of `gpus/A100`."""
+    return [
+        f"the quota {page.resource} of {page.tenant} limits nothing, because quotas count by model; use gpus/{model}"
+        for page in pages
+        for model in models
+        if (name := page.resource.removeprefix("gpus/")) not in models and model.lower() in name.lower().split("-")
+    ]
+
+
+def _chain(tenant: str, parents: dict[str, str]) -> list[str]:
+    """Return a tenant and its ancestors."""
+    chain = [tenant]
+    while parent := parents.get(chain[-1]):
+        chain.append(parent)
+    return chain
+
+
+def _text(resource: str, amount: float) -> str:
+    return terminal.size(int(amount)) if resource in BYTES else f"{amount:.12g}"

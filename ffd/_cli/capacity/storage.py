@@ -1,0 +1,80 @@
+"""The `ffd storage` and `ffd cache` commands, which show a project's use of space and drop its cached results."""
+
+from __future__ import annotations
+
+import click
+
+from ffd._cli import output
+from ffd._cli.access.secret import call_any_daemon
+from ffd._cli.output import Column
+from ffd._cli.session import ClientCommand, Session, pass_session
+from ffd._view import terminal
+from ffd.core._text import counted
+from ffd.errors import Refusal
+
+
+@click.command(cls=ClientCommand)
+@output.output_option
+@pass_session
+def storage(session: Session, form: str) -> None:
+    """Show how much of the blob store a project uses.
+
+    CACHED is the size of the artifacts that cached results keep. UNUSED is waiting to be deleted.
+    """
+    columns = [
+        Column("PROJECT", lambda page: page.project),
+        Column("BLOBS", lambda page: str(page.blob_count), right=True),
+        Column("SIZE", lambda page: terminal.size(page.blob_bytes), right=True),
+        Column("QUOTA", lambda page: terminal.size(page.quota_bytes) if page.quota_bytes else "none", right=True),
+        Column("CACHED", lambda page: terminal.size(page.cached_bytes), right=True),
+        Column("UNUSED", lambda page: terminal.size(page.unused_bytes), right=True),
+    ]
+    output.emit_list(
+        [call_any_daemon(session, lambda client: client.storage())], columns, form, lambda page: page.project
+    )
+
+
+@click.group()
+def cache() -> None:
+    """List and drop a project's cached results."""
+
+
+@cache.command(cls=ClientCommand)
+@output.output_option
+@pass_session
+def ls(session: Session, form: str) -> None:
+    """List cached results by task, with the size of their artifacts."""
+    page = call_any_daemon(session, lambda client: client.storage())
+    columns = [
+        Column("TASK", lambda each: f"{each.workflow}/{each.task}"),
+        Column("RESULTS", lambda each: str(each.count), right=True),
+        Column("EXPIRED", lambda each: str(each.expired_count), right=True),
+        Column("SIZE", lambda each: terminal.size(each.blob_bytes), right=True),
+        Column("LATEST", lambda each: terminal.timestamp(each.latest_at_ms)),
+    ]
+    empty = f"no cached results in project {page.project}"
+    output.emit_list(page.cached, columns, form, lambda each: f"{each.workflow}/{each.task}", empty)
+    if unlisted := page.cached_count - sum(each.count for each in page.cached):
+        terminal.say(f"{counted(unlisted, 'more result')} of other tasks are not listed")
+
+
+@cache.command(cls=ClientCommand)
+@click.argument("target", metavar="[NAME[/TASK]]", default="")
+@click.option("--all", "everything", is_flag=True, help="Drop all cached results of the project.")
+@pass_session
+def drop(session: Session, target: str, everything: bool) -> None:
+    """Drop the cached results of a workflow or of one of its tasks.
+
+    NAME is the workflow's name, and stands for all of its runs.
+
+    The tasks run again the next time. A stored artifact is deleted a few days after nothing refers to it any more.
+    """
+    workflow, slash, task = target.partition("/")
+    if bool(target) == everything or (target and not workflow) or (slash and not task):
+        raise click.UsageError("give either NAME, NAME/TASK or --all")
+    done = call_any_daemon(session, lambda client: client.drop_cache(workflow, task))
+    if target and not done.count:
+        message = f"project {done.project} has no cached results of {target}"
+        raise Refusal(message, code="not_found", hint="use a name from `ffd cache ls`, without a run's number")
+    kept = f", which kept {terminal.size(done.blob_bytes)} of artifacts" if done.blob_bytes else ""
+    output.write(f"dropped {counted(done.count, 'cached result')}{kept}\n")

@@ -1,0 +1,260 @@
+"""The `ffd daemon` commands: `run`, `status`, `stop` and `token`. The daemon itself is implemented in `ffd._daemon`."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ffd._cli import output, runtime_choice
+from ffd._cli.session import ClientCommand, Session, pass_session, run_async
+from ffd._portable import contexts
+from ffd._view import terminal
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd._config.settings import Settings
+    from ffd.core.pages import DaemonPage
+    from ffd.plugins.ports import Permission
+
+PERMISSIONS = ("read", "write", "operate", "admin", "exec")
+
+
+@click.group()
+def daemon() -> None:
+    """Run, inspect and stop the daemon."""
+
+
+@daemon.command()
+@click.option(
+    "--config",
+    metavar="FILE",
+    envvar="FFD_CONFIG",
+    help="Path to the settings file. See config/ffd.toml for all settings.",
+)
+@click.option("--state", metavar="DIR", help="Directory in which the daemon stores its state.")
+@click.option(
+    "--listen",
+    metavar="ADDR",
+    multiple=True,
+    help="Serve the gRPC API at unix:PATH, grpc://HOST:PORT or grpcs://HOST:PORT. Can be repeated.",
+)
+@click.option(
+    "--http",
+    metavar="ADDR",
+    multiple=True,
+    help="Serve the HTTP API at http://HOST:PORT or https://HOST:PORT. Can be repeated.",
+)
+@click.option(
+    "--advertise-to-clients",
+    metavar="ADDR",
+    help="Address that standby daemons redirect clients to while this daemon is the leader.",
+)
+@click.option("--runtime", metavar="NAME", help="Runtime that runs the tasks: local, kubernetes, slurm or virtual.")
+@click.option("--store", metavar="NAME", help="Storage backend: sqlite, postgres or memory.")
+@click.option("--pretend", metavar="NxG:MODEL", help="Simulate GPU nodes, e.g. 16x8:H100 or 16x8:H100,4x8:A100.")
+@click.option("--accept-loss", is_flag=True, help="Start even if part of the saved state was lost.")
+@pass_session
+def run(
+    session: Session,
+    config: str | None,
+    state: str | None,
+    listen: tuple[str, ...],
+    http: tuple[str, ...],
+    advertise_to_clients: str | None,
+    runtime: str | None,
+    store: str | None,
+    pretend: str | None,
+    accept_loss: bool,
+) -> int:
+    """Run the daemon in the foreground.
+
+    Stop it with ctrl+c, SIGTERM or `ffd daemon stop`. Running tasks continue after the daemon stops, unless the runtime
+    is virtual.
+
+    Flags override the settings in the --config file. Without that file, a state directory that was last used with
+    Slurm keeps that runtime and its settings.
+
+    By default, the daemon listens on a per-user Unix socket. If you specify a state directory DIR, the socket is
+    DIR/ffd.sock instead, and other commands need FFD_STATE=DIR to find it. To choose a different address, use --listen
+    or the daemon.listen setting.
+    """
+    session.flags["state"] = state or ""
+    overrides = {
+        "state_dir": state,
+        "listen": listen,
+        "http": http,
+        "advertise_to_clients": advertise_to_clients,
+        "runtime": runtime,
+        "store": store,
+        "pretend": pretend,
+        "accept_loss": accept_loss,
+    }
+    settings = settings_to_start(session, config, {key: value for key, value in overrides.items() if value})
+    from ffd._daemon import bootstrap  # slow import, deferred until the settings are loaded
+
+    return run_async(lambda: bootstrap.run(settings))
+
+
+def settings_to_start(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
+    """Return the settings of a daemon that is about to start, and prepare the state directory if it uses Slurm."""
+    from msgspec.structs import replace
+
+    loaded = read_settings(config)
+    settings = _with_flags(session, loaded, given, has_file=bool(config))
+    if settings.daemon.runtime != runtime_choice.SLURM:
+        return settings
+    if settings.daemon.pretend:
+        raise click.UsageError("--pretend cannot be combined with the slurm runtime")
+    stated = replace(loaded.daemon, **given)
+    if not stated.state_dir:
+        runtime_choice.prepare_for_slurm(session)
+    state_dir = stated.state_dir or session.config.state.text
+    listen = stated.listen or (contexts.state_address(state_dir),)
+    return replace(settings, daemon=replace(settings.daemon, state_dir=state_dir, listen=listen))
+
+
+def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
+    """Load the daemon's settings from the file `config`, and apply the command-line flags.
+
+    `given` maps names of `[daemon]` settings to the flag values that override them. If the state directory or listen
+    address is still unset, fill in its default. Without a file, the Slurm runtime's saved settings apply.
+    """
+    return _with_flags(session, read_settings(config), given, has_file=bool(config))
+
+
+def _with_flags(session: Session, loaded: Settings, given: dict[str, Any], *, has_file: bool) -> Settings:
+    import msgspec
+
+    from ffd._portable.contexts import state_address
+
+    daemon_settings = msgspec.structs.replace(loaded.daemon, **given)
+    state = session.config.state
+    has_explicit_state_dir = bool(daemon_settings.state_dir) or state.origin != contexts.BUILT_IN
+    daemon_settings = msgspec.structs.replace(daemon_settings, state_dir=daemon_settings.state_dir or state.text)
+    if not daemon_settings.listen:
+        default_address = state_address(daemon_settings.state_dir) if has_explicit_state_dir else contexts.own_address()
+        daemon_settings = msgspec.structs.replace(daemon_settings, listen=(default_address,))
+    settings = msgspec.structs.replace(loaded, daemon=daemon_settings)
+    has_choice = "runtime" in given or "pretend" in given or daemon_settings.store != "sqlite"
+    is_remembered = not has_choice and runtime_choice.was_slurm(daemon_settings.state_dir)
+    if not has_file and (is_remembered or daemon_settings.runtime == runtime_choice.SLURM):
+        return runtime_choice.with_slurm(settings)
+    return settings
+
+
+def read_settings(config: str | None) -> Settings:
+    """Load the settings file `config`, or return the default settings if no file is given."""
+    from ffd._config import settings
+
+    return settings.load(read_text(config), config) if config else settings.Settings()
+
+
+def read_text(path: str) -> str:
+    """Read the --config file as UTF-8. Raise `Refusal` if it cannot be read or decoded."""
+    try:
+        return Path(path).read_text(encoding="utf-8")
+    except UnicodeDecodeError:
+        raise Refusal(f"{path}: the file is not valid UTF-8", hint="save the file as UTF-8", field="--config") from None
+    except OSError as error:
+        raise Refusal(f"{path}: {error.strerror or error}", field="--config") from None
+
+
+@daemon.command(cls=ClientCommand)
+@output.object_option
+@pass_session
+def status(session: Session, form: str) -> None:
+    """Show the daemon's role, store, runtime and load."""
+    page = session.call(lambda client: client.status())
+    output.emit_object(
+        page, form, lambda: _format_status(page, session.config.address.text), session.config.address.text
+    )
+
+
+def _format_status(page: DaemonPage, address: str) -> str:
+    since = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(page.started_at_ms / 1000)) if page.started_at_ms else ""
+    is_leader = page.role == "leader"  # only the leader knows the state of the workflows
+    rows = [
+        ("Daemon", f"ffd {page.version} at {address}"),
+        ("Role", f"{page.role}, epoch {page.epoch}"),
+        ("Leader", page.leader_address),
+        ("Runtime", page.runtime),
+        ("Store", f"{page.store}, commit {page.commit_number}" if is_leader else page.store),
+        ("Process", f"{page.pid}, since {since}" if page.pid else ""),
+        ("Workflows", f"{page.workflow_count} active" if is_leader else ""),
+        ("Items", f"{page.ready_count} ready, {page.running_count} running" if is_leader else ""),
+        ("Degraded", page.degraded),
+        ("Throttled", page.throttled),
+        ("Cleanup", page.cleanup),
+    ]
+    return "".join(f"{key + ':':<12}{terminal.cell(text)}\n" for key, text in rows if text)
+
+
+@daemon.command(cls=ClientCommand)
+@pass_session
+def stop(session: Session) -> None:
+    """Stop the daemon.
+
+    Running tasks continue, and the daemon reattaches to them when it starts again. This does not apply to the virtual
+    runtime or the memory store.
+    """
+    session.call(lambda client: client.stop_daemon())
+    terminal.say("the daemon is stopping; running tasks continue")
+
+
+@daemon.command()
+@click.argument("name")
+@click.option(
+    "--project",
+    "projects",
+    metavar="PROJECT",
+    multiple=True,
+    help='Grant access to this project and its subprojects. Use "*" for all projects. Can be repeated.',
+)
+@click.option(
+    "--permission",
+    "permissions",
+    multiple=True,
+    type=click.Choice(PERMISSIONS),
+    help="Grant a permission: read (view workflows), write (manage workflows, the default), "
+    "operate (manage nodes), admin (manage everything) or exec (run commands in tasks). Can be repeated.",
+)
+@click.option("--admin", is_flag=True, help="Short for --permission admin.")
+@click.option(
+    "--group",
+    "groups",
+    metavar="GROUP",
+    multiple=True,
+    help="Add the user to this group. Workflow files can name groups as task approvers. Can be repeated.",
+)
+@click.option("--config", metavar="FILE", envvar="FFD_CONFIG", help="Path to the daemon's settings file.")
+def token(
+    name: str,
+    projects: tuple[str, ...],
+    permissions: tuple[Permission, ...],
+    admin: bool,
+    groups: tuple[str, ...],
+    config: str | None,
+) -> None:
+    """Create and print a bearer token for the user NAME.
+
+    Run this command as the operating system user that runs the daemon. A running daemon accepts the new token
+    immediately.
+
+    Only the token's hash is stored, in daemon.tokens_file, so the token cannot be shown again. To revoke the token,
+    remove its entry from that file.
+
+    Without --project or --admin, the token can read the cluster status and the daemon's metrics, but no workflows.
+    """
+    path = read_settings(config).daemon.tokens_file
+    if not path:
+        raise Refusal(
+            "daemon.tokens_file is not set",
+            field="--config",
+            hint="set daemon.tokens_file in the daemon's settings file and pass that file with --config",
+        )
+    from ffd.plugins._auth.tokens import add_token
+
+    output.write(add_token(Path(path), name, projects, admin, permissions, groups) + "\n")

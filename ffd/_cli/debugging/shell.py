@@ -1,0 +1,163 @@
+"""The `ffd shell` command. `ffd._runner.shell` describes how a shell works."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import anyio
+import click
+
+from ffd._cli import exit_codes, output
+from ffd._cli.debugging.shell_session import ShellSession
+from ffd._cli.refs import TARGET, Target, with_rank
+from ffd._cli.running.submit import report_snapshot
+from ffd._cli.session import ClientCommand, Session, pass_session
+from ffd._cli.source import parse_params
+from ffd._view import terminal
+from ffd.errors import FfdError, Refusal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.core.pages import WorkflowPage
+    from ffd.protocol.shapes import SubmitResult
+
+DEFAULT_IDLE = "30m"
+CANCEL_WAIT_S = 5.0
+RESOURCES = ("gpus", "gpu_type", "cpus", "memory")
+PROJECT_OPTIONS = {"file": "--file", "code_dir": "--code", "no_code": "--no-code", "pairs": "-p"}
+
+
+@click.command(cls=ClientCommand)
+@click.argument("target", type=TARGET, required=False, metavar="[REF[/TASK]]")
+@click.option("--gpus", type=float, metavar="N", help="The number of GPUs. Default: 0, or that of TASK.")
+@click.option("--gpu-type", metavar="MODEL", help="The GPU model, such as H100.")
+@click.option("--cpus", metavar="N", help="The number of CPUs.")
+@click.option("--memory", metavar="SIZE", help="The amount of memory, such as 32Gi.")
+@click.option("--image", help="The container image.")
+@click.option("--idle", metavar="DURATION", help=f"Stop after this time without use. Default: {DEFAULT_IDLE}.")
+@click.option("--timeout", metavar="DURATION", help="Stop after this time, even if the shell is in use.")
+@click.option("-f", "--file", metavar="FILE", help="Take code and environment from this file. Default: workflow.yaml.")
+@click.option("-p", "--param", "pairs", multiple=True, metavar="NAME=VALUE", help="Set a parameter of that file.")
+@click.option("--code", "code_dir", metavar="DIR", help="Send this directory as the shell's code.")
+@click.option("--no-code", is_flag=True, help="Send no code, and do not look for a workflow file.")
+@click.option("-d", "--detach", is_flag=True, help="Wait until the shell runs and print its name, without entering it.")
+@pass_session
+def shell(session: Session, /, target: Target | None, detach: bool, **options: Any) -> int:
+    """Open a shell on the cluster, or enter one again.
+
+    Without REF, the shell has the code and the Python environment of the project in the current directory. With a
+    task, it has that task's code, environment, resources and inputs, and a copy of its checkpoint.
+
+    The shell survives lost connections. Press ctrl+] to leave it running, or type `exit` to end it. The new and
+    changed files in its working directory are kept, unless it is killed or its node is lost. You need the `write`
+    permission and, by default, `exec`.
+
+    \b
+      ffd shell --gpus 1
+      ffd shell llm.3/train
+      ffd shell shell.7
+    """
+    given = {name: value for name, value in options.items() if value is not None and value is not False and value != ()}
+    if not detach and (session.no_input or not (os.isatty(0) and os.isatty(1))):
+        raise click.UsageError("a shell needs a terminal; start one with --detach, and run commands with `ffd exec`")
+    if target and (flag := next((flag for name, flag in PROJECT_OPTIONS.items() if name in given), "")):
+        raise click.UsageError(f"{flag} cannot be combined with REF, which provides the code and the environment")
+    if target and target.attempt:
+        raise click.UsageError("REF cannot name an attempt, because all attempts share one checkpoint")
+    if not math.isfinite(given.get("gpus", 0)):
+        raise click.BadParameter("expected a number", param_hint="--gpus")
+    if "code_dir" in given and "no_code" in given:
+        raise click.UsageError("--code cannot be combined with --no-code")
+
+    async def work(client: Client) -> int:
+        if target and (page := await _unfinished_shell(client, target, given)):
+            return await use_shell(ShellSession(client, page.id, page.handle), page.handle, detach)
+        result = await _submit(client, session, target, given)
+        for warning in result.warnings:
+            terminal.say(f"warning: {warning}")
+        terminal.say(f"submitted {result.handle}")
+        opened = ShellSession(client, result.workflow, result.handle)
+        try:
+            return await use_shell(opened, result.handle, detach)
+        except BaseException:
+            if not opened.has_entered:  # Nobody waits for it any more, so it would only hold resources.
+                with anyio.move_on_after(CANCEL_WAIT_S, shield=True), suppress(FfdError):
+                    await client.cancel(str(result.workflow))
+                    terminal.say(f"cancelled {result.handle}")
+            raise
+
+    return session.call(work)
+
+
+async def use_shell(opened: ShellSession, handle: str, detach: bool) -> int:
+    if not detach:
+        return await opened.run()
+    if page := await opened.wait():
+        return await opened.report_end(page)
+    await opened.check_access()
+    output.write(f"{handle}\n")
+    return exit_codes.OK
+
+
+async def _unfinished_shell(client: Client, target: Target, given: dict[str, Any]) -> WorkflowPage | None:
+    """Return the workflow that `target` names if it is a shell that can be entered."""
+    from ffd.core.model import TERMINAL
+    from ffd.protocol.shapes import _SHELL_LABEL
+
+    page = await client.get(target.workflow)
+    if _SHELL_LABEL not in page.labels:
+        return None
+    if target.workflow not in (page.handle, str(page.id)) and page.by != (await client.whoami()).name:
+        hint = "name the shell with its number; `ffd ls --name shell` lists them"
+        raise Refusal(f"{page.handle} is the shell of {page.by}", code="conflict", field="ref", hint=hint)
+    if page.state in TERMINAL:
+        return None
+    if given:
+        hint = f"end it with `ffd cancel {page.handle}`; this command then opens a new shell with its files"
+        raise Refusal(f"{page.handle} has not ended, so its options cannot change", code="conflict", hint=hint)
+    return page
+
+
+async def _submit(client: Client, session: Session, target: Target | None, given: dict[str, Any]) -> SubmitResult:
+    from msgspec.structs import replace
+
+    from ffd._cli.debugging.shell_project import describe_project
+    from ffd.client._code_client import attach_snapshot
+    from ffd.client._shell_client import submit_shell
+    from ffd.protocol.shapes import PENDING_CODE, Submission
+
+    idle = given.get("idle", DEFAULT_IDLE)
+    document: dict[str, Any] = {"defaults": {}}
+    directory, notes = "", list[str]()
+    if target:
+        target = await with_rank(client, target, None)
+    else:
+        has_code = "no_code" not in given
+        document, directory, notes = describe_project(given.get("file", ""), given.get("code_dir", ""), has_code)
+    resources = {name: given[name] for name in RESOURCES if name in given}
+    if "gpus" in resources or not target:
+        gpus = resources.get("gpus", 1.0 if "gpu_type" in resources else 0.0)
+        resources["gpus"] = int(gpus) if gpus.is_integer() else gpus
+    document["defaults"] |= {"resources": resources} | {
+        name: given[name] for name in ("image", "timeout") if name in given
+    }
+    submission = Submission(
+        source=json.dumps(document).encode(),
+        filename="<shell>",
+        params_text=parse_params(given.get("pairs", ())),
+        project=session.flags.get("project", ""),
+    )
+    if directory:  # A dry run refuses the shell before its code is uploaded.
+        checked = await submit_shell(client, replace(submission, dry_run=True, code=PENDING_CODE), idle)
+        assert checked.code is not None
+        submission, snapshot = await attach_snapshot(client, submission, checked.code, checked.project, directory)
+        report_snapshot(snapshot)
+    for note in notes:
+        terminal.say(terminal.cell(note))
+    if target:
+        return await submit_shell(client, submission, idle, target.workflow, target.task, target.item)
+    return await submit_shell(client, submission, idle)

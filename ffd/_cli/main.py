@@ -1,0 +1,298 @@
+"""The CLI entry point, with the command table and top-level error handling.
+
+Commands are imported lazily. Avoid heavy imports in this module, because they slow down every invocation, including
+`ffd --help`.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import importlib
+import io
+import os
+import sys
+from types import TracebackType
+from typing import Any, NamedTuple, NoReturn
+
+import click
+
+from ffd import __version__
+from ffd._cli import exit_codes
+from ffd._cli.session import Session, shared_options
+from ffd._view import terminal
+from ffd.core._text import did_you_mean
+from ffd.errors import FfdError, only_error
+
+
+class CommandEntry(NamedTuple):
+    """A command's import path, with its section and summary in `ffd --help`."""
+
+    section: str
+    target: str  # module:command
+    text: str
+
+
+# A command's imports create up to 200,000 objects and almost no garbage. Python's default of 700 scans them repeatedly.
+_GC_THRESHOLD = 100_000
+
+DAILY, DOCUMENTS, CLUSTER, SETUP = "Workflows", "Workflow files", "Cluster and daemon", "Setup"
+
+COMMANDS: dict[str, CommandEntry] = {
+    "run": CommandEntry(DAILY, "running.run:run", "Run a workflow and follow its progress."),
+    "submit": CommandEntry(DAILY, "running.submit:submit", "Submit workflows without waiting for them to finish."),
+    "ls": CommandEntry(DAILY, "viewing.show:ls", "List workflows, newest first."),
+    "get": CommandEntry(DAILY, "viewing.show:get", "Show a one-line summary of a workflow, task or item."),
+    "describe": CommandEntry(DAILY, "viewing.describe:describe", "Show the details of a workflow, task or item."),
+    "items": CommandEntry(DAILY, "viewing.items:items", "List a task's instances (items) and their outputs."),
+    "why": CommandEntry(DAILY, "viewing.why:why", "Explain why a workflow or task is waiting or has failed."),
+    "logs": CommandEntry(DAILY, "viewing.logs:logs", "Print or follow task logs."),
+    "metrics": CommandEntry(DAILY, "viewing.metrics:metrics", "Plot or export loss curves and other task metrics."),
+    "exec": CommandEntry(DAILY, "debugging.exec:exec_", "Run a command or a shell inside a running task."),
+    "cp": CommandEntry(DAILY, "debugging.cp:cp", "Copy files from a running or ended task."),
+    "shell": CommandEntry(
+        DAILY, "debugging.shell:shell", "Open a shell on the cluster, or with a failed task's files."
+    ),
+    "port-forward": CommandEntry(
+        DAILY, "debugging.port_forward:port_forward", "Forward a local port to a running task."
+    ),
+    "artifact": CommandEntry(DAILY, "viewing.artifact:artifact", "List and download the files that tasks produced."),
+    "stack": CommandEntry(DAILY, "debugging.stack:stack", "Print the Python stack of each rank of a running task."),
+    "watch": CommandEntry(DAILY, "viewing.events:watch", "Print events as they happen."),
+    "events": CommandEntry(DAILY, "viewing.events:events", "Print or export past events."),
+    "tui": CommandEntry(DAILY, "viewing.tui:tui", "Open the interactive dashboard."),
+    "web": CommandEntry(DAILY, "viewing.web:web", "Open the web interface, or a workflow's page."),
+    "wait": CommandEntry(DAILY, "running.control:wait", "Wait for workflows to finish."),
+    "cancel": CommandEntry(DAILY, "running.control:cancel", "Cancel workflows."),
+    "suspend": CommandEntry(DAILY, "running.control:suspend", "Suspend workflows so that no new tasks start."),
+    "resume": CommandEntry(DAILY, "running.control:resume", "Resume suspended workflows."),
+    "approve": CommandEntry(DAILY, "running.control:approve", "Approve or reject tasks that require manual approval."),
+    "retry": CommandEntry(DAILY, "running.retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."),
+    "set": CommandEntry(DAILY, "running.control:set_", "Change the priority of an unfinished workflow."),
+    "init": CommandEntry(DOCUMENTS, "authoring.init:init", "Write a workflow file for the project in this directory."),
+    "code": CommandEntry(DOCUMENTS, "running.code:code", "Preview and restore code snapshots."),
+    "schedule": CommandEntry(DAILY, "running.schedule:schedule", "Run workflows at recurring times."),
+    "secret": CommandEntry(DAILY, "access.secret:secret", "Store secrets for the tasks of a project."),
+    "cache": CommandEntry(DAILY, "capacity.storage:cache", "List and drop a project's cached results."),
+    "storage": CommandEntry(CLUSTER, "capacity.storage:storage", "Show how much of the blob store a project uses."),
+    "lint": CommandEntry(DOCUMENTS, "authoring.document:lint", "Check workflow files for errors."),
+    "explain": CommandEntry(
+        DOCUMENTS, "authoring.document:explain", "Show a resolved workflow file and its resource needs."
+    ),
+    "graph": CommandEntry(DOCUMENTS, "authoring.document:graph", "Draw the dependency graph of a workflow file."),
+    "schema": CommandEntry(DOCUMENTS, "authoring.document:schema", "Print the JSON Schema of workflow files."),
+    "nodes": CommandEntry(CLUSTER, "capacity.cluster:nodes", "List, cordon and drain nodes."),
+    "gpus": CommandEntry(CLUSTER, "capacity.cluster:gpus", "Show allocated and free GPUs by model, or list idle GPUs."),
+    "queue": CommandEntry(CLUSTER, "capacity.cluster:queue", "List pending tasks in scheduling order."),
+    "demo": CommandEntry(CLUSTER, "capacity.demo:demo", "Try ffd on a busy simulated cluster."),
+    "simulate": CommandEntry(CLUSTER, "capacity.simulate:simulate", "Simulate a workload to plan capacity and policy."),
+    "tenant": CommandEntry(CLUSTER, "capacity.tenants:tenant", "Manage tenants."),
+    "quota": CommandEntry(CLUSTER, "capacity.tenants:quota", "Manage resource quotas."),
+    "share": CommandEntry(CLUSTER, "capacity.tenants:share", "Show fair shares and set tenant weights."),
+    "usage": CommandEntry(CLUSTER, "capacity.usage:usage", "Report GPU-hours by project, user or GPU model."),
+    "role": CommandEntry(CLUSTER, "access.roles:role", "Manage the roles of users and groups."),
+    "user": CommandEntry(CLUSTER, "access.user:user", "Block users, and show what they still run."),
+    "audit": CommandEntry(CLUSTER, "access.roles:audit", "Show who changed what."),
+    "export": CommandEntry(CLUSTER, "admin.export:export", "Show and replay the delivery of events to sinks."),
+    "daemon": CommandEntry(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
+    "backup": CommandEntry(CLUSTER, "admin.backup:backup", "Back up the daemon's state, and check a backup."),
+    "restore": CommandEntry(CLUSTER, "admin.backup:restore", "Restore the daemon's state from a backup."),
+    "store": CommandEntry(CLUSTER, "admin.store:store", "Copy the daemon's state between SQLite and Postgres."),
+    "fsck": CommandEntry(CLUSTER, "admin.fsck:fsck", "Check the integrity of a daemon's state."),
+    "login": CommandEntry(SETUP, "access.login:login", "Log in to a daemon with single sign-on."),
+    "logout": CommandEntry(SETUP, "access.login:logout", "Delete and revoke a saved login."),
+    "whoami": CommandEntry(SETUP, "admin.about:whoami", "Show your user and permissions."),
+    "can": CommandEntry(SETUP, "access.roles:can", "Tell whether you may perform an operation, and why."),
+    "doctor": CommandEntry(SETUP, "admin.doctor:doctor", "Check whether this machine can run a daemon."),
+    "sdk": CommandEntry(SETUP, "authoring.sdk:sdk", "Copy the Python SDK for use without installing ffd."),
+    "ctx": CommandEntry(SETUP, "admin.config:ctx", "Manage contexts (saved daemon connections)."),
+    "config": CommandEntry(SETUP, "admin.config:config", "Show client and daemon settings."),
+    "completion": CommandEntry(SETUP, "admin.about:completion", "Print a shell completion script."),
+    "version": CommandEntry(SETUP, "admin.about:version", "Print the version."),
+}
+
+# Map command names from other tools to their ffd equivalents, for "did you mean" hints.
+COMMAND_SUGGESTIONS = {
+    "list": "ls", "ps": "ls", "show": "describe", "info": "describe", "tail": "logs",
+    "status": "get, or daemon status", "start": "run, or daemon run", "stop": "cancel, or daemon stop",
+    "apply": "submit", "create": "submit", "kill": "cancel", "delete": "cancel", "rm": "cancel",
+    "pause": "suspend", "hold": "suspend", "unpause": "resume", "continue": "resume", "release": "resume",
+    "top": "tui", "dashboard": "tui", "ui": "tui, or web",
+    "rerun": "retry", "restart": "retry", "validate": "lint", "check": "lint",
+}  # fmt: skip
+
+
+EPILOG = {
+    "References": "A REF argument identifies a workflow by its handle (train.3), ID, name or name prefix. "
+    "A name (train) selects its newest run, and @latest selects the newest workflow. "
+    "Use train/eval for a task and 'train/eval[2]' for one instance (item) of a fan-out task.",
+    # `\b` stops click from rewrapping the lines, which could separate a code from its meaning.
+    "Exit codes": "\b\n"
+    "0 success, 1 workflow failed, 2 usage error, 3 invalid workflow file,\n"
+    "4 permission denied, 5 daemon unavailable, 6 not found, 7 request rejected,\n"
+    "8 timed out, 9 cancelled, 130 interrupted.",
+    "Documentation": "The tutorial, guides and reference are in ffd's source tree, starting at docs/README.md. "
+    "To search them in a browser, run `./dev docs serve` there.",
+}
+
+
+class LazyGroup(click.Group):
+    """A click group that imports each command on first use and can list commands without importing them."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(COMMANDS)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        entry = COMMANDS.get(cmd_name)
+        if entry is None:
+            return None
+        module, _, name = entry.target.partition(":")
+        command: click.Command = getattr(importlib.import_module(f"ffd._cli.{module}"), name)
+        return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        name = args[0]
+        if name not in COMMANDS and not name.startswith("-") and not ctx.resilient_parsing:
+            hint = (
+                f"did you mean {COMMAND_SUGGESTIONS[name]}?"
+                if name in COMMAND_SUGGESTIONS
+                else did_you_mean(name, COMMANDS)
+            )
+            ctx.fail(f'unknown command "{name}"' + (f"; {hint}" if hint else ""))
+        return super().resolve_command(ctx, args)
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        for title, text in EPILOG.items():
+            with formatter.section(title):
+                formatter.write_text(text)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        for section in dict.fromkeys(entry.section for entry in COMMANDS.values()):
+            with formatter.section(section):
+                formatter.write_dl([(name, entry.text) for name, entry in COMMANDS.items() if entry.section == section])
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Invoke the command, treating a broken pipe as success. By default, click would exit with code 1."""
+        try:
+            return super().invoke(ctx)
+        except BrokenPipeError:
+            return _handle_broken_pipe()
+
+    def __call__(self, *arguments: Any, **kwargs: Any) -> NoReturn:
+        """Run the CLI as the main program.
+
+        This installs a handler for uncaught exceptions. It also makes stdout and stderr escape characters that their
+        encoding cannot represent.
+        """
+        gc.set_threshold(_GC_THRESHOLD)
+        atexit.register(gc.freeze)  # The interpreter's last collections would scan every object of every module.
+        sys.excepthook = _report_bug
+        for stream in (sys.stdout, sys.stderr):
+            if isinstance(stream, io.TextIOWrapper):
+                stream.reconfigure(errors="backslashreplace")
+        self.main(*arguments, **kwargs)
+
+    def main(self, *arguments: Any, **kwargs: Any) -> NoReturn:
+        """Run the command and exit with a code from `exit_codes`.
+
+        Expected errors are printed to stderr as a one-line message and an optional hint.
+        """
+        kwargs["standalone_mode"] = False
+        kwargs["prog_name"] = "ffd"
+        try:
+            code = self._run(*arguments, **kwargs)
+            sys.stdout.flush()
+        except BrokenPipeError:
+            code = _handle_broken_pipe()
+        sys.exit(code)
+
+    def _run(self, *arguments: Any, **kwargs: Any) -> int:
+        try:
+            result = super().main(*arguments, **kwargs)
+        except click.exceptions.NoArgsIsHelpError as error:
+            terminal.say(error.format_message())
+            return exit_codes.USAGE
+        except click.ClickException as error:
+            return _report_usage_error(error)
+        except (click.Abort, KeyboardInterrupt):
+            return exit_codes.INTERRUPTED
+        except FfdError as error:
+            return _report_error(error)
+        except BaseExceptionGroup as group:
+            cause = only_error(group)
+            if isinstance(cause, FfdError):
+                return _report_error(cause)
+            if isinstance(cause, KeyboardInterrupt):
+                return exit_codes.INTERRUPTED
+            raise cause from None
+        except BrokenPipeError:
+            raise
+        except UnicodeEncodeError as error:  # an argument or path contains bytes that are not valid UTF-8
+            text = error.object[:200].encode(errors="backslashreplace").decode()
+            terminal.say(f"error: {text} is not valid UTF-8")
+            return exit_codes.USAGE
+        except OSError as error:  # e.g. stdout is redirected to a full disk, or a directory is not writable
+            terminal.say(f"error: {error}")
+            return exit_codes.REFUSED
+        return result if isinstance(result, int) else exit_codes.OK
+
+
+def _report_usage_error(error: click.ClickException) -> int:
+    """Print a usage error and return its exit code.
+
+    The message may quote user input, so control characters are escaped.
+    """
+    context = getattr(error, "ctx", None)
+    if context is not None:
+        terminal.say(context.get_usage())
+    terminal.say(f"error: {error.format_message()}")
+    if context is not None and not context.resilient_parsing:
+        terminal.say(f"hint: {context.command_path} --help")
+    return exit_codes.USAGE
+
+
+def _report_error(error: FfdError) -> int:
+    """Print an error to stderr and return its exit code."""
+    for line in exit_codes.format_error(error):
+        terminal.say(line)
+    return exit_codes.code_of(error)
+
+
+def _handle_broken_pipe() -> int:
+    """Discard further output and return success after the reader closes stdout, as in `ffd logs | head`."""
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, sys.stdout.fileno())
+    os.close(devnull)
+    return exit_codes.OK
+
+
+@click.command("ffd", cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100})
+@click.version_option(__version__, message="ffd %(version)s")
+@click.pass_context
+def main(ctx: click.Context) -> None:
+    """Run workflows on this machine or on a GPU cluster.
+
+    \b
+      ffd run train.yaml    run a workflow and follow its progress
+      ffd logs train        print its logs
+      ffd why train         explain why it is waiting or has failed
+      ffd retry train       rerun its failed tasks and their downstream tasks
+    """
+    ctx.ensure_object(Session)
+
+
+main.params.extend(shared_options())
+
+
+def _report_bug(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+    """Report an uncaught exception as a bug in ffd. Print the traceback only if FFD_DEBUG is set."""
+    if os.environ.get("FFD_DEBUG"):
+        sys.__excepthook__(kind, error, trace)
+    terminal.say(f"error: internal error in ffd: {kind.__name__}: {error}")
+    terminal.say("hint: run again with FFD_DEBUG=1 to see the traceback, and please report this bug")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,197 @@
+"""The `ffd code` commands, which preview a workflow file's code snapshot and restore a workflow's snapshot."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ffd._cli import exit_codes, output, refs
+from ffd._cli.running.submit import CODE
+from ffd._cli.session import ClientCommand, Session, pass_session
+from ffd._cli.source import Source, read_source, report_rejection
+from ffd._view import terminal
+from ffd.core._text import counted
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.protocol.shapes import CodeRequest
+    from ffd.sdk._blobs.client import BlobClient
+
+FAULTS_COUNT = 20
+LOCKS = ".ffd/locks"  # left out of snapshots, so the restored directory has the same digest as the original
+
+
+@click.group()
+def code() -> None:
+    """Preview and restore code snapshots.
+
+    A workflow file with `code: .` sends its directory along, and each task starts in a copy of it.
+    """
+
+
+@code.command("ls")
+@click.argument("file")
+@CODE
+@click.option("-o", "--output", "form", type=click.Choice(("text", "json")), default="text", help="Output format.")
+def ls(file: str, code_dir: str, form: str) -> int:
+    """List the files that submitting FILE would send.
+
+    The list also shows which files are left out, and why. This command needs no daemon.
+    """
+    from msgspec.structs import asdict
+
+    from ffd.sdk._code.archive import EXPANDED_BYTES
+    from ffd.sdk._code.tree import DEFAULT_BYTES, size_text
+    from ffd.sdk._code.upload import select_tree, tree_warnings
+
+    source = read_source(file, code_dir)
+    try:
+        request = code_field(source)
+    except Refusal as refusal:
+        return report_rejection(refusal, source)
+    if not request.path and not code_dir:
+        raise Refusal(f"{source.filename} sends no code", hint="add `code: .` to the workflow file, or use --code DIR")
+    tree = select_tree(asdict(request), source.filename, code_dir)
+    files, left_out = sorted(tree.files.items()), sorted(tree.left_out.items())
+    if form == "json":
+        listing: dict[str, Any] = {"directory": tree.root, "commit": tree.commit}
+        listing["files"] = [{"path": _printable(path), "size_bytes": size} for path, size in files]
+        listing["left_out"] = [{"path": _printable(path), "reason": _printable(why)} for path, why in left_out]
+        output.write(output.encode(listing, indent=2) + "\n")
+    else:
+        lines = [f"{size_text(size):>10}  {path}" for path, size in files]
+        lines += [f"{'left out':>10}  {path}  ({reason})" for path, reason in left_out]
+        output.write("".join(terminal.cell(_printable(line)) + "\n" for line in lines))
+    size_bytes = sum(tree.files.values())
+    terminal.say(f"{counted(len(files), 'file')}, {size_text(size_bytes)} in {tree.root}")
+    for warning in tree_warnings(tree):
+        terminal.say(f"warning: {warning}")
+    if size_bytes > DEFAULT_BYTES:
+        terminal.say(f"warning: a daemon accepts {size_text(DEFAULT_BYTES)} unless its limits.code_bytes is raised")
+    tree.check(EXPANDED_BYTES)
+    return exit_codes.OK
+
+
+def _printable(path: str) -> str:
+    return os.fsencode(path).decode(errors="backslashreplace")
+
+
+def code_field(source: Source) -> CodeRequest:
+    """Read a workflow file's `code` without compiling the rest, which may need parameter values.
+
+    Raise `DocumentRefusal` if the field or the file's syntax is invalid.
+    """
+    from ffd._source import parse_source
+    from ffd.core._document.code import code_of
+    from ffd.core._document.diagnostics import Diagnostics
+    from ffd.protocol._problem import DocumentRefusal
+    from ffd.protocol.shapes import CodeRequest
+    from ffd.sdk._code.archive import EXPANDED_BYTES
+
+    parsed = parse_source(source.data, source.filename)
+    faults = Diagnostics(parsed.locate, FAULTS_COUNT)
+    field = code_of(parsed.mapping, faults)
+    if parsed.faults or len(faults):
+        raise DocumentRefusal(parsed.faults or faults.sorted(), source.filename)
+    if field is None:
+        return CodeRequest(max_bytes=EXPANDED_BYTES)
+    return CodeRequest(field.path, field.exclude, field.include, EXPANDED_BYTES)
+
+
+@code.command("get", cls=ClientCommand)
+@click.argument("target", type=refs.TARGET, metavar="REF")
+@click.argument("directory", metavar="DIR")
+@pass_session
+def get(session: Session, target: refs.Target, directory: str) -> None:
+    """Restore a workflow's code into DIR.
+
+    This includes the workflow file and the Python lock files. DIR must be new or empty.
+    """
+    from ffd.client._code_client import blob_client
+    from ffd.sdk._code.archive import Archive
+
+    if target.task:
+        raise click.BadParameter(f"a snapshot belongs to the whole workflow; use {target.workflow}", param_hint="REF")
+    if os.path.lexists(directory) and (not os.path.isdir(directory) or os.listdir(directory)):
+        raise Refusal(f"{directory} already exists and is not empty", code="conflict", hint="name a new directory")
+
+    async def work(client: Client) -> tuple[str, bytes, dict[str, bytes]]:
+        page = await client.get(target.workflow)
+        if not page.code:
+            hint = "only a workflow that was submitted with `code` or --code has one"
+            raise Refusal(f"{page.handle} has no code snapshot", code="not_found", hint=hint)
+        blobs = blob_client(client, page.project)
+        data = await asyncio.to_thread(blobs.get, page.code)
+        return page.handle, data, await _lock_files(client, blobs, str(page.id))
+
+    handle, data, locks = session.read(work)
+    with _filling(directory) as partial, Archive(data) as archive:
+        paths = archive.extract(partial)
+        documents = [_write_new(partial, name, content) for name, content in archive.documents().items()]
+        lock_paths = {task: _write_new(partial, f"{LOCKS}/{task}.txt", content) for task, content in locks.items()}
+    terminal.say(f"restored {counted(len(paths), 'file')} of {handle} to {directory}")
+    for path in documents:
+        terminal.say(f"the workflow file is {os.path.join(directory, os.path.relpath(path, partial))}")
+    for task, path in lock_paths.items():
+        terminal.say(f"the lock file of {task} is {os.path.join(directory, os.path.relpath(path, partial))}")
+
+
+@contextmanager
+def _filling(directory: str) -> Iterator[str]:
+    """Yield a temporary directory, and move its contents to `directory` if the block succeeds.
+
+    A failure therefore leaves no truncated file, and the command can be repeated.
+    """
+    try:
+        os.makedirs(directory, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".partial-", dir=directory) as partial:
+            yield partial
+            for name in os.listdir(partial):
+                os.rename(os.path.join(partial, name), os.path.join(directory, name))
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        hint = "free some space and try again"
+        raise Refusal(f"cannot write {directory}: the disk is full", code="storage_full", hint=hint) from None
+
+
+async def _lock_files(client: Client, blobs: BlobClient, ref: str) -> dict[str, bytes]:
+    """Download the lock file of each Python environment that the workflow has resolved, by the resolver's name."""
+    from ffd.core.spec import PYTHON_REQUEST
+    from ffd.sdk._blobs.transfer import download, parse_uri
+
+    spec = await client.spec(ref)
+    tasks = (*spec["tasks"], *spec.get("finally_tasks", ()))
+    resolvers = {task["name"] for task in tasks if PYTHON_REQUEST in task.get("env", ())}
+    locks = {}
+    with tempfile.TemporaryDirectory() as scratch:
+        for page in [page async for page in client.all_tasks(ref)] if resolvers else ():
+            if page.name in resolvers and "lock" in page.outputs:
+                path = Path(scratch, page.name)
+                await asyncio.to_thread(download, blobs, parse_uri(page.outputs["lock"]["uri"])[1], str(path))
+                locks[page.name] = path.read_bytes()
+    return locks
+
+
+def _write_new(directory: str, name: str, content: bytes) -> str:
+    """Write a file without replacing another one, and return its path. If `name` is taken, it gets a prefix."""
+    path = os.path.join(directory, name)
+    while os.path.lexists(path):
+        if os.path.isfile(path):
+            with open(path, "rb") as existing:
+                if existing.read() == content:
+                    return path
+        path = os.path.join(os.path.dirname(path), f"submitted-{os.path.basename(path)}")
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "xb") as file:
+        file.write(content)
+    return path

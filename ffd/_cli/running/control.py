@@ -1,0 +1,242 @@
+"""The workflow control commands: `ffd cancel`, `suspend`, `resume`, `approve`, `set` and `wait`.
+
+Commands that change workflows print one result line for each REF argument. They try every REF, and the first error
+determines the exit code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
+
+import click
+
+from ffd._cli import exit_codes, output, refs
+from ffd._cli.session import KEY, ClientCommand, DurationType, Session, pass_session
+from ffd._view import formatting, terminal
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.core.commands import Done
+    from ffd.core.pages import WorkflowPage
+
+ENDED = ("succeeded", "failed", "cancelled")
+WAIT_STATES = ("running", "suspended", *ENDED, "ended")
+PRIORITY_MAX = 1000
+
+REFS = click.argument("targets", type=refs.WORKFLOW, metavar="REF...", nargs=-1, required=True)
+TARGETS = click.argument("targets", type=refs.TARGET, metavar="REF[/TASK]...", nargs=-1, required=True)
+
+
+def for_each_workflow(
+    session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, str], Awaitable[Done]]
+) -> int:
+    """Call `act` for each workflow, print the workflow's new state, and return the exit code."""
+
+    async def act_and_describe(client: Client, target: refs.Target) -> str:
+        done = await act(client, target.workflow)
+        return f"{done.handle} {done.state}"
+
+    return for_each_target(session, targets, act_and_describe)
+
+
+def for_each_target(
+    session: Session, targets: tuple[refs.Target, ...], act: Callable[[Client, refs.Target], Awaitable[str]]
+) -> int:
+    """Call `act` for each workflow or task in `targets`, and print the string that `act` returns.
+
+    If the daemon rejects one request, the remaining targets are still processed. Return the exit code of the first
+    error, or 0.
+    """
+
+    async def work(client: Client) -> int:
+        code = exit_codes.OK
+        for target in targets:
+            try:
+                message = await act(client, target)
+            except Refusal as refusal:
+                for line in exit_codes.format_error(refusal, about=target.workflow):
+                    terminal.say(line)
+                code = code or exit_codes.code_of(refusal)
+                continue
+            output.write(terminal.cell(message) + "\n")
+        return code
+
+    return session.call(work)
+
+
+@click.command(cls=ClientCommand)
+@TARGETS
+@click.option("--now", is_flag=True, help="Skip the workflow's `finally` tasks.")
+@KEY
+@pass_session
+def cancel(session: Session, targets: tuple[refs.Target, ...], now: bool, key: str) -> int:
+    """Cancel workflows or single items.
+
+    Running tasks are stopped. No new tasks start, except for the cleanup tasks listed under `finally`.
+
+    To cancel one item, such as a bad trial of a sweep, write 'REF/TASK[3]'. The item fails without being retried, and
+    the task's other items continue.
+    """
+    for target in targets:
+        if target.attempt or target.rank >= 0:
+            item = refs.format_ref(target.workflow, target.task, target.item)
+            raise click.BadParameter(f"cannot cancel a single attempt or replica; specify the whole item: {item}")
+        if now and target.task:
+            raise click.UsageError("--now applies only to whole workflows")
+
+    async def act(client: Client, target: refs.Target) -> str:
+        if target.task:
+            done = await client.cancel_item(target.workflow, target.task, target.item, key=key)
+            return f"{refs.format_ref(done.handle, target.task, target.item)} cancelled"
+        done = await client.cancel(target.workflow, now=now, key=key)
+        return f"{done.handle} {formatting.state(done.state, 'cancelled')}"
+
+    return for_each_target(session, targets, act)
+
+
+@click.command(cls=ClientCommand)
+@REFS
+@KEY
+@pass_session
+def suspend(session: Session, targets: tuple[refs.Target, ...], key: str) -> int:
+    """Suspend workflows so that no new tasks start.
+
+    Running tasks continue. Use `ffd resume` to let new tasks start again.
+    """
+    return for_each_workflow(session, targets, lambda client, ref: client.suspend(ref, key=key))
+
+
+@click.command(cls=ClientCommand)
+@REFS
+@KEY
+@pass_session
+def resume(session: Session, targets: tuple[refs.Target, ...], key: str) -> int:
+    """Resume suspended workflows."""
+    return for_each_workflow(session, targets, lambda client, ref: client.resume(ref, key=key))
+
+
+@click.command(cls=ClientCommand)
+@click.argument("targets", type=refs.TARGET, metavar="REF/TASK...", nargs=-1, required=True)
+@click.option("--reject", is_flag=True, help="Reject the tasks, so that they fail without starting.")
+@click.option("--reason", default="", metavar="TEXT", help="Record a reason for the approval or rejection.")
+@KEY
+@pass_session
+def approve(session: Session, targets: tuple[refs.Target, ...], reject: bool, reason: str, key: str) -> int:
+    """Approve or reject tasks that require manual approval.
+
+    You must be an administrator or be listed under `approve` in the workflow file. Run `ffd why` to see who can approve
+    a task. Include the run number, as in train.3/publish, if several runs are waiting.
+    """
+    for target in targets:
+        if target.item >= 0:
+            raise click.BadParameter(
+                f"cannot approve a single item; specify the whole task: {target.workflow}/{target.task}"
+            )
+
+    async def act(client: Client, target: refs.Target) -> str:
+        done = await client.approve(target.workflow, target.task, reject=reject, reason=reason, key=key)
+        return f"{done.handle}/{target.task} {'rejected' if reject else 'approved'}"
+
+    return for_each_target(session, targets, act)
+
+
+@click.command("set", cls=ClientCommand)
+@click.argument("target", type=refs.WORKFLOW, metavar="REF")
+@click.argument("changes", nargs=-1, required=True, metavar="KEY=VALUE")
+@KEY
+@pass_session
+def set_(session: Session, target: refs.Target, changes: tuple[str, ...], key: str) -> int:
+    """Change the priority of an unfinished workflow.
+
+    The only supported KEY is `priority`, with a value from 0 to 1000, or to the project's maximum. The new priority
+    applies to tasks that have not started yet.
+
+    \b
+    Example:
+      ffd set train priority=700
+    """
+    priority = -1
+    for change in changes:
+        name, equals, value = change.partition("=")
+        if name != "priority" or not equals:
+            raise click.BadParameter(f'"{change}": expected priority=NUMBER')
+        if not value.isascii() or not value.isdecimal() or int(value) > PRIORITY_MAX:
+            raise click.BadParameter(f'priority: expected a number from 0 to {PRIORITY_MAX}, got "{value}"')
+        priority = int(value)
+    return for_each_workflow(session, (target,), lambda client, ref: client.set_priority(ref, priority, key=key))
+
+
+# ------------------------------------------------------------------------------------------------------------- wait
+
+
+@click.command(cls=ClientCommand)
+@REFS
+@click.option(
+    "--timeout",
+    "timeout_ms",
+    type=DurationType(),
+    default=0,
+    help="Stop waiting after this duration, e.g. 90s or 5m, and exit with code 8.",
+)
+@click.option(
+    "--for", "wanted", type=click.Choice(WAIT_STATES), default="ended", show_default=True, help="The state to wait for."
+)
+@pass_session
+def wait(session: Session, targets: tuple[refs.Target, ...], timeout_ms: int, wanted: str) -> int:
+    """Wait for workflows to finish, or to reach the state given by --for.
+
+    The exit code is 0 if all workflows succeed or, with --for, reach the requested state. Otherwise it is 8 on
+    timeout, 9 if a workflow is cancelled, and 1 if it ends in another state. If several workflows are unsuccessful, the
+    first one on the command line determines the code.
+    """
+    import anyio
+
+    async def work(client: Client) -> int:
+        code, handle = exit_codes.OK, ""
+        pages = [await client.get(target.workflow) for target in targets]  # report an invalid REF before waiting
+        with anyio.move_on_after(timeout_ms / 1000 if timeout_ms else None):
+            for page in pages:
+                handle = page.handle
+                workflow_code = _report_wait_result(await wait_for_state(client, page, wanted), wanted)
+                code = code or workflow_code
+            return code
+        awaited = "has not ended" if wanted == "ended" else f"is not {wanted}"
+        terminal.say(f"error: {handle} {awaited} after {terminal.duration(timeout_ms)}")
+        return exit_codes.TIMED_OUT
+
+    return session.call(work)
+
+
+def _report_wait_result(page: WorkflowPage, wanted: str) -> int:
+    """Print a workflow's summary at the end of `ffd wait`, and return the exit code.
+
+    `page` is the workflow's status. `wanted` is the state that the user waited for, or "ended" for any final state.
+    """
+    terminal.say(formatting.summary(page))
+    if wanted == "ended":
+        return exit_codes.BY_STATE[page.state]
+    if wanted == page.state:
+        return exit_codes.OK
+    terminal.say(f"error: {page.handle} has ended ({page.state}), so it will not reach the state `{wanted}`")
+    return exit_codes.BY_STATE[page.state] or exit_codes.FAILED
+
+
+async def wait_for_state(client: Client, page: WorkflowPage, wanted: str) -> WorkflowPage:
+    """Wait until the workflow reaches the state `wanted` or ends, then return its current status.
+
+    Args:
+        page: A previously fetched status of the workflow. All events since that status are watched, so no state change
+            is missed.
+        wanted: A state name, or "ended" to wait for any final state.
+    """
+    while page.state != wanted and page.state not in ENDED:
+        # Watch internal events, because older daemons do not support the stable (public) event format.
+        async for batch in client.watch(str(page.id), token=f"{page.number}.0"):
+            if batch.gap or any(not event.task for event in batch.events):
+                page = await client.get(str(page.id))
+                if page.state == wanted or page.state in ENDED:
+                    return page
+        page = await client.get(str(page.id))
+    return page

@@ -1,0 +1,223 @@
+"""The `ffd retry` command, which previews a retry and then starts it, optionally with an updated workflow file.
+
+`ffd.core._workflow.retry_review` decides which tasks run again.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from ffd._cli import embedded, exit_codes, output, refs, runtime_choice
+from ffd._cli.running.control import TARGETS
+from ffd._cli.running.progress import Follower, make_view
+from ffd._cli.running.run import PRETEND, Run, pretend_usage_error
+from ffd._cli.running.submit import CODE, may_have_code, report_snapshot
+from ffd._cli.session import KEY, ClientCommand, Session, pass_session, run_async
+from ffd._cli.source import STDIN, Source, parse_params, read_source, report_rejection
+from ffd._view import formatting, terminal
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client, Submission
+    from ffd.core.commands import Done
+
+
+@click.command(cls=ClientCommand)
+@TARGETS
+@click.option(
+    "--with",
+    "path",
+    metavar="FILE",
+    default=None,
+    help="Retry with an updated workflow file. Pass - to read from stdin.",
+)
+@click.option(
+    "-p",
+    "--param",
+    "pairs",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Set a parameter of the workflow file given by --with. Can be repeated.",
+)
+@CODE
+@click.option("--dry-run", is_flag=True, help="Only show which tasks would run again.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask before discarding results or checkpoints, or keeping those of older code."
+)
+@click.option(
+    "--keep-checkpoints",
+    is_flag=True,
+    help="Resume failed tasks from their checkpoints even if the workflow file given by --with changes them.",
+)
+@runtime_choice.RUNTIME
+@PRETEND
+@KEY
+@pass_session
+def retry(
+    session: Session,
+    targets: tuple[refs.Target, ...],
+    path: str | None,
+    pairs: tuple[str, ...],
+    dry_run: bool,
+    yes: bool,
+    pretend: str,
+    key: str,
+    keep_checkpoints: bool = False,
+    code_dir: str = "",
+    runtime: str | None = None,
+) -> int:
+    """Rerun failed or cancelled tasks and their downstream tasks.
+
+    Downstream tasks, including `finally` tasks, run again even if they already succeeded, so their side effects are
+    repeated. All other tasks keep their results. Use --dry-run to see which tasks would run again.
+
+    With REF/TASK, the retry starts from that task, even if it succeeded, and from the tasks that its failure cancelled.
+    Other failures remain.
+
+    Use --with to supply an updated workflow file. Changed tasks and their downstream tasks then run again too, and you
+    are asked before their results or checkpoints are discarded. Without a terminal, discarding results requires --yes,
+    but discarding only checkpoints does not.
+
+    A workflow with `code` reruns its original snapshot. --with sends a new one, and asks before it keeps results that
+    the older code made.
+
+    If no daemon is running and no address is configured, this command starts a temporary daemon and follows the
+    workflow until it finishes.
+    """
+    if path is None and pairs:
+        raise click.UsageError("-p requires --with")
+    if path is None and keep_checkpoints:
+        raise click.UsageError("--keep-checkpoints requires --with")
+    if path is None and code_dir:
+        raise click.UsageError("--code requires --with")
+    for target in targets:
+        if target.item >= 0 or target.attempt or target.rank >= 0:
+            task = refs.format_ref(target.workflow, target.task)
+            raise click.BadParameter(f"specify the whole task, {task}, to retry its unsuccessful items")
+    if path is not None and len(targets) > 1:
+        raise click.UsageError("--with can only be used when retrying a single workflow")
+    source = Source(b"", "") if path is None else read_source(path, code_dir)
+    document = None if path is None else _submission(source, pairs)
+
+    async def retry_one(client: Client, target: refs.Target) -> tuple[Done | None, int]:
+        """Retry one workflow. Return the daemon's response (None after a dry run or error) and the exit code."""
+        try:
+            updated = document and await _with_new_snapshot(client, target, document, source, code_dir)
+            return await _retry(client, session, target, updated, dry_run, yes, keep_checkpoints, key), exit_codes.OK
+        except Refusal as refusal:
+            if document is not None:
+                return None, report_rejection(refusal, source)
+            for line in exit_codes.format_error(refusal, about=target.workflow):
+                terminal.say(line)
+            return None, exit_codes.code_of(refusal)
+
+    async def work(client: Client) -> int:
+        if runtime and not dry_run:
+            runtime_choice.check_running((await client.status()).runtime, runtime, session.config.address.text)
+        codes = [(await retry_one(client, target))[1] for target in targets]
+        return next(filter(None, codes), exit_codes.OK)
+
+    if dry_run:
+        return session.read(work)
+    needs_embedded = session.has_no_daemon()
+    if pretend and not needs_embedded:
+        raise pretend_usage_error(session.config)
+    if not needs_embedded or not embedded.has_state(session.config):
+        return session.call(work)
+
+    def follow(target: refs.Target) -> int:
+        """Retry a workflow on a temporary in-process daemon, show its progress, and return the final exit code."""
+
+        async def begin(client: Client) -> Follower | int:
+            page = None
+            with suppress(Refusal):
+                page = await client.get(target.workflow)
+            done, code = await retry_one(client, target)
+            if done is None or page is None:
+                return code
+            updated_path = "" if path in (None, STDIN) else path or ""
+            view = make_view("auto")
+            return Follower(done.workflow, done.handle, view, updated_path, None, known=page.number, pretend=pretend)
+
+        return run_async(Run(session, begin, pretend, runtime=runtime or "").run_to_completion)
+
+    codes = [follow(target) for target in targets]
+    return next(filter(None, codes), exit_codes.OK)
+
+
+def _submission(source: Source, pairs: tuple[str, ...]) -> Submission:
+    from ffd.client._client import Submission
+
+    return Submission(
+        source=source.data, filename=source.filename, params_text=parse_params(pairs), documents=source.documents
+    )
+
+
+async def _with_new_snapshot(
+    client: Client, target: refs.Target, document: Submission, source: Source, code_dir: str
+) -> Submission:
+    """Upload the code of an updated workflow file, if it has any, to the project of the workflow to retry."""
+    if not code_dir and not may_have_code(source):
+        return document
+    from ffd._cli.running.code import code_field
+    from ffd.client._code_client import attach_snapshot
+
+    code = code_field(source)
+    if not code_dir and not code.path:
+        return document
+    page = await client.get(target.workflow)
+    document, snapshot = await attach_snapshot(client, document, code, page.project, code_dir)
+    report_snapshot(snapshot)
+    return document
+
+
+async def _retry(
+    client: Client,
+    session: Session,
+    target: refs.Target,
+    document: Submission | None,
+    dry_run: bool,
+    yes: bool,
+    keep_checkpoints: bool,
+    key: str,
+) -> Done | None:
+    preview = partial(client.preview_retry, target.workflow, document=document, task=target.task)
+    ref, if_round = target.workflow, 0
+    may_ask = not (yes or dry_run) and session.may_ask()
+    seen = await client.get(ref) if may_ask else None
+    try:
+        page = await preview(keep_checkpoints=keep_checkpoints)
+    except Refusal as refusal:
+        if dry_run or not key or refusal.code != "conflict":
+            raise
+    else:
+        lines = formatting.retry_lines(page)
+        if dry_run:
+            output.write("".join(terminal.cell(line) + "\n" for line in lines))
+            return None
+        for line in lines:
+            terminal.say(line)
+        if seen is not None:  # While a question is open, someone may retry the workflow or submit a newer one.
+            ref, if_round = str(seen.id), seen.round
+        if may_ask and page.resumable and click.confirm("keep the checkpoints and resume from them?", err=True):
+            keep_checkpoints, page = True, await preview(keep_checkpoints=True)
+        if may_ask and (page.lost or page.lost_checkpoints or (document and page.older_code)):
+            yes = click.confirm("continue?", err=True)
+        elif document and page.lost_checkpoints and not (page.lost or page.older_code):
+            yes = True  # A script that changes a failed task expects it to start over. The warning above says so.
+    # For a repeated idempotency key, the daemon returns the original response regardless of the workflow's state.
+    done = await client.retry(
+        ref,
+        key=key,
+        document=document,
+        may_lose=yes,
+        task=target.task,
+        keep_checkpoints=keep_checkpoints,
+        if_round=if_round,
+    )
+    output.write(terminal.cell(f"{done.handle} {done.state}") + "\n")
+    return done

@@ -1,0 +1,115 @@
+"""The summary printed when a followed workflow ends, with its result or failure cause and suggested commands.
+
+For example:
+
+    sweep.2 succeeded in 2s: 6 succeeded
+      pick | best loss is 0.161
+    output:  ffd logs sweep.2
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from ffd._view import formatting, refs, terminal
+from ffd.errors import Refusal, Unavailable
+from ffd.protocol._gang_roles import lead_ranks
+
+if TYPE_CHECKING:
+    from ffd._view.workflow_tracker import Row, WorkflowTracker
+    from ffd.client._client import Client
+    from ffd.core.pages import ItemPage, WorkflowPage
+
+ITEMS_SHOWN = 10
+TAIL_BYTES = 4096  # bytes read from the end of a log to find its last line
+
+
+async def lines(
+    client: Client, board: WorkflowTracker, page: WorkflowPage, again: dict[str, str], is_printed: bool, state: str = ""
+) -> list[str]:
+    """Build the summary of a finished workflow as lines of text that are safe to print on a terminal.
+
+    Args:
+        board: The tracked states of the workflow's tasks.
+        page: The workflow's final status.
+        again: Options for the suggested `ffd retry` command, e.g. `{"--with": "train.yaml"}`. Options with an empty
+            value are omitted.
+        is_printed: Whether the task logs have already been printed. If so, the summary does not quote them.
+        state: The state directory to include in the suggested commands, or "" to omit it.
+    """
+    summary = [terminal.cell(formatting.summary(page))]
+    ffd = f"FFD_STATE={formatting.quoted(state)} ffd" if state else "ffd"
+    if page.state == "succeeded":
+        skipped = board.in_state("skipped")
+        if skipped and not board.in_state("succeeded"):
+            return [*summary, *_format_commands([("nothing ran", f"{ffd} why", f"{page.handle}/{skipped[-1].name}")])]
+        summary += await _result_lines(client, board, page, is_printed)
+        return [*summary, *_format_commands([("output", f"{ffd} logs", page.handle)])]
+    if page.cause is not None:
+        row = board.rows.get(page.cause.task)
+        log = formatting.log_ref(refs.Target(page.handle), page.cause, row.page if row else None)
+        summary = [terminal.cell(f"{formatting.ended(page)}: {await _describe_failure(client, page, row)}")]
+        summary += [] if is_printed else formatting.tail(page.cause)
+        summary += [terminal.cell(formatting.counts(page.counts))] if sum(page.counts.values()) > 1 else []
+        commands = [("full log", f"{ffd} logs", log)] if log else []
+    else:
+        commands = []
+    options = "".join(f" {name} {formatting.quoted(value)}" for name, value in again.items() if value)
+    return [*summary, *_format_commands([*commands, ("to retry", f"{ffd} retry", page.handle + options)])]
+
+
+def _format_commands(suggestions: list[tuple[str, str, str]]) -> list[str]:
+    """Format suggested commands as aligned lines, e.g. `full log:  ffd logs llm.42`."""
+    width = max(len(title) for title, _, _ in suggestions) + 3
+    return [terminal.cell(f"{title + ':':<{width}}{command} {ref}") for title, command, ref in suggestions]
+
+
+async def _describe_failure(client: Client, page: WorkflowPage, row: Row | None) -> str:
+    """Describe the failure that ended the workflow, e.g. `train[0] (lr=0.1): exit code 1`."""
+    assert page.cause is not None
+    line = formatting.cause_line(page.cause, row.page if row else None)
+    if row is None or not row.fanout or page.cause.item < 0:
+        return line
+    items = await _fetch_items(client, page, row, after=page.cause.item - 1, limit=1)
+    values = formatting.assigned(formatting.values_of(items[0])) if items else ""
+    name = f"{row.name}[{page.cause.item}]"
+    return line.replace(name, f"{name} ({values})", 1) if values else line
+
+
+async def _result_lines(client: Client, board: WorkflowTracker, page: WorkflowPage, is_printed: bool) -> list[str]:
+    """Format the result of a successful workflow: the outputs of the last successful task that no task depends on.
+
+    Cleanup (`finally`) tasks are ignored. If the task has no outputs and is not a fan-out, show its last log line
+    instead, unless the logs have already been printed (`is_printed`).
+    """
+    dependencies = {need for row in board.rows.values() for need in row.page.needs}
+    final_tasks = [row for row in board.in_state("succeeded") if row.name not in dependencies and not row.page.finally_]
+    if not final_tasks:
+        return []
+    row = final_tasks[-1]
+    items = await _fetch_items(client, page, row, limit=ITEMS_SHOWN + 1)
+    if row.fanout:
+        item_lines = [f"  {row.name}  {formatting.item(item)}" for item in items[:ITEMS_SHOWN] if item.outputs]
+        more = [f"  all items:  ffd items {page.handle}/{row.name}"] if item_lines and len(items) > ITEMS_SHOWN else []
+        return [terminal.cell(line) for line in item_lines + more]
+    if items and items[0].outputs:
+        return [terminal.cell(f"  {row.name}  {formatting.assigned(items[0].outputs)}")]
+    line = "" if is_printed else await _last_line(client, page, row, lead_ranks(items[0].roles if items else ())[0])
+    return [f"  {row.name} | {line}"] if line else []
+
+
+async def _fetch_items(client: Client, page: WorkflowPage, row: Row, after: int = -1, limit: int = 1) -> list[ItemPage]:
+    try:
+        return await client.items(str(page.id), row.name, after=after, limit=limit)
+    except (Refusal, Unavailable):
+        return []  # print the summary even if the items cannot be fetched
+
+
+async def _last_line(client: Client, page: WorkflowPage, row: Row, rank: int) -> str:
+    data = b""
+    try:
+        async for batch in client.follow_log(str(page.id), row.name, ranks=(rank,), offset=-TAIL_BYTES, follow=False):
+            data += b"".join(lines.data for lines in batch.lines)
+    except (Refusal, Unavailable):
+        return ""
+    return terminal.cell(data.decode(errors="backslashreplace").rstrip().rpartition("\n")[2])

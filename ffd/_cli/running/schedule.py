@@ -1,0 +1,205 @@
+"""The `ffd schedule` commands."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+import click
+
+from ffd._cli import output
+from ffd._cli.output import Column
+from ffd._cli.running.submit import may_have_code, params_options, report_snapshot
+from ffd._cli.session import ClientCommand, DurationType, Session, pass_session
+from ffd._cli.source import collect_params, read_source, report_rejection
+from ffd._view import terminal
+from ffd._view.user_label import user_label
+from ffd.core._text import duration_text
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.protocol.schedule_shapes import SchedulePage, ScheduleRun
+
+NAME = click.argument("name")
+
+
+@click.group()
+def schedule() -> None:
+    """Run workflows at recurring times."""
+
+
+@schedule.command("set", cls=ClientCommand)
+@NAME
+@click.argument("file")
+@click.option("--cron", required=True, metavar="EXPR", help='When to run, e.g. "30 2 * * *" for 02:30 every day.')
+@click.option("--tz", "timezone", default="UTC", metavar="ZONE", help="Time zone, e.g. Europe/Berlin. Default: UTC.")
+@click.option(
+    "--overlap",
+    type=click.Choice(("skip", "allow", "replace")),
+    default="skip",
+    help="While the previous run is unfinished, skip the new one (default), start it too, or cancel the previous one.",
+)
+@click.option(
+    "--catch-up",
+    "catch_up_ms",
+    type=DurationType(),
+    default="12h",
+    help="After downtime, start the latest missed run if it is at most this late. Default: 12h.",
+)
+@params_options
+@output.object_option
+@pass_session
+def set_(
+    session: Session,
+    name: str,
+    file: str,
+    cron: str,
+    timezone: str,
+    overlap: str,
+    catch_up_ms: int,
+    pairs: tuple[str, ...],
+    params_file: str | None,
+    priority: int | None,
+    code_dir: str,
+    no_cache: bool,
+    form: str,
+) -> int:
+    """Create or replace the schedule NAME, which submits FILE.
+
+    The workflow file, its parameters and its code are stored now. Later edits have no effect until you set the schedule
+    again.
+    """
+    from ffd.client._client import Submission, with_snapshot
+    from ffd.protocol.schedule_shapes import Timetable
+
+    typed, texts = collect_params(pairs, params_file)
+    source = read_source(file, code_dir)
+
+    async def work(client: Client) -> SchedulePage:
+        submission = Submission(
+            source=source.data,
+            filename=source.filename,
+            params=typed,
+            params_text=texts,
+            project=session.flags.get("project", ""),
+            priority=priority,
+            base_dir=os.getcwd() if session.config.address.text.startswith("unix:") else "",
+            no_cache=no_cache,
+            documents=source.documents,
+        )
+        if code_dir or may_have_code(source):
+            submission, snapshot = await with_snapshot(client, submission, code_dir)
+            if snapshot is not None:
+                report_snapshot(snapshot)
+        return await client.set_schedule(name, Timetable(cron, timezone, overlap, catch_up_ms), submission)
+
+    try:
+        page = session.call(work)
+    except Refusal as refusal:
+        return report_rejection(refusal, source, "")
+    for warning in page.warnings:
+        terminal.say(f"warning: {warning}")
+    _show(page, form, has_history=False)
+    return 0
+
+
+@schedule.command(cls=ClientCommand)
+@click.option("--owner", default="", metavar="NAME", help="List only the schedules of this user.")
+@output.output_option
+@pass_session
+def ls(session: Session, form: str, owner: str = "") -> None:
+    """List schedules with their owners and their next and last runs."""
+    pages = session.call(lambda client: client.schedules(session.flags.get("project", "")))
+    pages = [page for page in pages if owner in ("", page.owner)]
+    columns = [
+        Column("PROJECT", lambda page: page.project),
+        Column("NAME", lambda page: page.name),
+        Column("CRON", lambda page: page.timetable.cron),
+        Column("NEXT", lambda page: _time(page, page.next_at_ms) if page.next_at_ms else "paused"),
+        Column("OWNER", lambda page: user_label(page.owner, page.owner_display_name)),
+        Column("LAST", lambda page: _outcome(page.history[0]) if page.history else ""),
+    ]
+    empty = f"{owner} owns no schedules" if owner else "no schedules; create one with `ffd schedule set`"
+    output.emit_list(pages, columns, form, lambda page: page.name, empty)
+
+
+@schedule.command(cls=ClientCommand)
+@NAME
+@output.object_option
+@pass_session
+def get(session: Session, name: str, form: str) -> None:
+    """Show a schedule, its next times and its recent runs."""
+    _show(session.call(lambda client: client.schedule(name, session.flags.get("project", ""))), form)
+
+
+@schedule.command(cls=ClientCommand)
+@NAME
+@pass_session
+def pause(session: Session, name: str) -> None:
+    """Stop starting runs. Running workflows continue."""
+    page = session.call(lambda client: client.pause_schedule(name, session.flags.get("project", "")))
+    output.write(f"paused schedule {terminal.cell(page.name)}\n")
+
+
+@schedule.command(cls=ClientCommand)
+@NAME
+@pass_session
+def resume(session: Session, name: str) -> None:
+    """Continue a paused schedule from its next future time. You become its owner."""
+    page = session.call(lambda client: client.resume_schedule(name, session.flags.get("project", "")))
+    output.write(terminal.cell(f"schedule {page.name} runs next at {_time(page, page.next_at_ms)}") + "\n")
+    for warning in page.warnings:
+        terminal.say(f"warning: {warning}")
+
+
+@schedule.command(cls=ClientCommand)
+@NAME
+@pass_session
+def run(session: Session, name: str) -> None:
+    """Start an extra run now, and print its handle. The scheduled times do not change."""
+    accepted = session.call(lambda client: client.run_schedule(name, session.flags.get("project", "")))
+    output.write(terminal.cell(accepted.handle) + "\n")
+
+
+@schedule.command(cls=ClientCommand)
+@NAME
+@pass_session
+def rm(session: Session, name: str) -> None:
+    """Delete a schedule. Its workflows stay, and running ones continue."""
+    page = session.call(lambda client: client.remove_schedule(name, session.flags.get("project", "")))
+    output.write(f"removed schedule {terminal.cell(page.name)}\n")
+
+
+def _show(page: SchedulePage, form: str, has_history: bool = True) -> None:
+    times = page.timetable
+    rows = [
+        ("schedule", f"{page.name} in {page.project}, owned by {user_label(page.owner, page.owner_display_name)}"),
+        ("workflow", page.filename + (f", code snapshot {page.code[:12]}" if page.code else "")),
+        ("cron", f"{times.cron} ({times.timezone})"),
+        ("policy", f"overlap {times.overlap}, catch-up {duration_text(times.catch_up_ms)}"),
+        *([("paused", f"{page.paused}; continue with: ffd schedule resume {page.name}")] if page.paused else []),
+        *(("" if n else "next", _time(page, at_ms)) for n, at_ms in enumerate(page.upcoming_at_ms)),
+        *(
+            ("" if n else "history", f"{_time(page, each.due_at_ms)}  {_outcome(each)}")
+            for n, each in enumerate(page.history if has_history else ())
+        ),
+    ]
+    text = "".join(f"{title:<9} {terminal.cell(value)}\n" for title, value in rows)
+    output.emit_object(page, form, lambda: text, page.name)
+
+
+def _outcome(run: ScheduleRun) -> str:
+    return f"started {run.workflow}" if run.workflow else f"{run.outcome}: {run.detail}"
+
+
+def _time(page: SchedulePage, at_ms: int) -> str:
+    """Format a time in the schedule's own time zone, or in UTC if this machine does not know that zone."""
+    from datetime import UTC, datetime
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+    try:
+        time = datetime.fromtimestamp(at_ms // 1000, ZoneInfo(page.timetable.timezone))
+    except ZoneInfoNotFoundError:
+        time = datetime.fromtimestamp(at_ms // 1000, UTC)
+    return f"{time:%a %Y-%m-%d %H:%M %Z}"

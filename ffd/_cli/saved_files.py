@@ -1,0 +1,21 @@
+"""The source of `ffd cp` when no daemon is running."""
+
+from __future__ import annotations
+
+from contextlib import AbstractAsyncContextManager
+from typing import NamedTuple
+
+from ffd.plugins._interfaces.task_files import FileRequest
+from ffd.plugins._runtime.local.file_copy import LocalFiles, LocalSender
+from ffd.plugins._support.runtime_history import Period, period_of
+
+
+class SavedFiles(NamedTuple):
+    """The files of all replicas: in `runs_dir`, or in the work directory for a workflow that ran on Slurm."""
+
+    runs_dir: str
+    periods: list[Period]
+
+    def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[LocalSender]:
+        root = period_of(self.periods, request.launch.attempt.workflow).runs_dir or self.runs_dir
+        return LocalFiles(root, None).send_files(request)

@@ -1,0 +1,220 @@
+"""The options, configuration and daemon connection that all commands share.
+
+Each invocation has one `Session`, stored in click's `ctx.obj`. All API calls use its `connect` function, which tests
+replace.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+
+import click
+
+from ffd._portable import contexts
+from ffd.errors import FfdError, Unavailable
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+
+T = TypeVar("T")
+Connect = Callable[[contexts.Config], Awaitable["Client"]]
+
+
+async def connect(config: contexts.Config) -> Client:
+    """Create a client for the configured daemon.
+
+    The client connects lazily, so an unreachable daemon causes an error only on the first call.
+    """
+    from ffd.client._client import Client
+
+    client = await Client.connect(config.address.text, project=config.project.text, token=config.token.text)
+    client.set_wait_callback(report_wait)
+    client.retry_during_outages()
+    return client
+
+
+def report_wait(error: FfdError, left_s: float) -> None:
+    """Print why the client is waiting for the daemon. `left_s` is the remaining timeout, which may be infinite."""
+    from ffd._view import terminal
+
+    limit = "" if left_s == math.inf else f" for up to {terminal.duration(round(left_s) * 1000)}"
+    terminal.say(f"waiting{limit}: {error.message}")
+
+
+class Session:
+    """The configuration and daemon access for one CLI invocation."""
+
+    def __init__(self, connect: Connect = connect) -> None:
+        self.connect = connect
+        self.flags: dict[str, str] = {}
+        self.no_input = False
+        self._config: contexts.Config | None = None
+
+    @property
+    def config(self) -> contexts.Config:
+        """The client configuration. It is resolved on first access, so read it only after all options are parsed."""
+        if self._config is None:
+            self._config = contexts.resolve(self.flags)
+        return self._config
+
+    def may_ask(self) -> bool:
+        """Return whether the command can prompt the user for input."""
+        return not self.no_input and sys.stdin.isatty() and sys.stderr.isatty()
+
+    @asynccontextmanager
+    async def client(self, config: contexts.Config | None = None) -> AsyncIterator[Client]:
+        """Yield a client for the daemon, and close it when the block exits."""
+        async with await self.connect(config or self.config) as client:
+            yield client
+
+    def call(self, work: Callable[[Client], Awaitable[T]]) -> T:
+        """Run the async function `work` with a client, and return its result."""
+
+        async def body() -> T:
+            async with self.client() as client:
+                return await work(client)
+
+        return run_async(lambda: self._with_fallback(body, _no_daemon))
+
+    def read(self, work: Callable[[Client], Awaitable[T]], saved_notice: str = "") -> T:
+        """Call `work` with a client for read-only requests.
+
+        If no daemon is running, the client reads the data that the last daemon saved on disk, and `saved_notice` is
+        printed.
+        """
+
+        async def body() -> T:
+            async with self.client() as client:
+                return await work(client)
+
+        async def read_saved_state() -> T:
+            from ffd._cli import embedded
+            from ffd._view import terminal
+
+            if not embedded.has_state(self.config):
+                await _no_daemon()
+            async with embedded.serve_saved_state(self.config) as config, self.client(config) as client:
+                result = await work(client)
+                if saved_notice:
+                    terminal.say(saved_notice)
+                await embedded.report_unfinished(client, self.config)
+                return result
+
+        return run_async(lambda: self._with_fallback(body, read_saved_state))
+
+    async def _with_fallback(self, body: Callable[[], Awaitable[T]], fallback: Callable[[], Awaitable[T]]) -> T:
+        """Run `body`. If it raises `Unavailable` and there is no daemon (see `has_no_daemon`), run `fallback`."""
+        has_no_daemon = self.has_no_daemon()
+        try:
+            return await body()
+        except Unavailable:
+            if not has_no_daemon:
+                raise
+        return await fallback()
+
+    def has_no_daemon(self) -> bool:
+        """Return whether no daemon address is configured and no daemon listens on the default socket."""
+        from ffd._cli import embedded
+
+        return not self.config.chosen and not embedded.is_listening(self.config.address.text)
+
+
+async def _no_daemon() -> NoReturn:
+    raise Unavailable("no daemon is running", hint="run `ffd daemon run` in another terminal to start a daemon")
+
+
+def run_async(body: Callable[[], Awaitable[T]]) -> T:
+    """Run `body` on a fresh event loop."""
+    import anyio
+
+    return anyio.run(body)
+
+
+# ---------------------------------------------------------------------------------------------------- shared options
+
+
+def _store_flag(ctx: click.Context, param: click.Parameter, value: str | None) -> None:
+    """Store a global option's value in the session.
+
+    If the option appears both before and after the command name, the later value wins.
+    """
+    if value and param.name:
+        ctx.ensure_object(Session).flags[param.name] = value
+
+
+def _no_input(ctx: click.Context, param: click.Parameter, value: bool) -> None:
+    if value:
+        ctx.ensure_object(Session).no_input = True
+
+
+def shared_options() -> list[click.Option]:
+    """Create the global options, which are accepted both before and after the command name."""
+
+    def option(*names: str, **kwargs: Any) -> click.Option:
+        return click.Option(names, expose_value=False, **kwargs)
+
+    return [
+        option(
+            "--address",
+            metavar="ADDR",
+            callback=_store_flag,
+            help="Address of the daemon, such as https://HOST, grpcs://HOST:PORT or unix:PATH.",
+        ),
+        option(
+            "--context", metavar="NAME", callback=_store_flag, help="Connect using this saved context (see `ffd ctx`)."
+        ),
+        option("--project", metavar="PROJECT", callback=_store_flag, help="The project to work in."),
+        option("--no-input", is_flag=True, callback=_no_input, help="Disable interactive prompts."),
+    ]
+
+
+class ClientCommand(click.Command):
+    """A click command that connects to a daemon and accepts the global options in addition to its own."""
+
+    def __init__(self, *arguments: Any, **kwargs: Any) -> None:
+        super().__init__(*arguments, **kwargs)
+        self.params.extend(shared_options())
+
+
+pass_session = click.make_pass_decorator(Session, ensure=True)
+
+# ------------------------------------------------------------------------------------- options used by several commands
+
+KEY = click.option(
+    "--idempotency-key",
+    "key",
+    default="",
+    help="Unique key for this request. Repeating the command with the same key has no further effect.",
+)
+
+
+def read_labels(ctx: click.Context, param: click.Parameter, given: tuple[str, ...]) -> dict[str, str]:
+    """Parse the values of a repeatable KEY=VALUE option into a dict. This is a click callback."""
+    labels: dict[str, str] = {}
+    for text in given:
+        key, equals, value = text.partition("=")
+        if not key or not equals:
+            raise click.BadParameter(f'"{text}": expected KEY=VALUE, such as rack=r7')
+        if labels.setdefault(key, value) != value:
+            raise click.BadParameter(f'"{key}" has two values, but all labels must match; run one command per value')
+    return labels
+
+
+class DurationType(click.ParamType[int]):
+    """A click parameter type that converts a duration such as `5m` to milliseconds. A bare number means seconds."""
+
+    name = "DURATION"
+
+    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if isinstance(value, int):
+            return value
+        from ffd.core._document.scalars import InvalidScalar, duration_ms
+
+        try:
+            return duration_ms(f"{value}s" if value.isdecimal() else value)
+        except InvalidScalar as error:
+            raise click.BadParameter(f"{error.message}; {error.hint}" if error.hint else error.message) from None

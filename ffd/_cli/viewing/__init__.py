@@ -1,0 +1,1 @@
+"""Commands that show workflows and their results."""

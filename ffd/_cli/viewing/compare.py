@@ -1,0 +1,122 @@
+"""The columns of `ffd ls` that compare runs by their params and outputs, and the CSV form of the list."""
+
+from __future__ import annotations
+
+import csv
+import io
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ffd._cli import output
+from ffd._cli.output import Column
+from ffd._view import formatting, terminal
+
+if TYPE_CHECKING:
+    from ffd.core.pages import WorkflowPage
+
+CELL_COLUMNS = 24  # longer values are truncated, except with `-o wide`
+FORMULA_STARTS = ("=", "+", "-", "@", "＝", "＋", "－", "＠")
+CSV_FIELDS = ("handle", "id", "project", "state", "by", "accepted_at_ms", "started_at_ms", "ended_at_ms")
+
+Values = Callable[["WorkflowPage"], Mapping[str, Any]]
+
+
+def _params(page: WorkflowPage) -> Mapping[str, Any]:
+    return page.params
+
+
+def _outputs(page: WorkflowPage) -> Mapping[str, Any]:
+    return page.outputs or {}
+
+
+def _names(pages: Sequence[WorkflowPage], values: Values) -> list[str]:
+    return list(dict.fromkeys(name for page in pages for name in values(page)))
+
+
+def columns(pages: Sequence[WorkflowPage], *, has_params: bool, is_wide: bool) -> list[Column]:
+    """Return one column for each param, if `has_params` is true, and one for each output in `pages`.
+
+    If some params differ between the workflows, the others are shown only with `-o wide`.
+    """
+    params = _names(pages, _params) if has_params else []
+    differing = [name for name in params if len({output.encode(page.params.get(name)) for page in pages}) > 1]
+    return [
+        *(_column(name, _params, is_wide)._replace(wide=bool(differing) and name not in differing) for name in params),
+        *(_column(name, _outputs, is_wide) for name in _names(pages, _outputs)),
+    ]
+
+
+def _column(name: str, values: Values, is_wide: bool) -> Column:
+    def text(page: WorkflowPage) -> str:
+        if name not in values(page):
+            return ""
+        value = values(page)[name]
+        if not is_wide and values is _outputs:
+            value = _rounded(value)
+        cell = terminal.cell(_text(value) or '""')
+        return cell if is_wide else _shorten(cell)
+
+    return Column(terminal.cell(name), text)
+
+
+def _rounded(value: Any) -> Any:
+    """Round a number, or the numbers in the list of a fan-out, to six significant digits."""
+    if isinstance(value, list):
+        return [part if isinstance(part, list) else _rounded(part) for part in value]
+    return float(f"{value:.6g}") if isinstance(value, float) and abs(value) < 1e6 else value
+
+
+def _shorten(cell: str) -> str:
+    """Cut out the middle of a long value, because paths and URLs tend to differ at their ends."""
+    if terminal.width(cell) <= CELL_COLUMNS:
+        return cell
+    end = terminal.fit(cell[::-1], CELL_COLUMNS // 2 + 1)[:-1][::-1]
+    return terminal.fit(cell, CELL_COLUMNS // 2) + end
+
+
+def _text(value: Any) -> str:
+    """Format a string as it is, an artifact as its location, and any other value as JSON."""
+    if formatting.artifact(value):
+        return str(value["uri"])
+    return value if isinstance(value, str) else output.encode(value)
+
+
+def to_csv(pages: Sequence[WorkflowPage], *, has_params: bool) -> str:
+    """Format workflows as CSV with a header. Text is quoted, for spreadsheets that split at other characters too."""
+    params, outputs = _names(pages, _params) if has_params else [], _names(pages, _outputs)
+    rows: list[list[Any]] = [
+        [*CSV_FIELDS, *(f"params.{name}" for name in params), *(f"outputs.{name}" for name in outputs)]
+    ]
+    for page in pages:
+        rows.append(
+            [
+                *(getattr(page, name) for name in CSV_FIELDS),
+                *(page.params.get(name, "") for name in params),
+                *(_outputs(page).get(name, "") for name in outputs),
+            ]
+        )
+    text = io.StringIO()
+    csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC).writerows(map(_csv_cell, row) for row in rows)
+    return text.getvalue()
+
+
+def _csv_cell(value: Any) -> str | int | float:
+    return value if type(value) in (int, float) else spreadsheet_text(_text(value))
+
+
+def spreadsheet_text(text: str) -> str:
+    """Escape control characters, and prefix an apostrophe to text that a spreadsheet would evaluate as a formula."""
+    cell = terminal.cell(text)
+    return f"'{cell}" if cell.lstrip().startswith(FORMULA_STARTS) else cell
+
+
+def warn_about_missing_outputs(pages: Sequence[WorkflowPage]) -> None:
+    """Say on stderr which workflows have outputs that the list does not show."""
+    unread = [page.handle for page in pages if page.outputs is None]
+    if unread:
+        names = formatting.truncated_list(unread, 3)
+        terminal.say(f"warning: no outputs for {names}: the daemon is too old to list them, or cannot read the archive")
+    partial = [page.handle for page in pages if page.omitted_outputs_count]
+    if partial:
+        names = formatting.truncated_list(partial, 3)
+        terminal.say(f"warning: some outputs of {names} are too large or too many to list; see `ffd describe REF/TASK`")

@@ -1,0 +1,178 @@
+"""The `ffd describe` command, which shows the details of a workflow, task or item.
+
+The command combines several API responses. With `-o json`, each response appears under its own key.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ffd._cli import output, refs
+from ffd._cli.session import ClientCommand, Session, pass_session
+from ffd._cli.viewing import events as event_commands
+from ffd._cli.viewing import show, use_tables
+from ffd._cli.viewing.items import attempt_columns, columns
+from ffd._config.limits import PAGE_COUNT
+from ffd._view import details, document, formatting, terminal
+from ffd._view.time_split import failures_text, goodput_text
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.core.model import Cause
+    from ffd.core.pages import EventPage, ItemPage, TaskPage, WorkflowPage
+
+TASKS_SHOWN = 50
+ITEMS_SHOWN = 50
+EVENTS_SHOWN = 10
+# Bookkeeping events that are not shown to users.
+INTERNAL = ("KeyRemembered", "WorkflowForgotten", "SpecAdded", "ResultKept", "InputsRead")
+MAX_EVENT_PAGES = 20  # users can read longer event logs with `ffd events`
+
+
+@click.command(cls=ClientCommand)
+@click.argument("target", type=refs.TARGET, metavar="REF")
+@click.option(
+    "--document", "is_document", is_flag=True, help="Show the workflow's definition, with defaults filled in."
+)
+@output.object_option
+@pass_session
+def describe(session: Session, target: refs.Target, is_document: bool, form: str) -> None:
+    """Show the details of a workflow, task or task instance (item).
+
+    Use REF/task to select a task, and REF/task[item] to select one instance of a fan-out task. The details
+    include the links to W&B and MLflow runs in the logs.
+    """
+    if is_document:
+        spec = document.readable(session.read(lambda client: client.spec(target.workflow)))
+        output.emit_object(spec, form, lambda: document.to_yaml(spec), target.workflow)
+        return
+
+    async def work(client: Client) -> dict[str, Any]:
+        from ffd.client._tracker_links import find_links  # slow import
+
+        if item := await refs.find_selected_item(client, target):
+            links = await find_links(client, target.workflow, [await refs.find_task(client, target)], [item])
+            return {"item": item, "attempts": [attempt.attempt for attempt in item.attempts], "trackers": links}
+        if target.task:
+            task = await refs.find_task(client, target)
+            # The history has a running task's activity and a gang's actual size.
+            needs_history = not task.fanout and (task.state == "running" or task.replicas > 1)
+            limit = PAGE_COUNT if form in ("text", "name") else 0  # 0 means all
+            items = await client.items(target.workflow, target.task, limit=limit, history=needs_history)
+            links = await find_links(client, target.workflow, [task], [] if task.fanout else items)
+            return {"task": task, "items": items, "trackers": links}
+        page = await client.get(target.workflow)
+        tasks = [task async for task in client.all_tasks(target.workflow)]
+        events, links = await _last_events(client, target.workflow), await find_links(client, str(page.id), tasks)
+        return {"workflow": page, "tasks": tasks, "events": events, "trackers": links}
+
+    parts = session.read(work)
+    subject = parts.get("workflow") or parts.get("task") or parts["item"]
+    handle = getattr(subject, "handle", "") or subject.workflow
+    output.emit_object(
+        parts,
+        form,
+        lambda: _text(parts),
+        refs.format_ref(handle, target.task, parts["item"].item if "item" in parts else -1),
+    )
+
+
+async def _last_events(client: Client, workflow: str) -> list[EventPage]:
+    """Fetch a workflow's most recent events. Return an empty list if its event log is too long to scan."""
+    last: deque[EventPage] = deque(maxlen=EVENTS_SHOWN)
+    token = "0.0"
+    for _ in range(MAX_EVENT_PAGES):
+        page = await client.story(workflow, token=token)  # internal events, which is the format that `-o json` prints
+        if not page.events:
+            return list(last)
+        last.extend(event for event in page.events if event.kind not in INTERNAL)
+        token = page.token
+    return []
+
+
+def _text(parts: dict[str, Any]) -> str:
+    links = parts["trackers"].facts()
+    if "workflow" in parts:
+        return _workflow_text(parts["workflow"], parts["tasks"], parts["events"], links)
+    if "task" in parts:
+        return _task_text(parts["task"], parts["items"], links)
+    return _item_text(parts["item"], links)
+
+
+def _format_fields(rows: details.Facts) -> str:
+    """Format the rows as aligned `Key:  value` lines."""
+    width = max(len(key) for key, _ in rows) + 3
+    return "".join(f"{key + ':':<{width}}{terminal.cell(text)}\n" for key, text in rows)
+
+
+def _cause(subject: refs.Target, cause: Cause, task: TaskPage | None = None) -> str:
+    return "\n" + "".join(f"{line}\n" for line in formatting.cause_block(subject, cause, task))
+
+
+def _section(title: str, body: str) -> str:
+    return f"\n{title}\n{body}" if body else ""
+
+
+def _truncation_note(shown: int, total: int, noun: str) -> str:
+    return f"  ... {total - shown} more {noun}; use -o json to see all\n" if total > shown else ""
+
+
+def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[EventPage], links: details.Facts) -> str:
+    text = _format_fields(details.describe_workflow(page, terminal.now_ms()) + links)
+    if page.cause is not None:
+        failed = next((task for task in tasks if task.name == page.cause.task), None)
+        text += _cause(refs.Target(page.handle), page.cause, failed)
+    # If the table must be truncated, list succeeded and skipped tasks last.
+    ordered = (
+        sorted(tasks, key=lambda task: task.state in ("succeeded", "skipped")) if len(tasks) > TASKS_SHOWN else tasks
+    )
+    table = output.table(ordered[:TASKS_SHOWN], show.task_columns(), indent="  ") if tasks else ""
+    text += _section("Tasks", table + _truncation_note(TASKS_SHOWN, len(tasks), "tasks"))
+    uses = [row for task in ordered[:TASKS_SHOWN] for row in use_tables.named_uses(task.name, task)]
+    text += use_tables.list_section("TASK", uses)
+    text += _section("Goodput of tasks with failed attempts", _goodput_table(tasks))
+    warnings = [f"  {terminal.cell(f'{task.name}: {task.warning}')}\n" for task in tasks if task.warning]
+    text += _section("Warnings", "".join(warnings[:TASKS_SHOWN]))
+    return text + _section("Last events", "".join(f"  {event_commands.event_line(event)}" for event in events))
+
+
+def _goodput_table(tasks: list[TaskPage]) -> str:
+    rows = [(task.name, task.time) for task in tasks if task.time is not None and task.time.failures]
+    shown = [
+        output.Column("TASK", lambda row: row[0]),
+        output.Column("RUNNING", lambda row: terminal.duration(row[1].running_ms), right=True),
+        output.Column("STARTING", lambda row: terminal.duration(row[1].starting_ms), right=True),
+        output.Column("WAITING", lambda row: terminal.duration(row[1].waiting_ms), right=True),
+        output.Column("LOST", lambda row: terminal.duration(row[1].lost_ms), right=True),
+        output.Column("GOODPUT", lambda row: goodput_text(row[1]), right=True),
+        output.Column("FAILED ATTEMPTS", lambda row: failures_text(row[1].failures)),
+    ]
+    table = output.table(rows[:TASKS_SHOWN], shown, indent="  ") if rows else ""
+    return table + _truncation_note(TASKS_SHOWN, len(rows), "tasks")
+
+
+def _task_text(page: TaskPage, items: list[ItemPage], links: details.Facts) -> str:
+    text = _format_fields(details.describe_task(page, items, terminal.now_ms()) + links)
+    if page.cause is not None:
+        text += _cause(refs.Target(page.workflow, page.name), page.cause, page)
+    if not page.fanout:
+        return text + (use_tables.item_section(items[0], terminal.now_ms()) if items else "")
+    ordered = sorted(items, key=lambda item: item.state == "succeeded") if len(items) > ITEMS_SHOWN else items
+    shown = ordered[:ITEMS_SHOWN]
+    table = output.table(shown, [column for column in columns(shown) if not column.wide], indent="  ") if items else ""
+    text += _section("Items", table + _truncation_note(ITEMS_SHOWN, page.item_count, "items"))
+    uses = [row for item in shown for row in use_tables.named_uses(str(item.item), item)]
+    return text + use_tables.list_section("#", uses)
+
+
+def _item_text(page: ItemPage, links: details.Facts) -> str:
+    text = _format_fields(details.describe_item(page, terminal.now_ms()) + links)
+    if page.cause is not None:
+        text += _cause(refs.Target(page.workflow, page.task, page.item), page.cause)
+    text += use_tables.item_section(page, terminal.now_ms())
+    *first, cause = attempt_columns()
+    shown = [*first, *use_tables.attempt_columns([attempt.use for attempt in page.attempts]), cause]
+    return text + _section("Attempts", output.table(page.attempts, shown, "  ") if page.attempts else "")

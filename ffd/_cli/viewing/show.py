@@ -1,0 +1,212 @@
+"""The `ffd ls` and `ffd get` commands, which print one-line summaries of workflows, tasks and items."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from ffd._cli import output, refs
+from ffd._cli.output import Column
+from ffd._cli.session import ClientCommand, Session, pass_session, read_labels
+from ffd._cli.viewing import compare, items
+from ffd._view import formatting, terminal
+from ffd._view.user_label import user_label
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.core.pages import ItemPage, TaskPage, WorkflowPage
+
+REASONS_COUNT = 10  # maximum number of listed workflows whose pending reason is fetched
+PAGE_SIZE = 500  # workflows fetched per request
+STATES = ("accepted", "running", "suspended", "succeeded", "failed", "cancelled")
+
+
+def workflow_columns(reasons: Mapping[int, str] | None = None) -> list[Column]:
+    """Return the columns of the workflow table. `reasons` maps workflow IDs to their reasons for waiting."""
+
+    def why(page: WorkflowPage) -> str:
+        return formatting.cause_line(page.cause) if page.cause else (reasons or {}).get(page.id, "")
+
+    return [
+        Column("WORKFLOW", lambda page: page.handle),
+        Column("STATE", formatting.workflow, state=True),
+        Column("SUCCEEDED", lambda page: formatting.succeeded(page.counts), right=True),
+        Column(
+            "TOOK", lambda page: formatting.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True
+        ),
+        Column("AGE", lambda page: terminal.since(page.accepted_at_ms), right=True),
+        Column("PROJECT", lambda page: page.project),
+        Column("WHY", why),
+        Column("ID", lambda page: str(page.id), wide=True, right=True),
+        Column("PRIORITY", lambda page: str(page.priority), wide=True, right=True),
+        Column("BY", lambda page: user_label(page.by, page.by_display_name), wide=True),
+        Column("ITEMS", lambda page: formatting.counts(page.counts), wide=True),
+    ]
+
+
+def task_columns() -> list[Column]:
+    """Return the columns of the task table, whose rows are `TaskPage` objects."""
+    return [
+        Column("TASK", lambda page: page.name + (" (finally)" if page.finally_ else "")),
+        Column("STATE", lambda page: formatting.state_label(page.state), state=True),
+        Column("SUCCEEDED", lambda page: formatting.succeeded(page.counts), right=True),
+        Column("ATTEMPT", lambda page: str(page.attempt) if page.attempt else "", right=True),
+        Column(
+            "TOOK", lambda page: formatting.took(page.started_at_ms, page.ended_at_ms, terminal.now_ms()), right=True
+        ),
+        Column("REPLICAS", formatting.gang_size, wide=True, right=True),
+        Column("NODES", lambda page: ",".join(page.nodes), wide=True),
+        Column("NEEDS", lambda page: ",".join(page.needs), wide=True),
+        Column("WHY", formatting.why_task),
+    ]
+
+
+async def fetch_pending_reasons(client: Client, pages: Iterable[WorkflowPage]) -> dict[int, str]:
+    """Ask the daemon why the first few waiting workflows are waiting. Return short reasons keyed by workflow ID."""
+    reasons = {}
+    for page in list(filter(formatting.may_wait, pages))[:REASONS_COUNT]:
+        with suppress(Refusal):  # the workflow may have ended since it was listed
+            reasons[page.id] = formatting.short_reason(page, (await client.why(str(page.id))).headline)
+    return reasons
+
+
+@click.command(cls=ClientCommand)
+@click.option("--state", "states", multiple=True, type=click.Choice(STATES), help="Filter by state. Can be repeated.")
+@click.option("--name", default="", help="Filter by workflow name.")
+@click.option("--by", default="", help="Filter by the user who submitted the workflow.")
+@click.option(
+    "-l",
+    "--label",
+    "labels",
+    metavar="KEY=VALUE",
+    multiple=True,
+    callback=read_labels,
+    help="Filter by workflow label. Repeat to require several labels.",
+)
+@click.option("-A", "--all-projects", is_flag=True, help="List workflows in all projects.")
+@click.option("--archived", is_flag=True, help="List the workflows that retention has moved to the archive.")
+@click.option(
+    "-n",
+    "--limit",
+    type=click.IntRange(1, 100_000),
+    default=50,
+    show_default=True,
+    help="Maximum number of workflows to list.",
+)
+@click.option("--params", "has_params", is_flag=True, help="Add a column for each param that differs between runs.")
+@click.option("--outputs", "has_outputs", is_flag=True, help="Add a column for each output of a successful task.")
+@click.option(
+    "-o",
+    "--output",
+    "form",
+    type=click.Choice((*output.FORMATS, "csv")),
+    default="table",
+    show_default=True,
+    help="Output format.",
+)
+@pass_session
+def ls(
+    session: Session,
+    states: tuple[str, ...],
+    name: str,
+    by: str,
+    labels: dict[str, str],
+    all_projects: bool,
+    limit: int,
+    form: str,
+    archived: bool = False,
+    has_params: bool = False,
+    has_outputs: bool = False,
+) -> None:
+    """List workflows, newest first.
+
+    To include subprojects, add a trailing slash to the project name, e.g. `--project research/`. To compare
+    the runs of one workflow:
+
+    \b
+      ffd ls --name train --params --outputs
+    """
+    project = "" if all_projects else session.config.project.text
+    compares = has_params or has_outputs
+
+    async def work(client: Client) -> tuple[list[WorkflowPage], dict[int, str]]:
+        pages: list[WorkflowPage] = []
+        before = 0
+        while len(pages) < limit:
+            batch_size = min(limit - len(pages), PAGE_SIZE)
+            batch = await client.list(
+                project=project,
+                name=name,
+                states=states,
+                by=by,
+                before=before,
+                limit=batch_size,
+                archived=archived,
+                outputs=has_outputs,
+                labels=labels,
+            )
+            pages += batch
+            if len(batch) < batch_size:
+                break
+            before = batch[-1].id
+        return pages, await fetch_pending_reasons(client, pages) if form == "wide" or (
+            form == "table" and not compares
+        ) else {}
+
+    def name_of(page: WorkflowPage) -> str:
+        """Return the name to print for a workflow with `-o name`, which other commands accept as a REF argument.
+
+        A handle such as `train.3` is unique only within a project. If the workflow is outside the current project, use
+        its numeric ID. If no project is set, use the reference that the daemon supplies, or else the handle.
+        """
+        current_project = session.config.project.text
+        if page.project == current_project:
+            return page.handle
+        return page.ref or page.handle if not current_project else str(page.id)
+
+    pages, reasons = session.read(work)
+    empty = "no archived workflows" if archived else "no workflows"
+    if project:
+        subproject_hint = "" if project.endswith("/") else f"--project {project}/ to include subprojects, or "
+        empty = f"{empty} in project {project}; use {subproject_hint}-A to include all projects"
+    columns = workflow_columns(reasons)
+    if compares:  # make room for the new columns
+        kept = ("WORKFLOW", "STATE", "TOOK", *(["PROJECT"] if len({page.project for page in pages}) > 1 else []))
+        others = [column._replace(wide=True) for column in columns if column.title not in kept]
+        columns = [column for column in columns if column.title in kept]
+        columns += [*compare.columns(pages, has_params=has_params, is_wide=form == "wide"), *others]
+    if form == "csv":
+        output.write(compare.to_csv(pages, has_params=has_params))
+    else:
+        output.emit_list(pages, columns, form, name_of, empty)
+    if has_outputs:
+        compare.warn_about_missing_outputs(pages)
+
+
+@click.command(cls=ClientCommand)
+@click.argument("target", type=refs.TARGET, metavar="REF")
+@output.output_option
+@pass_session
+def get(session: Session, target: refs.Target, form: str) -> None:
+    """Show a one-line summary of a workflow, task (REF/task) or item (REF/task[item])."""
+
+    async def work(client: Client) -> tuple[WorkflowPage | TaskPage | ItemPage, list[Column]]:
+        if target.item >= 0:
+            item = await refs.find_item(client, target)
+            return item, items.columns([item])
+        if target.task:
+            return await refs.find_task(client, target), task_columns()
+        page = await client.get(target.workflow)
+        return page, workflow_columns(await fetch_pending_reasons(client, [page]) if form in ("table", "wide") else {})
+
+    page, columns = session.read(work)
+    if form in ("table", "wide"):
+        output.emit_list([page], columns, form, str)
+    else:
+        handle = getattr(page, "handle", "") or getattr(page, "workflow", "")
+        name = refs.format_ref(handle, target.task, target.item)
+        output.emit_object(page, form, str, name)

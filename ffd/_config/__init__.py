@@ -1,0 +1,1 @@
+"""The daemon's settings, and the discovery of plugins that add to them."""

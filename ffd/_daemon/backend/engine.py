@@ -1,0 +1,642 @@
+"""The daemon's implementation of `ffd._api.engine.Engine`, the interface that the API servers call.
+
+This module only looks up the requested workflow or task, and leaves the logic to `ffd.core`. A standby daemon rejects
+calls with an error that contains the leader's address. Authorization happens earlier, in `_api.access`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
+from typing import Any, TypeVar
+
+import anyio.to_thread
+import msgspec
+
+import ffd
+from ffd._daemon.backend import explanations
+from ffd._daemon.backend.cached_results import cached_results
+from ffd._daemon.backend.gauges import register_gauges
+from ffd._daemon.backend.idle_report import idle_report
+from ffd._daemon.backend.listing import list_pages
+from ffd._daemon.backend.live_use import with_use
+from ffd._daemon.backend.reused_keys import DELETED_WARNING, conflict_error
+from ffd._daemon.backend.snapshots import read_snapshot
+from ffd._daemon.backend.stale_artifacts import lost_artifacts
+from ffd._daemon.backend.task_calls import TaskCalls
+from ffd._daemon.backend.throttling import Throttling
+from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.execution.file_digests import digests_of
+from ffd._daemon.leader_term import LeaderTerm
+from ffd._daemon.project_blobs import StoredProjectBlobs
+from ffd._daemon.queries.losses import Losses
+from ffd._daemon.queries.publisher import Changes, P, Position, Scope, position_of
+from ffd._daemon.queries.reads import row_of
+from ffd._daemon.queries.removed_events import gap_token
+from ffd._daemon.series.reader import SeriesReader
+from ffd._daemon.telemetry import Metrics
+from ffd._daemon.write_path.records import read_record
+from ffd._daemon.write_path.runtime_switch import check_retry
+from ffd.core._cache.entries import CacheEntry
+from ffd.core._document import cache_file_paths
+from ffd.core._explain.answers import outage_page
+from ffd.core._handlers.approval import late_approval_error
+from ffd.core._handlers.control import check_retry_fits
+from ffd.core._handlers.preconditions import key_scope
+from ffd.core._handlers.submit import check_fit
+from ffd.core._state.apply import State
+from ffd.core._state.reload import load_ended
+from ffd.core._views import cluster, gpu_map, overview, tenants, why, workflows
+from ffd.core._views.shell_source import ShellSource, shell_source
+from ffd.core._views.usage import usage_report
+from ffd.core._workflow.spec_diff import given_params
+from ffd.core.commands import (
+    Accepted,
+    Answer,
+    AnyCommand,
+    Approve,
+    Cancel,
+    CancelItem,
+    Done,
+    Resume,
+    Retry,
+    SetPriority,
+    Submit,
+    Suspend,
+)
+from ffd.core.model import AttemptId, Rows, Workflow
+from ffd.core.overview_pages import OverviewPage, PlacementPage, RackPage, RunPage
+from ffd.core.pages import (
+    DaemonPage,
+    DrainPage,
+    Explain,
+    GpuPage,
+    IdleReport,
+    ItemPage,
+    NodeDetail,
+    NodePage,
+    QueuePage,
+    QuotaPage,
+    RetryPage,
+    SharePage,
+    TaskPage,
+    TenantPage,
+    UsageReport,
+    WorkflowPage,
+)
+from ffd.core.reports import CheckpointReported, OutputsReported
+from ffd.core.spec import Spec
+from ffd.errors import Refusal, Unavailable
+from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
+from ffd.plugins._interfaces.records import Attachment, Records
+from ffd.plugins.ports import LeaseInfo, ListQuery, LogStore
+from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
+from ffd.protocol._address import default_state_dir
+from ffd.protocol.export_shapes import ExportControl
+from ffd.protocol.series_shapes import SeriesPage, SeriesQuery
+from ffd.protocol.shapes import EventBatch, SnapshotHead, StoragePage, WatchPage
+
+T = TypeVar("T")
+CHANGES_TO_WORKFLOWS = (Cancel, CancelItem, Suspend, Resume, SetPriority, Approve)
+MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has more rows than this
+
+
+class DaemonEngine(TaskCalls):
+    """The backend of the API servers, which handles their requests while this daemon is the leader.
+
+    Hold the `sweeping` lock while deleting or retrying a finished workflow, so that the two cannot overlap.
+    """
+
+    def __init__(self, parts: Dependencies, metrics: Metrics) -> None:
+        self.logs: LogStore = parts.logs
+        self.blobs = parts.blobs
+        self.secret_keys = parts.secret_keys
+        self.sweeping = asyncio.Lock()
+        # Each hold returns a time. Retention keeps every workflow that had not expired by then.
+        self.retention_holds: list[Callable[[LeaderTerm], Awaitable[int]]] = []
+        self.term: LeaderTerm | None = None
+        self.leader: LeaseInfo | None = None  # the current leader, if it is another daemon
+        self.obstacle = ""  # why the lease cannot be acquired, e.g. a full disk
+        self.is_stopping = False
+        self.address = ""  # the address advertised to clients
+        self._deps = parts
+        self._metrics = metrics
+        self._throttling = Throttling(parts.clock, metrics)
+        self.losses = Losses(parts, self.require_leader)
+        self._series = SeriesReader(parts.series, parts.settings.limits, self.losses) if parts.series else None
+        self._started_at_ms = parts.clock.wall_ms()
+        register_gauges(metrics, lambda: self.term, lambda: self.obstacle)
+
+    def require_leader(self) -> LeaderTerm:
+        """Return the `LeaderTerm` that holds the leader's state, or raise Unavailable if this daemon is not the leader.
+
+        On a standby, the error's hint lists the leader's addresses, one per line.
+        """
+        if self.term is not None:
+            return self.term
+        if self.is_stopping:
+            raise Unavailable("the daemon is stopping", hint="try again after it restarts")
+        if self.leader is not None:
+            reason = self.obstacle or "another daemon is the leader"
+            raise Unavailable(f"this daemon is a standby; {reason}", hint=self.leader.address)
+        if self.obstacle:
+            raise Unavailable(
+                f"the daemon cannot become the leader: {self.obstacle}",
+                hint="the daemon will resume automatically once the problem is fixed",
+            )
+        raise Unavailable("the daemon is starting", hint="try again in a moment")
+
+    def outage(self) -> str:
+        return self.term.store_problem if self.term else "" if self.leader else self.obstacle
+
+    def begin_shutdown(self) -> None:
+        """Mark the daemon as stopping, and fail the requests of replicas that are waiting at a barrier.
+
+        These requests can block indefinitely and would otherwise delay the shutdown.
+        """
+        self.is_stopping = True
+        if self.term is not None:
+            self.term.ephemeral.close(Unavailable("the daemon is stopping", hint="try again after it restarts"))
+
+    # ---------------------------------------------------------------------------------------- commands and reports
+
+    def records(self) -> Records:
+        return self.require_leader().records
+
+    async def stored_record(self, key: str) -> bytes | None:
+        return await read_record(self._deps.store, key)
+
+    @property
+    def runs_dir(self) -> str:
+        return os.path.abspath(f"{self._deps.settings.daemon.state_dir or default_state_dir()}/runs")
+
+    def project_blobs(self) -> StoredProjectBlobs:
+        return self.require_leader().blobs
+
+    async def blob_usage(self, project: str) -> StoragePage:
+        return await self.project_blobs().usage(project)
+
+    async def cached_results(self, project: str) -> list[CacheEntry]:
+        return await cached_results(self.require_leader(), project, self._deps.clock.wall_ms())
+
+    async def ask(self, command: AnyCommand, attachment: Attachment | None = None) -> Answer:
+        if isinstance(command, Retry):
+            return await self._retry(command, attachment)
+        term = self.require_leader()
+        if term.archive is not None and isinstance(command, CHANGES_TO_WORKFLOWS):
+            await self._refuse_if_archived(command.workflow)
+        try:
+            if isinstance(command, Submit):
+                answer = await term.run_numbers.submit(command, attachment)
+            else:
+                answer = await term.inbox.ask(command, attachment)
+        except Refusal as refusal:
+            if isinstance(command, Approve) and refusal.code == "conflict":
+                await self._reject_late_approval(command)
+            if isinstance(command, Submit) and refusal.field == "key" and key_scope(command) in term.state.keys:
+                raise await conflict_error(term.reads, term.state.keys[key_scope(command)][1], command) from None
+            raise
+        if not isinstance(answer, Accepted | Done) or answer.handle:
+            return answer
+        return await self._with_handle(term, answer)  # a repeated idempotency key for a finished workflow
+
+    async def check_fit(self, command: Submit) -> None:
+        await self.require_leader().reads.cluster(lambda state: check_fit(state, command))
+
+    async def _refuse_if_archived(self, workflow: int) -> None:
+        term = self.require_leader()
+        if term.archive is not None and workflow not in term.state.workflows:
+            await term.archive.refuse_if_archived(workflow)
+
+    async def _reject_late_approval(self, command: Approve) -> None:
+        """Raise an error if the task to approve belongs to a workflow that has already finished.
+
+        The workflow is loaded from the store so that the error can explain what happened to the task.
+        """
+        term, now_ms = self.require_leader(), self._deps.clock.wall_ms()
+        if command.workflow not in term.state.workflows:
+            raise await term.reads.read(
+                command.workflow, lambda state: late_approval_error(state.workflows[command.workflow], command, now_ms)
+            )
+
+    async def _retry(self, command: Retry, attachment: Attachment | None) -> Answer:
+        """Execute a user's request to retry a workflow.
+
+        A finished workflow is no longer in memory, so its rows are loaded from the store and attached to the command.
+        The `sweeping` lock prevents another retry or the retention job from changing those rows in the meantime.
+        """
+        async with self.sweeping:
+            term = self.require_leader()
+            if command.workflow not in term.state.workflows:
+                await term.commits.wait_durable()
+                await self._refuse_if_archived(command.workflow)
+                rows = await self._read_ended(command.workflow)
+                row = row_of(command.workflow, rows)
+                await check_retry(self._deps.store, command.workflow)
+                digests = (
+                    command.file_digests if command.code else await self._current_file_digests(row, command.mended)
+                )
+                command = msgspec.structs.replace(command, rows=rows, file_digests=digests)
+            answer = await term.inbox.ask(command, attachment)
+        assert isinstance(answer, Done)
+        return answer if answer.handle else await self._with_handle(term, answer)
+
+    async def file_digests(self, folder: str, paths: Sequence[str]) -> dict[str, str]:
+        return await anyio.to_thread.run_sync(digests_of, folder, paths, self._deps.settings.limits)
+
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return await self.require_leader().secret_warnings(names)
+
+    def replica_nodes(self, attempt: AttemptId) -> tuple[str, ...]:
+        current = self.require_leader().state.current(attempt)
+        live = current[2].live if current else None
+        return tuple(place.node for place in live.places) if live else ()
+
+    def exec_runtime(self) -> SupportsExec:
+        return self.require_leader().exec_runtime()
+
+    def port_forward_runtime(self) -> SupportsPortForward:
+        return self.require_leader().port_forward_runtime()
+
+    async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
+        rows = [row for _, row in self.require_leader().state.result_cache]
+        return await anyio.to_thread.run_sync(lost_artifacts, rows, tasks) if rows and tasks else {}
+
+    async def _current_file_digests(self, row: Workflow | None, updated: Spec | None) -> dict[str, str]:
+        """Recompute the `cache.files` digests for a retry, because the files may have changed since submission.
+
+        An unreadable file gets an empty digest, so the tasks that list it run again.
+        """
+        if row is not None and row.code:
+            return row.file_digests  # a snapshot cannot change
+        if row is None or not row.base_dir:
+            return {}
+        digests: dict[str, str] = {}
+        # Skip absolute paths, which record deleted or modified artifacts instead of `cache.files` entries.
+        cache_files = [path for path in row.file_digests if not os.path.isabs(path)]
+        for path in cache_files if updated is None else cache_file_paths(updated):
+            try:
+                digests |= await self.file_digests(row.base_dir, [path])
+            except Refusal:
+                digests[path] = ""
+        return digests
+
+    async def _read_ended(self, workflow: int) -> Rows | State:
+        """Load a finished workflow from the store so that it can be retried.
+
+        A small workflow is returned as encoded rows. A large workflow is returned as a `State`, which is decoded in a
+        worker thread to avoid blocking the event loop.
+        """
+        rows = await self._deps.store.read_workflow(workflow)
+        if len(rows.tasks) + len(rows.items) <= MAX_INLINE_ROWS:
+            return rows
+        return await anyio.to_thread.run_sync(load_ended, rows, self.require_leader().state.limits)
+
+    async def _with_handle(self, term: LeaderTerm, answer: Accepted | Done) -> Answer:
+        if isinstance(answer, Accepted):
+            handle = await term.names.handle(answer.workflow)
+            return msgspec.structs.replace(answer, handle=handle, warnings=() if handle else (DELETED_WARNING,))
+        page = await self.workflow(answer.workflow)
+        return Done(answer.workflow, page.handle, page.state, answer.duplicate)
+
+    async def tell(self, report: OutputsReported | CheckpointReported) -> None:
+        term = self.require_leader()
+        term.ephemeral.record_activity(report.attempt, self._deps.clock.wall_ms())
+        await term.inbox.tell(report)
+
+    async def receive_log(self, attempt: AttemptId, batch: LogBatch) -> LogReceipt:
+        return await self.require_leader().receive_log(attempt, batch)
+
+    async def identify(self, token: str) -> AttemptId:
+        return await self.require_leader().identify(token)
+
+    # -------------------------------------------------------------------------------------------------------- reads
+
+    async def resolve(self, text: str, *projects: str, to_change: bool = False) -> int:
+        return await self.require_leader().names.resolve(text, projects, to_change=to_change)
+
+    async def shared_handles(self, pages: Sequence[WorkflowPage], *projects: str) -> frozenset[int]:
+        names = self.require_leader().names
+        numbers = {name: await names.last_numbers(name) for name in dict.fromkeys(page.name for page in pages)}
+        shared_ids = (
+            page.id
+            for page in pages
+            if names.is_shared(page.name, int(page.handle.rpartition(".")[2]), projects, numbers[page.name])
+        )
+        return frozenset(shared_ids)
+
+    async def projects(self) -> Sequence[str]:
+        return self.require_leader().names.projects()
+
+    async def workflow(self, workflow: int) -> WorkflowPage:
+        term = self.require_leader()
+        page = await term.reads.workflow(workflow)
+        if term.archive is not None and page.ended_at_ms and await term.archive.archived_as(workflow):
+            return msgspec.structs.replace(page, archived=True)
+        return page
+
+    async def workflows(self, query: ListQuery) -> list[WorkflowPage]:
+        return await list_pages(self.require_leader(), self._deps.store, query)
+
+    async def live_workflows(
+        self, query: ListQuery, projects: tuple[str, ...], order: str, skip: int, *, retried: bool = False
+    ) -> list[WorkflowPage]:
+        scope = Scope(0, projects)
+
+        def matches(row: Workflow) -> bool:
+            return (
+                (not projects or scope.holds(row.project))
+                and query.name in ("", row.name)
+                and (not query.states or row.state in query.states)
+                and query.by in ("", row.by, row.retried_by if retried else "")
+            )
+
+        return await self.require_leader().reads.cluster(
+            lambda state: workflows.live_workflow_pages(state, matches, order, skip, query.limit)
+        )
+
+    async def tasks(self, workflow: int, after: str = "", limit: int = 1000) -> list[TaskPage]:
+        now_ms = self._deps.clock.wall_ms
+        pages = await self._read_task(
+            workflow,
+            after,
+            lambda state: workflows.task_pages(state, workflow, after, limit, now_ms()),
+            may_be_none=True,
+        )
+        pages = with_use(self.require_leader(), workflow, pages, now_ms())
+        if not any(page.state == "launching" for page in pages):
+            return pages
+        reasons = {attempt.task: reason for attempt, reason in self.require_leader().obstacles(workflow).items()}
+        return [
+            msgspec.structs.replace(page, reason=f"cannot start yet: {reasons[page.name]}")
+            if page.state == "launching" and page.name in reasons
+            else page
+            for page in pages
+        ]
+
+    async def items(
+        self, workflow: int, task: str, after: int = -1, limit: int = 1000, *, history: bool = False, state: str = ""
+    ) -> list[ItemPage]:
+        progress, now_ms = self.require_leader().ephemeral.progress(workflow), self._deps.clock.wall_ms
+        pages = await self._read_task(
+            workflow,
+            task,
+            lambda data: workflows.item_pages(data, workflow, task, after, limit, progress, now_ms(), state),
+        )
+        pages = with_use(self.require_leader(), workflow, pages, now_ms(), by_rank=history)
+        if not history or not pages:
+            return pages
+        pages = await explanations.with_activities(self.require_leader(), self._deps.logs, workflow, pages)
+        return await explanations.with_history(self.require_leader(), workflow, task, pages)
+
+    async def attempts(self, workflow: int, task: str, item: int) -> list[AttemptId]:
+        return await self._read_task(workflow, task, lambda state: workflows.attempt_ids(state, workflow, task, item))
+
+    async def series(self, workflow: int, query: SeriesQuery, may_use: Callable[[str], bool]) -> SeriesPage:
+        if self._series is None:
+            return SeriesPage(warnings=("this daemon's runtime does not keep logs in files, so it stores no points",))
+        return await self._series.page(self.require_leader().reads, workflow, query, may_use)
+
+    async def spec(self, workflow: int) -> dict[str, Any]:
+        spec = await self.require_leader().reads.read(workflow, lambda state: state.workflows[workflow].dag.spec)
+        plain: dict[str, Any] = msgspec.to_builtins(spec)
+        return plain
+
+    async def preview_retry(
+        self,
+        workflow: int,
+        mended: Spec | None,
+        given: Mapping[str, Any],
+        task: str = "",
+        keep_checkpoints: bool = False,
+        code: str = "",
+        file_digests: Mapping[str, str] | None = None,
+    ) -> RetryPage:
+        await self._refuse_if_archived(workflow)
+        reads = self.require_leader().reads
+        row = await reads.read(workflow, lambda state: state.workflows[workflow].row)
+        command = Retry(
+            workflow=workflow,
+            mended=mended,
+            given=dict(given),
+            file_digests=dict(file_digests or {}) if code else await self._current_file_digests(row, mended),
+            code=code,
+            task=task,
+            keep_checkpoints=keep_checkpoints,
+        )
+        page = await reads.read(workflow, lambda state: workflows.retry_preview(state.workflows[workflow], command))
+        if mended is not None:
+            await reads.cluster(lambda state: check_retry_fits(state, mended, {each.task for each in page.again}))
+        return page
+
+    async def shell_source(self, workflow: int, task: str, item: int) -> ShellSource:
+        return await self._read_task(
+            workflow, task, lambda state: shell_source(state.workflows[workflow], task, item), may_be_none=True
+        )
+
+    async def given_params(self, workflow: int) -> dict[str, Any]:
+        return await self.require_leader().reads.read(workflow, lambda state: given_params(state.workflows[workflow]))
+
+    async def why(
+        self,
+        workflow: int,
+        task: str = "",
+        item: int = -1,
+        projects: frozenset[str] | None = None,
+        what_if: Sequence[str] = (),
+    ) -> Explain:
+        now_ms = self._deps.clock.wall_ms()
+
+        def explain(state: State) -> Explain:
+            live = state.workflows[workflow]
+            if item >= 0 and item >= len(live.tasks[task].items) > 0:
+                raise Refusal(f"{live.row.handle}/{task} has no item {item}", code="not_found", field="item")
+            return why.explain(state, workflow, task, item, now_ms, projects, what_if)
+
+        term = self.require_leader()
+        if workflow in term.state.workflows and (outage := term.outage):  # reading the state would wait for the store
+            return outage_page(term.state.workflows[workflow].row.handle, outage)
+        page = await self._read_task(workflow, task, explain, may_be_none=item < 0)
+        page = self._throttling.added_to(page, term.state.workflows.get(workflow), task, item)
+        return await explanations.complete(self.require_leader(), self._deps.logs, page, workflow, task, item, now_ms)
+
+    async def _read_task(self, workflow: int, task: str, view: Callable[[State], T], *, may_be_none: bool = False) -> T:
+        """Check that the workflow has a task named `task`, and return the result of calling `view(state)`.
+
+        Raises Refusal (not_found) for an unknown task. An empty task name is accepted if `may_be_none` is true.
+        """
+
+        def checked(state: State) -> T:
+            live = state.workflows[workflow]
+            if task not in live.tasks and (task or not may_be_none):
+                raise workflows.no_task(live.row.handle, task, live.dag.names)
+            return view(state)
+
+        return await self.require_leader().reads.read(workflow, checked)
+
+    async def nodes(self, after: str = "", limit: int = 1000) -> list[NodePage]:
+        return await self.require_leader().reads.cluster(lambda state: cluster.node_pages(state, after, limit))
+
+    async def node(self, name: str) -> NodeDetail:
+        return await self.require_leader().reads.cluster(lambda state: cluster.node_detail(state, name))
+
+    async def gpus(self) -> list[GpuPage]:
+        return await self.require_leader().reads.cluster(cluster.gpu_pages)
+
+    async def preview_drain(self, nodes: Sequence[str], labels: Mapping[str, str], grace_ms: int | None) -> DrainPage:
+        now_ms = self._deps.clock.wall_ms()
+        return await self.require_leader().reads.cluster(
+            lambda state: cluster.drain_page(state, nodes, labels, grace_ms, now_ms)
+        )
+
+    async def queue(self, project: str = "") -> list[QueuePage]:
+        return await self.require_leader().reads.cluster(lambda state: cluster.queue_pages(state, project))
+
+    async def tenants(self) -> list[TenantPage]:
+        return await self.require_leader().reads.cluster(tenants.tenant_pages)
+
+    async def quotas(self) -> list[QuotaPage]:
+        return await self.require_leader().reads.cluster(tenants.quota_pages)
+
+    async def shares(self) -> list[SharePage]:
+        return await self.require_leader().reads.cluster(tenants.share_pages)
+
+    async def overview(self, is_visible: Callable[[str], bool]) -> OverviewPage:
+        term = self.require_leader()
+        return await term.reads.cluster(
+            lambda state: overview.overview_page(state, is_visible, term.trends.points(), term.degraded)
+        )
+
+    async def racks(self, is_visible: Callable[[str], bool]) -> list[RackPage]:
+        return await self.require_leader().reads.cluster(lambda state: gpu_map.rack_pages(state, is_visible))
+
+    async def runs(self, is_visible: Callable[[str], bool], by: str, limit: int) -> list[RunPage]:
+        return await self.require_leader().runs.pages(is_visible, by, limit, self._deps.clock.wall_ms())
+
+    async def placement(self, workflow: int) -> PlacementPage:
+        return await self.require_leader().reads.cluster(lambda state: gpu_map.placement_page(state, workflow))
+
+    async def usage(self, since_at_ms: int, until_at_ms: int = 0) -> UsageReport:
+        now_ms = self._deps.clock.wall_ms()
+        term = self.require_leader()
+        report = await term.reads.cluster(lambda state: usage_report(state, since_at_ms, now_ms, until_at_ms))
+        return await term.measured_ledger.added_to(report)
+
+    async def idle_gpus(self, min_idle_ms: int, is_selected: Callable[[str], bool]) -> IdleReport:
+        term = self.require_leader()
+        return await term.reads.cluster(lambda state: idle_report(state, term.idle_gpus, min_idle_ms, is_selected))
+
+    async def snapshot(self) -> tuple[SnapshotHead, Rows]:
+        await self.require_leader().commits.wait_durable()
+        return await read_snapshot(self._deps, ffd.__version__)
+
+    # ------------------------------------------------------------------------------------------------------- events
+
+    def changes(self, workflow: int = 0) -> Changes:
+        return self.require_leader().publisher.changes(Scope(workflow))
+
+    def watch(
+        self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
+    ) -> AsyncGenerator[WatchPage, None]:
+        return self._watch(WatchPage, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
+
+    def events(
+        self, workflow: int = 0, token: str = "", *, projects: tuple[str, ...] = (), follow: bool = True
+    ) -> AsyncGenerator[EventBatch, None]:
+        return self._watch(EventBatch, self.require_leader(), Scope(workflow, projects), position_of(token), follow)
+
+    async def _watch(
+        self, kind: type[P], term: LeaderTerm, scope: Scope, after: Position | None, follow: bool
+    ) -> AsyncGenerator[P, None]:
+        """Stream batches of the events in `scope`, starting after the event log position `after`.
+
+        `kind` is the batch type, which determines the event format. Callers parse the client's resume token into
+        `after` outside this generator, so that an invalid token is rejected before the stream starts.
+        """
+        workflow = scope.workflow
+        if workflow:
+            await self._check_exists(term, workflow)
+        if after is not None and (kept := term.lineage.last_kept(after[0], term.publisher.number)) < after[0]:
+            yield kind(str(kept), gap=True)  # the client has seen commits that a restore has lost
+            after = position_of(str(kept))
+        elif token := await gap_token(term.records, scope, after):
+            yield kind(token, gap=True)
+
+        async def has_ended() -> bool:
+            return bool(workflow) and workflow not in term.state.workflows and await term.commits.wait_durable()
+
+        async with aclosing(term.publisher.watch(kind, scope, after, has_ended, follow=follow)) as pages:
+            async for page in pages:
+                yield page
+
+    async def story(self, workflow: int, token: str = "", limit: int = 1000) -> WatchPage:
+        return await self._read_event_log(WatchPage, workflow, token, limit)
+
+    async def past_events(self, workflow: int, token: str = "", limit: int = 1000) -> EventBatch:
+        return await self._read_event_log(EventBatch, workflow, token, limit)
+
+    async def _read_event_log(self, kind: type[P], workflow: int, token: str, limit: int) -> P:
+        term, after = self.require_leader(), position_of(token) or (0, 0)
+        if workflow:
+            await self._check_exists(term, workflow)
+        return await term.publisher.read_event_log(kind, Scope(workflow), after, limit)
+
+    @staticmethod
+    async def _check_exists(term: LeaderTerm, workflow: int) -> None:
+        if not await term.names.handle(workflow):
+            raise Refusal(f"there is no workflow {workflow}", code="not_found", field="ref")
+
+    # ---------------------------------------------------------------------------------------------------- the daemon
+
+    async def status(self) -> DaemonPage:
+        term, settings = self.term, self._deps.settings.daemon
+        page = DaemonPage(
+            public_url=self._deps.settings.daemon._web_url(),
+            version=ffd.__version__,
+            role=self._role(),
+            leader_address=self.leader.told if self.leader else "",
+            epoch=self.leader.epoch if self.leader else 0,
+            runtime=settings.runtime,
+            store=settings.store,
+            pid=os.getpid(),
+            started_at_ms=self._started_at_ms,
+            degraded=self.obstacle,
+            throttled=self._throttling.summary(),
+        )
+        if term is None:
+            return page
+        return msgspec.structs.replace(
+            page,
+            epoch=term.epoch,
+            leader_address=self.address,
+            commit_number=term.commits.durable,
+            workflow_count=len(term.state.workflows),
+            ready_count=term.ready_count(),
+            running_count=term.state.allocation_count,
+            degraded=term.degraded,
+            cleanup=term.cleanup.summary(),
+        )
+
+    def _role(self) -> Any:
+        if self.is_stopping:
+            return "stopping"
+        if self.term is not None:
+            return "leader"
+        return "standby" if self.leader is not None else "starting"
+
+    def export(self) -> ExportControl | None:
+        return self.require_leader().export
+
+    def note_throttled(self, outcome: str, limit: str, team: str = "", attempt: AttemptId | None = None) -> None:
+        self._throttling.add(outcome, limit, team, attempt)
+
+    def metrics(self) -> str:
+        return self._metrics.text()
+
+    async def tenant_metrics(self, is_visible: Callable[[str], bool]) -> str:
+        if (term := self.term) is None:
+            return ""
+        await term.commits.wait_readable()
+        return await anyio.to_thread.run_sync(term.tenant_metrics.snapshot(is_visible, self._deps.clock.wall_ms()).text)

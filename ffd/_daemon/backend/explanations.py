@@ -1,0 +1,204 @@
+"""Add what only the daemon knows to `ffd why` and `ffd describe`: obstacles, outages and the activity of tasks.
+
+Activity comes from the leader's memory and from the log store, so reporting it costs no commit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice
+
+import anyio
+import anyio.lowlevel
+from msgspec.structs import replace
+
+from ffd._daemon.backend.idle_report import idle_text
+from ffd._daemon.leader_term import LeaderTerm
+from ffd.core._explain.activity import (
+    SILENT_MS,
+    last_log_text,
+    last_progress_text,
+    silence_ms,
+    silence_text,
+    stack_action,
+)
+from ffd.core._explain.answers import active_answer, cannot_start_answer, storage_answer, with_details
+from ffd.core._explain.sentences import sentence, shell_ref
+from ffd.core._scheduler.pending_item import label
+from ffd.core._text import counted
+from ffd.core._views.gang_roles import watched_ranks
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import TERMINAL, AttemptId
+from ffd.core.pages import RUNTIME_DEGRADED, ActivityPage, AnswerPage, Check, Explain, ItemPage
+from ffd.errors import FfdError
+from ffd.plugins._interfaces import rank_activity
+from ffd.plugins.ports import LogStore
+
+ACTIVITY_WAIT_S = 2.0  # a slow log store must not hold up the rest of a response
+SILENT_ITEMS_SHOWN_COUNT = 3
+SCAN_BATCH_COUNT = 200  # attempts checked for silence before other work gets a turn
+
+
+async def complete(
+    term: LeaderTerm, logs: LogStore, page: Explain, workflow: int, task: str, item: int, now_ms: int
+) -> Explain:
+    """Complete the core's explanation of a workflow (`task` is ""), a task (`item` is -1) or an item."""
+    answer, degraded = page.answer, term.degraded
+    assert answer is not None
+    if degraded and not degraded.startswith(RUNTIME_DEGRADED):
+        return replace(
+            page,
+            headline=f"no tasks can start: {degraded}",
+            reason="storage",
+            checks=(Check(name="storage", verdict="wait", detail=degraded), *page.checks),
+            answer=answer if page.state in TERMINAL else storage_answer(degraded),
+        )
+    headline = page.headline
+    if live := term.state.workflows.get(workflow):
+        running = list(_running(live, task, item))
+        answer = await _with_activity(term, logs, answer, live, running, now_ms)
+        idle = (
+            f"{label(live, one.task, one.item)} {text}" for one in running if (text := idle_text(term.idle_gpus, one))
+        )
+        answer = with_details(answer, *islice(idle, SILENT_ITEMS_SHOWN_COUNT))
+    claims = term.state.path_claims
+    for attempt in claims.waiting:
+        is_subject = attempt.workflow == workflow and task in ("", attempt.task) and item in (-1, attempt.item)
+        if is_subject and (awaited := claims._awaited(attempt)):
+            headline += f"; {attempt.task} is {awaited}"
+            break
+    for attempt, reason in term.obstacles(workflow).items():
+        live = term.state.workflows.get(workflow)
+        if live is None or task not in ("", attempt.task) or item not in (-1, attempt.item):
+            continue
+        headline += f"; {attempt.task} cannot start yet: {reason}"
+        ref = label(live, attempt.task, attempt.item)
+        if answer.task and answer.state in ("admitted", "launching"):
+            answer = cannot_start_answer(ref, attempt, reason)
+        else:
+            answer = with_details(answer, f"{ref} cannot start yet: {reason}")
+        break
+    if degraded:  # some tasks may be unaffected
+        problem = f"the runtime is degraded: {degraded.removeprefix(RUNTIME_DEGRADED)}"
+        headline, answer = f"{headline}; {problem}", with_details(answer, problem)
+    return replace(page, headline=headline, answer=answer)
+
+
+def _running(live: LiveWorkflow, task: str, item: int) -> Iterator[AttemptId]:
+    """Yield the running attempts of a workflow (`task` is ""), a task (`item` is -1) or an item."""
+    for name, live_task in live.tasks.items():
+        if task in ("", name) and live_task.row.state not in TERMINAL:
+            for number, one in enumerate(live_task.items):
+                if one.state == "running" and item in (-1, number):
+                    yield AttemptId(live.row.id, name, number, one.number)
+
+
+async def _with_activity(
+    term: LeaderTerm, logs: LogStore, answer: AnswerPage, live: LiveWorkflow, running: list[AttemptId], now_ms: int
+) -> AnswerPage:
+    """Add the ages of a running item's last log line and progress report, and name the `running` items that are silent.
+
+    An answer about a running item changes its subject to the item that has been silent longest, if there is one. Any
+    other answer, such as one about an item that waits for `max_parallel`, keeps its subject.
+    """
+    own = next((one for one in running if (one.task, one.item) == (answer.task, answer.item)), None)
+    is_running = own is not None and answer.state == "running"
+    own_details = active_answer(term.state, live, answer.task, answer.item, now_ms).details if is_running else ()
+    found, unchecked_count = await _scan(term, logs, own, [one for one in running if one != own], now_ms)
+    ages_ms = {one: silence_ms(activity, now_ms) for one, activity in found.items()}
+    silent = sorted((one for one in found if ages_ms[one] >= SILENT_MS), key=ages_ms.__getitem__, reverse=True)
+    while silent and _activity(term, silent[0], 0) is None:  # it ended during the scan
+        del silent[0]
+    if is_running and silent:
+        own = silent.pop(0)
+        others = (line for line in answer.details if line not in own_details)
+        answer = with_details(active_answer(term.state, live, own.task, own.item, now_ms), *others)
+    if is_running and own in found:
+        answer = _with_ages(answer, label(live, answer.task, answer.item), found[own], now_ms)
+    shown = {label(live, one.task, one.item): found[one] for one in silent[:SILENT_ITEMS_SHOWN_COUNT]}
+    lines = [f"{ref} is running, but has been {silence_text(activity, now_ms)}" for ref, activity in shown.items()]
+    if more := len(silent) - len(shown):
+        lines.append(f"also silent: {counted(more, 'more item')}")
+    if unchecked_count:
+        lines.append(
+            f"{counted(unchecked_count, 'running item')} not checked for silence: the log store is slow or down"
+        )
+    if shown and not is_running:
+        ref = next(iter(shown))
+        answer = replace(answer, actions=(*answer.actions, f"look at the silent item: ffd why {shell_ref(ref)}"))
+    return with_details(answer, *lines)
+
+
+async def _scan(
+    term: LeaderTerm, logs: LogStore, own: AttemptId | None, others: list[AttemptId], now_ms: int
+) -> tuple[dict[AttemptId, ActivityPage], int]:
+    """Look up the activity of `own`, and of those `others` that may be silent. Also count the others not reached."""
+    found, unchecked_count = {}, len(others)
+    with anyio.move_on_after(ACTIVITY_WAIT_S), suppress(FfdError, OSError):
+        if own and (activity := _activity(term, own, await _logged_at_ms(term, logs, own))):
+            found[own] = activity
+        for attempt in others:
+            activity = _activity(term, attempt, 0)
+            if activity and silence_ms(activity, now_ms) >= SILENT_MS:  # no recent start or progress report
+                found[attempt] = replace(activity, logged_at_ms=await _logged_at_ms(term, logs, attempt))
+            unchecked_count -= 1
+            if unchecked_count % SCAN_BATCH_COUNT == 0:
+                await anyio.lowlevel.checkpoint()
+    return found, unchecked_count
+
+
+def _with_ages(answer: AnswerPage, ref: str, activity: ActivityPage, now_ms: int) -> AnswerPage:
+    """Add the age of a running item's last log line and progress report. Lead with a long silence."""
+    ages = (
+        f"last log line: {last_log_text(activity, now_ms)}",
+        f"last progress report: {last_progress_text(activity, now_ms)}",
+    )
+    answer = replace(answer, details=(*ages, *answer.details))
+    if silence := silence_text(activity, now_ms):
+        summary, name = sentence(ref, f"is running, but has been {silence}")
+        answer = replace(with_details(answer, *name), summary=summary, actions=(stack_action(ref), *answer.actions))
+    return answer
+
+
+async def with_activities(term: LeaderTerm, logs: LogStore, workflow: int, pages: list[ItemPage]) -> list[ItemPage]:
+    """Set `activity` in the pages of running items."""
+    attempts = {
+        page.item: AttemptId(workflow, page.task, page.item, page.attempt) for page in pages if page.state == "running"
+    }
+    found = await _activities(term, logs, list(attempts.values()))
+    return [replace(page, activity=found.get(attempts[page.item])) if page.item in attempts else page for page in pages]
+
+
+async def _activities(term: LeaderTerm, logs: LogStore, attempts: list[AttemptId]) -> dict[AttemptId, ActivityPage]:
+    """Look up the activity of running attempts. Omit those for which the log store does not answer."""
+    found = {}
+    with anyio.move_on_after(ACTIVITY_WAIT_S), suppress(FfdError, OSError):
+        for attempt in attempts:
+            if activity := _activity(term, attempt, await _logged_at_ms(term, logs, attempt)):
+                found[attempt] = activity
+    return found
+
+
+async def _logged_at_ms(term: LeaderTerm, logs: LogStore, attempt: AttemptId) -> int:
+    return await rank_activity.logged_at_ms(logs, attempt, watched_ranks(term.state, attempt))
+
+
+def _activity(term: LeaderTerm, attempt: AttemptId, logged_at_ms: int) -> ActivityPage | None:
+    """Combine the time of an attempt's last log line with what the leader knows. Return None if it is not running."""
+    current = term.state.current(attempt)
+    if current is None or current[2].state != "running":
+        return None
+    running_at_ms = current[3].running_at_ms
+    return ActivityPage(
+        logged_at_ms=logged_at_ms,
+        progress_at_ms=term.ephemeral.progress_at_ms(attempt),
+        observed_since_at_ms=max(running_at_ms, term.started_at_ms),
+        is_partial=running_at_ms < term.started_at_ms,
+    )
+
+
+async def with_history(term: LeaderTerm, workflow: int, task: str, pages: list[ItemPage]) -> list[ItemPage]:
+    """Add the list of attempts to each task instance in `pages`. This may read the workflow's entire event log."""
+    histories = await term.reads.histories.read(workflow, task, range(pages[0].item, pages[-1].item + 1))
+    return [histories.added_to(page) for page in pages]

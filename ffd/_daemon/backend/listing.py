@@ -1,0 +1,88 @@
+"""Answer `ffd ls`: list the workflows in the store or the archive that match a query."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+
+from ffd._daemon.leader_term import LeaderTerm
+from ffd.core.model import Listing
+from ffd.core.pages import WorkflowPage
+from ffd.errors import PluginError, Refusal
+from ffd.plugins._interfaces.search import ran_in_period
+from ffd.plugins.ports import ListQuery, Store
+
+SCAN_COUNT = 2_000  # the most listings per read while the daemon filters them
+
+
+async def list_pages(term: LeaderTerm, store: Store, query: ListQuery) -> list[WorkflowPage]:
+    """Return the status of each matching workflow, newest first."""
+    pages = await _status_pages(term, store, query)
+    return [await _with_outputs(term, page) for page in pages] if query.outputs else pages
+
+
+async def _with_outputs(term: LeaderTerm, page: WorkflowPage) -> WorkflowPage:
+    """Add a workflow's outputs, unless it has just been deleted or its archive file is unreadable."""
+    try:
+        outputs, omitted_count = await term.reads.outputs(page)
+    except (Refusal, PluginError) as error:
+        if isinstance(error, PluginError) and not page.archived:
+            raise
+        return page
+    return replace(page, outputs=outputs, omitted_outputs_count=omitted_count)
+
+
+async def _status_pages(term: LeaderTerm, store: Store, query: ListQuery) -> list[WorkflowPage]:
+    read: Callable[[ListQuery], Awaitable[list[Listing]]] = store.list_workflows
+    if query.archived:
+        if term.archive is None:
+            hint = "to keep expired workflows, set archive.enabled in the daemon's settings"
+            raise Refusal("this daemon has no archive", code="unsupported", field="archived", hint=hint)
+        read = term.archive.list_archived
+    found: list[WorkflowPage] = []
+    scan = query
+    while len(found) < query.limit:  # once, unless the store leaves some of the filters to the daemon
+        listings = await read(scan)
+        in_period = [listing for listing in listings if ran_in_period(listing, query)]
+        pages = await _pages_of(term, in_period if query.labels else in_period[: query.limit], query)
+        found += [page for page in pages if all(page.labels.get(key) == value for key, value in query.labels)]
+        if len(listings) < scan.limit:
+            break
+        scan = replace(scan, before=listings[-1].workflow, limit=min(2 * scan.limit, SCAN_COUNT))
+    return found[: query.limit]
+
+
+async def _pages_of(term: LeaderTerm, found: list[Listing], query: ListQuery) -> list[WorkflowPage]:
+    if not query.archived:
+        return await term.reads.pages(found)
+    try:
+        pages = await term.reads.pages(found)
+    except PluginError:  # one damaged file must not hide the other workflows
+        pages = [page for listing in found for page in await _archived_pages(term, listing, query)]
+    return [replace(page, archived=True) for page in pages]
+
+
+async def _archived_pages(term: LeaderTerm, listing: Listing, query: ListQuery) -> list[WorkflowPage]:
+    """Return an archived workflow's status. If its file is unreadable, use the index, and describe the problem.
+
+    The index has only hashes of the labels, so the status then shows the labels of `query` that are known to match.
+    """
+    try:
+        return await term.reads.pages([listing])
+    except PluginError as error:
+        indexed = await term.archive.find(listing.workflow) if term.archive and query.labels else None
+        is_match = indexed is not None and indexed.label_keys is not None
+        page = WorkflowPage(
+            id=listing.workflow,
+            handle=f"{listing.name}.{listing.number}",
+            name=listing.name,
+            project=listing.project,
+            state=listing.state,
+            by=listing.by,
+            description=error.message,
+            labels=dict(query.labels) if is_match else {},
+            accepted_at_ms=listing.accepted_at_ms,
+            ended_at_ms=listing.ended_at_ms,
+        )
+        return [page]

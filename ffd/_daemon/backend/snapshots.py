@@ -1,0 +1,24 @@
+"""Read the stored state and the settings that a client needs to simulate the cluster."""
+
+from __future__ import annotations
+
+import msgspec
+
+from ffd._daemon.dependencies import Dependencies
+from ffd.core._limits import Limits as CoreLimits
+from ffd.core.model import Rows
+from ffd.protocol.shapes import SnapshotHead
+
+
+async def read_snapshot(deps: Dependencies, version: str) -> tuple[SnapshotHead, Rows]:
+    loaded = await deps.store.load(None)
+    settings = deps.settings
+    limits = CoreLimits(**{name: getattr(settings.limits, name) for name in CoreLimits.__struct_fields__})
+    head = SnapshotHead(
+        version,
+        loaded.head.number,
+        deps.clock.wall_ms(),
+        msgspec.msgpack.encode(settings.scheduling),
+        msgspec.msgpack.encode(limits),
+    )
+    return head, loaded.rows

@@ -1,0 +1,166 @@
+"""Answer the task wrapper (`ffd._runner.wrapper`), which reports each replica's phase and waits for its gang.
+
+    Phase         The daemon                                   The replica may proceed when
+    "ready"       records durably that the replica is set up   all replicas are set up, so the attempt is running
+    "listed"      remembers the replica's `parts`              rank 0: all have got this far; it gets their parts
+    "uploaded"    likewise                                     other ranks: rank 0 has exited, or is in the next
+    "finished"    likewise                                     phase, whose parts they get
+    "unsaved"     records that a restart loses progress        always
+    "leading"     remembers the replica's `parts`              always
+    "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`_runner.launchers`)
+    other text    shows the text in `ffd why`                  always
+
+Two more phases serve `store_on_failure` (`ffd._runner.artifacts.failure_store`), and never wait. "program-ended" may
+have the program's exit code, and answers whether all programs of the gang have ended. "stored-on-failure" records
+artifacts.
+
+The three phases with `parts` store a gang's artifacts (`ffd._runner.artifacts.gang_exchange`). Each counts for the
+earlier ones too, because the wrapper of release 0.3.0 or older reports only the last. With gang roles, only the lead
+role's replicas have artifacts, so they stand for the gang in all phases about artifacts, and the first of them for rank
+0.
+
+The call is a long poll, which a replica repeats until it may proceed. Whatever a failover erases from memory is
+therefore sent again.
+"""
+
+from __future__ import annotations
+
+import re
+from itertools import takewhile
+
+from ffd._daemon.execution.ephemeral import AttemptLiveness
+from ffd._daemon.execution.long_polls import item_key
+from ffd._daemon.leader_term import LeaderTerm
+from ffd.core.model import Attempt, AttemptId, Item
+from ffd.core.reports import ReplicaSetUp, _FailureArtifactsStored, _ProgramFailed, _ProgressUnsaved
+from ffd.core.spec import STORED_SCHEME, Gang
+from ffd.errors import Refusal
+from ffd.protocol.shapes import StagingState
+
+READY, FINISHED = "ready", "finished"
+_NEXT_PHASES = {"listed": "uploaded", "uploaded": FINISHED, FINISHED: ""}  # the phases with `parts`, in order
+_ENDED, _LEADING, _JOINING = "program-ended", "leading", "joining"
+_RANK = re.compile(r"[0-9]{1,9}")
+_EXIT_CODE = re.compile(r"-?[1-9][0-9]{0,2}")  # negative for a signal
+_STORED = re.compile(r"([0-9]{1,18}) ([0-9a-f]{64}) ([0-9a-f]{64})")  # the size, the checksum and the blob's digest
+
+
+async def report_phase(
+    term: LeaderTerm, attempt: AttemptId, rank: int, phase: str, parts: dict[str, str], now_ms: int, wait_s: float = 0
+) -> StagingState:
+    """Record a replica's phase, wait for up to `wait_s` until it may proceed, and return whether it may."""
+    item, running = _current(term, attempt)
+    if rank >= len(running.places):
+        raise Refusal(f"rank {rank} is out of range: the gang's ranks are 0 to {len(running.places) - 1}", field="rank")
+    liveness, polls = term.ephemeral.liveness(attempt), term.ephemeral.polls
+    if phase == _JOINING:
+        return await _await_leader(term, attempt, parts.get("leader", ""), wait_s)
+    writers = _lead_ranks(term, attempt, running)
+    if phase == READY:
+        liveness.phases.pop(rank, None)
+        if item.state == "launching" and rank not in running.started:
+            await term.inbox.tell(ReplicaSetUp(attempt, rank))
+    elif phase in _NEXT_PHASES:
+        for earlier in takewhile(phase.__ne__, _NEXT_PHASES):
+            liveness.parts.setdefault(earlier, {}).setdefault(rank, parts)
+        liveness.parts.setdefault(phase, {})[rank] = parts
+        polls.recheck([item_key(attempt)])
+    elif phase == _ENDED:
+        liveness.parts.setdefault(_ENDED, {})[rank] = {}
+        if item.state == "running" and _EXIT_CODE.fullmatch(code := parts.get("code", "")):
+            await term.inbox.tell(_ProgramFailed(attempt, rank, max(int(code), -1), max(-int(code), 0)))
+            await term.commits.wait_durable()
+        return StagingState({*liveness.parts[_ENDED], *running.exited}.issuperset(writers))
+    elif phase == "stored-on-failure":
+        await _record_failure_artifacts(term, attempt, rank, parts)
+        return StagingState(True)
+    elif phase == _LEADING:
+        liveness.parts.setdefault(_LEADING, {})[rank] = parts
+        polls.recheck([item_key(attempt)])
+        return StagingState(True)
+    elif phase == "unsaved":
+        await term.inbox.tell(_ProgressUnsaved(attempt, parts.get("warning", "")))
+        await term.commits.wait_durable()
+        return StagingState(True)
+    else:
+        liveness.phases[rank], liveness.active_at_ms = _with_role(term, attempt, rank, phase), now_ms
+        return StagingState(True)
+
+    def is_decided() -> bool:
+        current = term.state.current(attempt)
+        return current is None or _may_proceed(phase, rank, writers, current[2], current[3], liveness)
+
+    await term.commits.wait_readable()
+    is_lead = rank == writers.start
+    await polls.wait(attempt, f"{phase} of rank 0" if is_lead else phase, is_decided, wait_s)
+    await term.commits.wait_readable()
+    item, running = _current(term, attempt)
+    state = StagingState(_may_proceed(phase, rank, writers, item, running, liveness))
+    if state.proceed and phase in _NEXT_PHASES:
+        sent = liveness.parts.get(phase if is_lead else _NEXT_PHASES[phase], {})
+        senders = writers[1:] if is_lead else writers[:1]
+        state = StagingState(True, [sent[each] for each in senders if each in sent])
+    await term.commits.wait_durable()
+    return state
+
+
+async def _await_leader(term: LeaderTerm, attempt: AttemptId, leader: str, wait_s: float) -> StagingState:
+    """Wait for the address and key of the replica that leads a launcher's workers."""
+    rank = int(leader) if _RANK.fullmatch(leader) else -1
+    if rank not in range(len(_current(term, attempt)[1].places)):
+        raise Refusal("`leader` must be one of the gang's ranks", field="parts")
+    leaders = term.ephemeral.liveness(attempt).parts.setdefault(_LEADING, {})
+
+    def is_decided() -> bool:
+        return rank in leaders or term.state.current(attempt) is None
+
+    await term.ephemeral.polls.wait(attempt, f"{_JOINING} {rank}", is_decided, wait_s)
+    _current(term, attempt)
+    return StagingState(True, [leaders[rank]]) if rank in leaders else StagingState(False)
+
+
+async def _record_failure_artifacts(term: LeaderTerm, attempt: AttemptId, rank: int, parts: dict[str, str]) -> None:
+    project, values = term.state.workflows[attempt.workflow].row.project, {}
+    for name, text in parts.items():
+        if (match := _STORED.fullmatch(text)) is None:
+            raise Refusal(f"artifact {name}: expected a size, a checksum and a digest", field="parts")
+        values[name] = {"uri": f"{STORED_SCHEME}{project}/{match[3]}", "size": int(match[1]), "sha256": match[2]}
+    await term.inbox.tell(_FailureArtifactsStored(attempt, rank, values))
+    await term.commits.wait_durable()
+
+
+def _with_role(term: LeaderTerm, attempt: AttemptId, rank: int, phase: str) -> str:
+    """Add the replica's gang role to the text of its phase, if it has one."""
+    gang = _gang_of(term, attempt)
+    if (role := gang.role_of(rank)) is None:
+        return phase
+    return f"replica {rank - gang.ranks_of(role.name).start} of gang role {role.name}: {phase}"
+
+
+def _gang_of(term: LeaderTerm, attempt: AttemptId) -> Gang:
+    return term.state.workflows[attempt.workflow].tasks[attempt.task].vertex_of(attempt.item).spec.gang
+
+
+def _lead_ranks(term: LeaderTerm, attempt: AttemptId, running: Attempt) -> range:
+    """Return the ranks that store artifacts: those of the lead role, or all if the gang has no roles."""
+    gang = _gang_of(term, attempt)
+    role = gang.role_of(gang.lead_rank)
+    return gang.ranks_of(role.name) if role else range(len(running.places))
+
+
+def _may_proceed(
+    phase: str, rank: int, writers: range, item: Item, running: Attempt, liveness: AttemptLiveness
+) -> bool:
+    if phase == READY:
+        return item.state == "running"
+    if rank != writers.start:
+        return writers.start in running.exited or writers.start in liveness.parts.get(_NEXT_PHASES[phase], ())
+    return len(liveness.parts[phase]) == len(writers)
+
+
+def _current(term: LeaderTerm, attempt: AttemptId) -> tuple[Item, Attempt]:
+    current = term.state.current(attempt)
+    if current is None:
+        raise Refusal(f"{attempt.label()} is no longer the current attempt", code="superseded")
+    _, _, item, running = current
+    return item, running

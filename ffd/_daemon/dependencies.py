@@ -1,0 +1,64 @@
+"""Dependency injection for the daemon.
+
+`bootstrap` creates the production dependencies. Tests and the simulation supply their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from ffd._config.settings import Settings
+from ffd._daemon.clock import Clock, Entropy
+from ffd._daemon.failpoints import Failpoints
+from ffd._daemon.tls_ca import CaBundle
+from ffd.core.model import AttemptId
+from ffd.core.overview_pages import TrendPoint
+from ffd.plugins._blobs.memory import MemoryBlobStore
+from ffd.plugins._interfaces.blob_store import BlobStore
+from ffd.plugins._secrets.keys import KeyFile
+from ffd.plugins.ports import LogStore, Runtime, Store
+
+if TYPE_CHECKING:
+    from ffd._daemon.series.files import SeriesStore
+    from ffd.plugins.event_sink import SinkType
+
+
+class Dependencies(msgspec.Struct, frozen=True):
+    """The settings, plugins and services that are injected into a daemon.
+
+    Attributes:
+        make_runtime: Creates a runtime, which the daemon later closes. It is called once per leader term, because a
+            standby must not touch the leader's tasks.
+        mint: Creates the token that a task uses to authenticate.
+        owner: This daemon's name in the lease. It must be unique, even among daemons in the same process.
+        log: A structlog logger.
+        authority: The CA certificate that tasks use to verify the daemon.
+        accepted_loss: The marker file that `--accept-loss` creates when the operator starts a daemon on a store that
+            has lost commits. It is deleted once a leader has skipped the IDs of the lost workflows.
+        sink_types: The class of each kind of event sink that is configured.
+        secret_keys: The keys that encrypt stored secrets.
+        series: Where the points of `ffd.progress` are stored, or None if they are not.
+        past_trends: The dashboard's trends for the time before the daemon started. Only the demo has any.
+    """
+
+    settings: Settings
+    store: Store
+    make_runtime: Callable[[], Runtime]
+    logs: LogStore
+    clock: Clock
+    entropy: Entropy
+    failpoints: Failpoints
+    mint: Callable[[AttemptId], str]
+    owner: str
+    log: Any
+    authority: CaBundle | None = None
+    accepted_loss: Path | None = None
+    blobs: BlobStore = msgspec.field(default_factory=MemoryBlobStore)
+    sink_types: Mapping[str, SinkType] = {}
+    secret_keys: KeyFile = KeyFile()
+    series: SeriesStore | None = None
+    past_trends: tuple[TrendPoint, ...] = ()

@@ -1,0 +1,60 @@
+"""Verify the artifacts of cached results at the moment of a cache hit (see `core._handlers.cache_lookup`).
+
+The core cannot access files, so it sends a `CheckArtifacts` effect and waits for the `ArtifactsChecked` report. A check
+that is lost in a restart is requested again, because its items are still waiting for their cache lookup.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from ffd._daemon.write_path.inbox import Inbox
+from ffd.core.effects import Artifact, CheckArtifacts
+from ffd.core.reports import ArtifactsChecked
+from ffd.core.spec import STORED_SCHEME
+from ffd.errors import FfdError
+from ffd.plugins._interfaces import optional
+from ffd.plugins.ports import Runtime
+
+WORKERS_COUNT = 4  # one slow checksum must not delay all other cache hits
+
+
+class ArtifactChecker:
+    """The workers that execute `CheckArtifacts` effects during one leader term.
+
+    `require_stored(project, digest)` raises an error unless a stored artifact is complete, and keeps it from being
+    collected.
+    """
+
+    def __init__(self, runtime: Runtime, inbox: Inbox, require_stored: Callable[[str, str], Awaitable[None]]) -> None:
+        self._require_stored = require_stored
+        self._runtime = runtime
+        self._inbox = inbox
+        self._pending: asyncio.Queue[CheckArtifacts] = asyncio.Queue()  # bounded by the number of ready items
+
+    def perform(self, effect: CheckArtifacts) -> None:
+        self._pending.put_nowait(effect)
+
+    def tasks(self) -> list[Callable[[], Awaitable[None]]]:
+        return [self._run_worker] * WORKERS_COUNT
+
+    async def _run_worker(self) -> None:
+        while True:
+            check = await self._pending.get()
+            artifacts = [artifact for _, group in check.items for artifact in group]
+            files = [each for each in artifacts if not each.path.startswith(STORED_SCHEME)]
+            stale = set(await optional.stale_artifacts(self._runtime, check.workflow, files) if files else ())
+            stale.update(
+                [each for each in artifacts if each.path.startswith(STORED_SCHEME) and await self._is_gone(each)]
+            )
+            verdicts = tuple((item, stale.isdisjoint(group)) for item, group in check.items)
+            await self._inbox.report([ArtifactsChecked(check.workflow, check.round, check.task, verdicts)])
+
+    async def _is_gone(self, artifact: Artifact) -> bool:
+        project, _, digest = artifact.path.removeprefix(STORED_SCHEME).rpartition("/")
+        try:
+            await self._require_stored(project, digest)
+        except FfdError:  # If the blob store cannot say, running the task is the safe choice.
+            return True
+        return False

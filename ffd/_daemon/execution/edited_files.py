@@ -1,0 +1,122 @@
+"""Detect that a task's `cache.files` were edited after submission, so that its result is not cached under a wrong key.
+
+One check at the end of an attempt is enough. If the files have their submitted digests, and none has changed since the
+attempt was admitted, then the attempt read the submitted content. An edit that was undone before the attempt started
+does no harm. An edit that was undone later still shows in the file's change time (ctime).
+
+Reading files can be slow, so the check holds back only the reports of the attempts that it concerns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import NamedTuple
+
+import anyio
+import anyio.to_thread
+from msgspec.structs import replace
+
+from ffd._config.settings import Limits
+from ffd._daemon.execution.file_digests import current_digest
+from ffd.core._state.apply import State
+from ffd.core._workflow.same_work import declared_files
+from ffd.core.model import AttemptId
+from ffd.core.reports import AnyReport, ReplicaExited
+
+CHECK_TIMEOUT_S = 60.0  # files that cannot be checked in this time, e.g. on a hung mount, count as edited
+THREADS_COUNT = 4  # the check has its own threads, so that slow files cannot delay the daemon's other I/O
+
+
+class _Submitted(NamedTuple):
+    """The files that an attempt should have read."""
+
+    directory: str
+    files: list[tuple[str, str]]  # (path, digest)
+    admitted_at_ms: int
+
+    def edited(self, current: dict[str, tuple[str, int]]) -> tuple[str, ...]:
+        """Return the paths that the attempt may have read in another version, given their (digest, change time)."""
+        return tuple(
+            path for path, digest in self.files if current[path][0] != digest or current[path][1] > self.admitted_at_ms
+        )
+
+
+class EditedFilesCheck:
+    """The stage between the watcher and the inbox that sets `ReplicaExited.edited_files`."""
+
+    def __init__(self, state: State, limits: Limits, forward: Callable[[Sequence[AnyReport]], Awaitable[None]]) -> None:
+        self._state = state
+        self._limits = limits
+        self._forward = forward
+        self._held: dict[AttemptId, list[AnyReport]] = {}  # reports that wait for a check, in order of arrival
+        self._unchecked: dict[str, list[AttemptId]] = {}  # the attempts whose check has not begun, by directory
+        self._busy: set[str] = set()  # the directories that are being checked
+        self._has_work = anyio.Event()
+        self._threads = anyio.CapacityLimiter(THREADS_COUNT)
+
+    def hold_back(self, reports: Sequence[AnyReport]) -> list[AnyReport]:
+        """Keep the reports that need a check, and return the others.
+
+        Later reports of the same attempt are kept too, because the order of a gang's exits decides its outcome.
+        """
+        others = []
+        for report in reports:
+            attempt = getattr(report, "attempt", None)
+            if attempt in self._held:
+                self._held[attempt].append(report)
+            elif attempt is not None and (submitted := _submitted_files(report, self._state)):
+                self._held[attempt] = [report]
+                self._unchecked.setdefault(submitted.directory, []).append(attempt)
+                self._has_work.set()
+            else:
+                others.append(report)
+        return others
+
+    async def run(self) -> None:
+        """Check and forward the reports that were held back, until cancelled. Directories are checked independently."""
+        async with anyio.create_task_group() as checks:
+            while True:
+                await self._has_work.wait()
+                self._has_work = anyio.Event()
+                for directory in self._unchecked.keys() - self._busy:
+                    self._busy.add(directory)
+                    checks.start_soon(self._check_directory, directory)
+
+    async def _check_directory(self, directory: str) -> None:
+        while attempts := self._unchecked.pop(directory, None):
+            # A report that arrives during this check needs another one, because its replica was still running.
+            batch = {attempt: self._held[attempt][:] for attempt in attempts}
+            reports = [report for held in batch.values() for report in held]
+            await self._forward(await self._with_edited_files(directory, reports))
+            for attempt, forwarded in batch.items():
+                del self._held[attempt][: len(forwarded)]
+                if self._held[attempt]:
+                    self._unchecked.setdefault(directory, []).append(attempt)
+                else:
+                    del self._held[attempt]
+        self._busy.remove(directory)
+
+    async def _with_edited_files(self, directory: str, reports: list[AnyReport]) -> list[AnyReport]:
+        expected = [_submitted_files(report, self._state) for report in reports]
+        current = {path: ("", 0) for submitted in expected if submitted for path, _ in submitted.files}
+        with anyio.move_on_after(CHECK_TIMEOUT_S):
+            current = await anyio.to_thread.run_sync(
+                lambda: {path: current_digest(directory, path, self._limits) for path in current},
+                abandon_on_cancel=True,
+                limiter=self._threads,
+            )
+        return [
+            replace(report, edited_files=submitted.edited(current)) if submitted else report
+            for report, submitted in zip(reports, expected, strict=True)
+        ]
+
+
+def _submitted_files(report: AnyReport, state: State) -> _Submitted | None:
+    if not isinstance(report, ReplicaExited) or report.exit_code != 0:
+        return None
+    current = state.current(report.attempt)
+    if current is None:
+        return None
+    live, task, _, attempt = current
+    files = [(path, digest) for path, digest in declared_files(task.vertex.spec, live.row.file_digests) if digest]
+    return _Submitted(live.row.base_dir, files, attempt.admitted_at_ms) if files and live.row.base_dir else None

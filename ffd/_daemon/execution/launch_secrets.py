@@ -1,0 +1,56 @@
+"""Add the values of stored secrets to a launch request, just before the runtime receives it.
+
+If a value cannot be decrypted, the attempt waits instead of failing. The cause is usually a key file that is missing
+after a failover or a restore, and the launcher's retries succeed as soon as the operator provides it.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ffd._daemon.dependencies import Dependencies
+from ffd.core.effects import Launch
+from ffd.core.model import AttemptId
+from ffd.errors import Refusal, Unavailable
+from ffd.plugins._interfaces.records import Records
+from ffd.plugins._secrets import stored
+
+
+class SecretValues(dict[str, str]):
+    """The values of secrets, by environment variable. They are left out of the representation, and so out of logs."""
+
+    def __repr__(self) -> str:
+        return f"SecretValues({', '.join(self)})"
+
+
+def uses_secrets(launch: Launch) -> bool:
+    return not launch.report_only and bool(launch.secrets or any(role.secrets for role in launch.roles))
+
+
+class LaunchSecrets:
+    """The source of secret values during one leader term. `obstacles` holds the reason of each waiting attempt."""
+
+    def __init__(self, parts: Dependencies, records: Records) -> None:
+        self._deps = parts
+        self._records = records
+        self.obstacles: dict[AttemptId, str] = {}
+
+    async def add_values(self, launch: Launch) -> Launch:
+        """Return `launch` with its `secret_values`. Raise Unavailable if one cannot be decrypted."""
+        names = [name for role in launch.roles for name in role.secrets.values()] or launch.secrets.values()
+        found = await stored.find(self._records, launch.project, names)
+        try:
+            values = await stored.decrypt_all(self._deps.secret_keys, launch.project, found) if found else {}
+        except Refusal as refusal:
+            reason = f"{refusal.message}; {refusal.hint}"
+            if reason not in self.obstacles.values():
+                self._deps.log.error("tasks are waiting for a secret", project=launch.project, reason=reason)
+            self.obstacles[launch.attempt] = reason
+            raise Unavailable(reason) from None
+        self.obstacles.pop(launch.attempt, None)
+
+        def by_variable(secrets: dict[str, str]) -> SecretValues:
+            return SecretValues({variable: values[name] for variable, name in secrets.items() if name in values})
+
+        roles = tuple(replace(role, secret_values=by_variable(role.secrets)) for role in launch.roles)
+        return replace(launch, secret_values=by_variable(launch.secrets), roles=roles)

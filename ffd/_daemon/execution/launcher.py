@@ -1,0 +1,255 @@
+"""Send requests to launch and stop task attempts to the runtime, using a worker pool and retries with backoff.
+
+The requests for one attempt are sent in order, so a stop never overtakes its launch. Different attempts are handled
+concurrently. No request is sent after this daemon's leader lease has expired (invariant S13 in docs/invariants.md). The
+runtime reports the outcomes separately, and `watcher` receives them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import anyio.lowlevel
+
+from ffd._daemon.clock import Alarm, Backoff
+from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.error_boundary import capture_error
+from ffd._daemon.execution.launch_secrets import LaunchSecrets, uses_secrets
+from ffd._daemon.lease_guard import LeaseGuard
+from ffd._daemon.telemetry import Metrics
+from ffd.core.effects import Launch, Settled, Stop
+from ffd.core.model import AttemptId
+from ffd.errors import Fenced, PluginError, Unavailable
+from ffd.plugins._interfaces import optional
+from ffd.plugins.ports import Runtime
+
+RETRY_FIRST_MS, RETRY_MAX_MS = 100.0, 30_000.0
+QUEUED_RETRY_MAX_MS = 2_000.0  # limit for the error code `queued`: the attempt is waiting for its turn
+YIELD_INTERVAL_MS = 5.0  # a busy worker yields to the event loop after this long
+FORGET_MS = 50.0  # delay for batching `Runtime.forget` calls, which are not urgent and are cheaper in bulk
+FORGET_COUNT = 1_000  # maximum number of attempts per `Runtime.forget` call
+
+AttemptEffect = Launch | Stop | Settled
+
+
+class EffectQueue:
+    """The launch and stop requests (effects) for one attempt that still have to be sent to the runtime.
+
+    Attributes:
+        orders: The effects, in execution order.
+        alarm: The timer for retrying the first effect, or None if no retry is scheduled.
+        is_full: Whether the last failure was caused by a full disk.
+    """
+
+    __slots__ = ("alarm", "backoff", "is_full", "orders")
+
+    def __init__(self, order: AttemptEffect) -> None:
+        self.orders: deque[AttemptEffect] = deque((order,))
+        self.alarm: Alarm | None = None
+        self.backoff: Backoff | None = None
+        self.is_full = False
+
+
+class Launcher:
+    """The worker pool that starts and stops attempts during one leader term.
+
+    `address` is the daemon address that tasks receive in FFD_ADDRESS.
+    """
+
+    def __init__(
+        self, parts: Dependencies, runtime: Runtime, lease_guard: LeaseGuard, metrics: Metrics, address: str
+    ) -> None:
+        self._deps = parts
+        self._runtime = runtime
+        self._lease_guard = lease_guard
+        self._metrics = metrics
+        self.address = address
+        self.secrets: LaunchSecrets | None = None  # set by the leader term
+        self._queues: dict[AttemptId, EffectQueue] = {}  # bounded by the number of active attempts
+        self._ready: deque[AttemptId] = deque()  # attempts with pending effects and no worker yet
+        self._idle: deque[asyncio.Future[None]] = deque()  # one wake-up future per idle worker
+        self._to_forget: list[AttemptId] = []
+        self._forget_wakeup = asyncio.Event()
+        self._has_logged_full_disk = False
+
+    @property
+    def degraded(self) -> str:
+        """The reason why tasks cannot be launched, or "" during normal operation."""
+        is_full = any(queue.is_full for queue in self._queues.values())
+        return "storage full: task launches are paused" if is_full else ""
+
+    def __len__(self) -> int:
+        """Return the number of attempts that are waiting for a worker."""
+        return len(self._ready)
+
+    def tasks(self) -> list[Callable[[], Awaitable[None]]]:
+        """Return the launcher's background loops: the workers, and one loop that cleans up finished attempts.
+
+        The caller must run each loop in its own asyncio task for as long as this daemon is the leader.
+        """
+        return [*[self._run_worker] * self._deps.settings.limits.launches_count, self._forget]
+
+    def close(self) -> None:
+        """Cancel the scheduled retries of failed launch and stop requests when this daemon stops being the leader."""
+        for queue in self._queues.values():
+            if queue.alarm is not None:
+                queue.alarm.cancel()
+
+    # ------------------------------------------------------------------------------------------------------ effects
+
+    def perform(self, order: AttemptEffect) -> None:
+        """Queue a request for the runtime, such as launching or stopping an attempt, and return immediately."""
+        queue = self._queues.get(order.attempt)
+        if queue is None:
+            if type(order) is Settled:
+                self._schedule_forget(order.attempt)
+                return
+            self._queues[order.attempt] = EffectQueue(order)
+            self._enqueue(order.attempt)
+            return
+        queue.orders.append(order)
+        if queue.alarm is not None:  # the new effect supersedes the one waiting for a retry, so skip the delay
+            queue.alarm.cancel()
+            self._resume(order.attempt)
+
+    def _schedule_forget(self, attempt: AttemptId) -> None:
+        self._to_forget.append(attempt)
+        self._forget_wakeup.set()
+
+    def _enqueue(self, attempt: AttemptId) -> None:
+        self._ready.append(attempt)
+        while self._idle:
+            worker = self._idle.popleft()
+            if not worker.done():
+                worker.set_result(None)
+                return
+
+    def _resume(self, attempt: AttemptId) -> None:
+        self._queues[attempt].alarm = None
+        self._enqueue(attempt)
+
+    # ------------------------------------------------------------------------------------------------------ workers
+
+    async def _run_worker(self) -> None:
+        """Run one worker, which sends queued launch and stop requests to the runtime for one attempt at a time."""
+        last_yield_ms = 0.0
+        while True:
+            while not self._ready:
+                waiter = asyncio.get_running_loop().create_future()
+                self._idle.append(waiter)
+                await waiter
+                last_yield_ms = self._deps.clock.monotonic_ms()
+            await self._drain(self._ready.popleft())
+            if self._deps.clock.monotonic_ms() - last_yield_ms > YIELD_INTERVAL_MS:
+                await anyio.lowlevel.checkpoint()
+                last_yield_ms = self._deps.clock.monotonic_ms()
+
+    async def _drain(self, attempt: AttemptId) -> None:
+        """Send an attempt's queued launch and stop requests until none remain or a request must be retried later."""
+        queue = self._queues[attempt]
+        while queue.orders:
+            failure = await capture_error(partial(self._execute, queue.orders[0]))
+            if failure is None:
+                queue.orders.popleft()
+            elif not self._handle_failure(failure, attempt, queue):
+                return  # a retry is scheduled, so free the worker
+        del self._queues[attempt]
+
+    def _handle_failure(self, error: Exception, attempt: AttemptId, queue: EffectQueue) -> bool:
+        """Handle an error from a request to launch or stop an attempt.
+
+        PluginError and Fenced are re-raised because they affect the whole daemon. Other errors must not disturb other
+        attempts (invariant R6 in docs/invariants.md), so the failed request is normally retried later. However:
+
+        * A launch that raised an unexpected exception is replaced by a stop, to clean up any replicas that did start.
+        * If the runtime was unavailable and the attempt has a newer request, the failed request is dropped.
+
+        Returns:
+            True if the attempt's next request can be sent now, or False if the failed request will be retried later.
+        """
+        effect = queue.orders[0]
+        if isinstance(error, PluginError | Fenced):
+            raise error
+        if not isinstance(error, Unavailable):
+            self._deps.log.error(
+                "a runtime call raised an unexpected exception", attempt=attempt.label(), exc_info=error
+            )
+            if isinstance(effect, Launch):
+                queue.orders[0] = Stop(attempt, len(effect.places), 0, "launch", effect.project)
+                return True
+        elif len(queue.orders) > 1:
+            queue.orders.popleft()  # the next effect supersedes the failed one
+            return True
+        queue.is_full = isinstance(error, Unavailable) and error.code == "storage_full"
+        if queue.is_full and not self._has_logged_full_disk:
+            self._has_logged_full_disk = True
+            self._deps.log.error("storage is full; tasks cannot start until space is freed", reason=str(error))
+        self._schedule_retry(attempt, queue, error)
+        return False
+
+    def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
+        queue.backoff = queue.backoff or Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
+        delay_ms = queue.backoff.next_ms()
+        if isinstance(error, Unavailable) and error.code == "queued":
+            delay_ms = min(delay_ms, QUEUED_RETRY_MAX_MS)
+        at_ms = self._deps.clock.monotonic_ms() + delay_ms
+        queue.alarm = self._deps.clock.call_at(at_ms, lambda: self._resume(attempt))
+        self._metrics.retries.labels("runtime").inc()
+        self._deps.log.debug("the runtime is unavailable; retrying", attempt=attempt.label(), reason=str(error))
+
+    def _resume_after_full_disk(self) -> None:
+        """Retry the launch and stop requests that failed because the disk was full, now that space is available."""
+        self._has_logged_full_disk = False
+        for attempt, queue in self._queues.items():
+            if queue.is_full and queue.alarm is not None:
+                queue.alarm.cancel()
+                self._resume(attempt)
+
+    async def _execute(self, effect: AttemptEffect) -> None:
+        if type(effect) is Settled:
+            self._schedule_forget(effect.attempt)
+            return
+        await self._deps.failpoints.reach("launch.before" if type(effect) is Launch else "stop.before")
+        if isinstance(effect, Launch) and self.secrets is not None and uses_secrets(effect):
+            effect = await self.secrets.add_values(effect)
+        if not self._lease_guard.is_valid():
+            await self._lease_guard.wait_until_valid()
+        if isinstance(effect, Launch):
+            self._metrics.launches.inc()
+            await self._runtime.launch(effect, partial(self._credentials, effect.attempt))
+            if self._has_logged_full_disk:
+                self._resume_after_full_disk()
+            await self._deps.failpoints.reach("launch.after")
+        elif isinstance(effect, Stop):
+            self._metrics.stops.inc()
+            await optional.stop(self._runtime, effect)
+
+    def _credentials(self, attempt: AttemptId) -> dict[str, str]:
+        env = {"FFD_ADDRESS": self.address, "FFD_TOKEN": self._deps.mint(attempt)}
+        authority = self._deps.authority
+        return env if authority is None else {**env, "FFD_CA": authority.text()}
+
+    # ---------------------------------------------------------------------------------------------- attempt cleanup
+
+    async def _forget(self) -> None:
+        """Tell the runtime to delete its records of finished attempts once the store has saved their outcomes.
+
+        This loop sends the attempts in batches and runs until cancelled.
+        """
+        backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
+        while True:
+            while not self._to_forget:
+                self._forget_wakeup.clear()
+                await self._forget_wakeup.wait()
+            await self._deps.clock.sleep_ms(FORGET_MS)
+            batch, self._to_forget = self._to_forget[:FORGET_COUNT], self._to_forget[FORGET_COUNT:]
+            await self._deps.failpoints.reach("forget.before")
+            try:
+                await self._runtime.forget(batch)
+                backoff.reset()
+            except Unavailable:
+                self._to_forget = [*batch, *self._to_forget]
+                await self._deps.clock.sleep_ms(backoff.next_ms())

@@ -1,0 +1,52 @@
+"""The records that accompany a deletion. None of them may keep it from freeing space on a full disk."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+
+import anyio
+
+from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.leader_term import LeaderTerm
+from ffd._daemon.queries.removed_events import records_of_removal
+from ffd.core.model import Listing
+from ffd.errors import Refusal, only_error
+
+FULL_CHECK_S = 1.0
+
+
+async def note_removal(deps: Dependencies, term: LeaderTerm, listings: Sequence[Listing]) -> None:
+    """Record which events readers and sinks can no longer get once these workflows have left the store."""
+    if not listings:
+        return
+    from ffd._daemon.export.absent_sinks import records_of_missed  # most daemons never load the export
+
+    changes = {
+        **await records_of_removal(deps.store, term.records, listings),
+        **await records_of_missed(deps, term.records, listings),
+    }
+    if changes:
+        await unless_full(term, partial(term.records.write, changes))
+
+
+async def unless_full(term: LeaderTerm, write: Callable[[], Awaitable[None]]) -> bool:
+    """Write records and return True, or return False once it is clear that the database has no space for them."""
+
+    async def watch() -> None:  # the write that first runs into the full disk waits instead of failing
+        while True:
+            await anyio.sleep(FULL_CHECK_S)
+            if not await term.commits.wait_durable():
+                raise Refusal("the storage is full", code="storage_full")
+
+    try:
+        async with anyio.create_task_group() as group:
+            group.start_soon(watch)
+            await write()
+            group.cancel_scope.cancel()
+    except BaseExceptionGroup as errors:
+        error = only_error(errors)
+        if isinstance(error, Refusal) and error.code == "storage_full":
+            return False
+        raise error from None
+    return True

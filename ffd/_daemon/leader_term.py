@@ -1,0 +1,456 @@
+"""Run one leader term, which is an uninterrupted period during which this daemon is the leader.
+
+A term recovers the state and then runs these components in one cancel scope:
+
+    controller (two tasks) -> launcher (worker pool), timers -> watcher -> controller
+
+It ends when the lease is lost, a component fails or the daemon stops. `leader_election` creates each term.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import anyio
+
+from ffd._daemon.blob_collector import BlobCollector
+from ffd._daemon.cache_eviction import CacheEviction
+from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.error_boundary import run_guarded
+from ffd._daemon.execution.artifact_checks import ArtifactChecker
+from ffd._daemon.execution.demand import Demand
+from ffd._daemon.execution.edited_files import EditedFilesCheck
+from ffd._daemon.execution.ephemeral import Ephemeral
+from ffd._daemon.execution.idle_gpus import IdleGpus
+from ffd._daemon.execution.idle_stacks import IdleStacks
+from ffd._daemon.execution.launch_secrets import LaunchSecrets
+from ffd._daemon.execution.launcher import Launcher
+from ffd._daemon.execution.timers import Timers
+from ffd._daemon.execution.watcher import Watcher
+from ffd._daemon.lease_guard import LeaseGuard
+from ffd._daemon.project_blobs import StoredProjectBlobs
+from ffd._daemon.queries.archive import Archive, History
+from ffd._daemon.queries.archive_reindex import Reindexer
+from ffd._daemon.queries.history_migration import migrate_history
+from ffd._daemon.queries.losses import first_log_records
+from ffd._daemon.queries.measured_usage import MeasuredLedger
+from ffd._daemon.queries.publisher import Publisher
+from ffd._daemon.queries.reads import Reads
+from ffd._daemon.queries.ref_resolver import RefResolver
+from ffd._daemon.queries.runs import Runs
+from ffd._daemon.queries.tenant_metrics import TenantMetrics
+from ffd._daemon.queries.trends import Trends
+from ffd._daemon.series.use import UseRecorder
+from ffd._daemon.telemetry import Metrics
+from ffd._daemon.write_path import recovery
+from ffd._daemon.write_path.cleanup import Cleanup
+from ffd._daemon.write_path.commits import Commits
+from ffd._daemon.write_path.controller import Controller
+from ffd._daemon.write_path.inbox import Entry, Inbox
+from ffd._daemon.write_path.poison import CommitRejected, Poison
+from ffd._daemon.write_path.records import StoredRecords
+from ffd._daemon.write_path.restores import Lineage, Restores
+from ffd._daemon.write_path.run_numbers import RunNumbers
+from ffd.core import effects
+from ffd.core._decision import Decision
+from ffd.core._scheduler.demand import demand as current_demand
+from ffd.core._state.apply import State
+from ffd.core._views.gang_roles import watched_ranks
+from ffd.core.model import AttemptId
+from ffd.core.pages import RUNTIME_DEGRADED
+from ffd.core.reports import RecordsQueued
+from ffd.errors import FfdError, Unavailable
+from ffd.plugins._interfaces import optional
+from ffd.plugins._interfaces.batch_system import batch_system_of
+from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt, require_log_batches
+from ffd.plugins._interfaces.rank_activity import logged_at_ms
+from ffd.plugins._interfaces.unobserved import unseen_activity_ms
+from ffd.plugins._interfaces.use_samples import SupportsUseSamples
+from ffd.plugins.ports import Batch, Runtime, TellDemand, WorkflowHistory
+from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
+
+if TYPE_CHECKING:
+    from ffd._daemon.export.relay import Relay
+
+CLOSE_S = 10.0
+MIN_PROGRESS_COMMITS = 2  # a term has made progress once it has completed this many commits
+
+
+class LeaderTerm:
+    """The state and components that exist only while this daemon is the leader.
+
+    Attributes such as `state` and `inbox` are unavailable until `run` has loaded the stored state.
+
+    Args:
+        entered: Called once these attributes are ready.
+        left: Called when this daemon stops being the leader.
+    """
+
+    state: State
+    commits: Commits
+    inbox: Inbox
+    controller: Controller
+    launcher: Launcher
+    timers: Timers
+    publisher: Publisher
+    names: RefResolver
+    reads: Reads
+    tenant_metrics: TenantMetrics
+    trends: Trends
+    use_recorder: UseRecorder
+    idle_gpus: IdleGpus
+    measured_ledger: MeasuredLedger
+    records: StoredRecords
+    restores: Restores
+    run_numbers: RunNumbers
+    history: WorkflowHistory  # the store, joined with the archive if there is one
+    archive: Archive | None = None
+    blobs: StoredProjectBlobs
+    export: Relay | None = None  # None unless event sinks are configured
+    demand: Demand | None  # None unless the runtime accepts demand notifications for autoscaling
+
+    def __init__(
+        self,
+        parts: Dependencies,
+        lease_guard: LeaseGuard,
+        poison: Poison,
+        metrics: Metrics,
+        address: str,
+        entered: Callable[[LeaderTerm], None],
+        left: Callable[[], None],
+    ) -> None:
+        self.epoch = lease_guard.epoch
+        self.failure: Exception | None = None
+        self.is_startup = True  # whether an error from the runtime may stop the daemon
+        self.ephemeral = Ephemeral(parts.settings.limits.barriers_count, parts.settings.limits.metrics_count)
+        self.commit_listeners: list[Callable[[Batch], None]] = []  # called with each durable commit
+        self.cleanup = Cleanup(parts)
+        self.lineage = Lineage("")  # replaced by recovery
+        self._deps = parts
+        self.started_at_ms = parts.clock.wall_ms()
+        self._lease_guard = lease_guard
+        self._poison = poison
+        self._metrics = metrics
+        self._address = address
+        self._on_start = entered
+        self._on_end = left
+        self._runtime: Runtime | None = None
+        self._recovery_inputs: list[Entry] = []
+        self._initial_commit = 0
+        self._scope = anyio.CancelScope()
+
+    @property
+    def degraded(self) -> str:
+        problem = optional.degraded(self._runtime)
+        storage_problem = self.controller.degraded or self._lease_guard.degraded or self.launcher.degraded
+        return storage_problem or (problem and RUNTIME_DEGRADED + problem)
+
+    @property
+    def outage(self) -> str:
+        """The reason why the store does not confirm commits, so that reads must wait, or ""."""
+        if self.commits.stepped == self.commits.durable:
+            return ""
+        return self.store_problem
+
+    @property
+    def store_problem(self) -> str:
+        """The reason why reading from the store is likely to fail or hang, or ""."""
+        return self.controller.outage or self._lease_guard.degraded
+
+    def check_lease(self) -> None:
+        """Raise Unavailable if another daemon may have become the leader."""
+        if self._lease_guard.has_expired():
+            raise Unavailable("this daemon's leader lease has expired", hint="try again in a moment")
+
+    def obstacles(self, workflow: int) -> dict[AttemptId, str]:
+        """Return why the runtime cannot start the workflow's launched attempts yet, keyed by attempt.
+
+        Attempts for which the runtime reports no obstacle are omitted.
+        """
+        phases = {
+            attempt: phase
+            for attempt, phase in self.ephemeral.phases(workflow).items()
+            if (current := self.state.current(attempt)) is not None and current[2].state == "launching"
+        }
+        phases |= {attempt: why for attempt, why in self._secrets.obstacles.items() if attempt.workflow == workflow}
+        return phases | (optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {})
+
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return await optional.secret_warnings(self._runtime, names)
+
+    def exec_runtime(self) -> SupportsExec:
+        return optional.require_exec(self._runtime)
+
+    def port_forward_runtime(self) -> SupportsPortForward:
+        return optional.require_port_forward(self._runtime)
+
+    async def receive_log(self, attempt: AttemptId, batch: LogBatch) -> LogReceipt:
+        self.check_lease()
+        receiver = require_log_batches(self._runtime)
+        if batch.use is not None:
+            await self.use_recorder.record(attempt, batch.rank, batch.use)
+        return await receiver.receive_log(attempt, batch)
+
+    async def identify(self, token: str) -> AttemptId:
+        """Return the attempt that a runtime-issued task token belongs to."""
+        return await optional.identify(self._runtime, token)
+
+    @property
+    def has_progressed(self) -> bool:
+        return hasattr(self, "commits") and self.commits.durable >= self._initial_commit + MIN_PROGRESS_COMMITS
+
+    def ready_count(self) -> int:
+        """Return the number of task instances in the scheduler's ready queue.
+
+        The count can be too high, because entries that no longer need scheduling are removed lazily.
+        """
+        return sum(lane.count for lane in tuple(self.state.ready_queue.lanes.values()))
+
+    # --------------------------------------------------------------------------------------------------- lifecycle
+
+    async def run(self) -> None:
+        """Act as the leader until cancelled or until a component fails.
+
+        A component's error is stored in `self.failure` instead of being raised.
+        """
+        try:
+            await run_guarded("recovery", self._recover, self._on_failure)
+            if self.failure is None:
+                await self._lead()
+        finally:
+            await self._close(Unavailable("this daemon is no longer the leader", hint="try again in a moment"))
+
+    async def _recover(self) -> None:
+        parts = self._deps
+        state, head = await recovery.load(parts, self._lease_guard.lease)
+        self._runtime = runtime = parts.make_runtime()
+        self.restores = restores = Restores(parts, runtime)
+        self._recovery_inputs = await recovery.initial_inputs(parts, state, head, runtime, restores, self.is_startup)
+        self.lineage, self._initial_commit = restores.lineage, restores.first_commit - 1
+        if batch_system := batch_system_of(runtime):
+            batch_system.attach(self._address, partial(current_demand, state))
+            self._recovery_inputs.insert(0, Entry(batch_system.batch_pools(), None))
+        self.attach_state(state, head.number)
+        if self.archive is not None:
+            self.archive.database = restores.lineage.id
+        policy = await self.cleanup.adopt_policy(self.records, is_new_database=not head.number)
+        if changes := {**policy, **await first_log_records(parts, self.records, runtime, state.next_workflow)}:
+            self._recovery_inputs.append(Entry(RecordsQueued(), None, lambda answer: changes))
+        if parts.sink_types:
+            from ffd._daemon.export.relay import Relay
+
+            self.export = Relay(parts, self.records, self.names, head.number, self._metrics, restores.sink_is_ahead)
+            await self.export.load()
+        self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
+        self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
+        self.launcher.secrets = self._secrets
+        self._idle_stacks = IdleStacks(parts, runtime, state, self.launcher.perform)
+        self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
+        self._artifact_checker = ArtifactChecker(runtime, self.inbox, self.blobs.require_content)
+        self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
+        self.controller = Controller(
+            parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch, self._refresh_demand
+        )
+        notify_demand = optional.demand_of(runtime)
+        self.demand = Demand(parts, self.state, partial(self._notify_demand, notify_demand)) if notify_demand else None
+        self._effect_handlers = self._effect_table()
+        self._metrics.leader_terms.inc()
+        self._on_start(self)
+
+    def attach_state(self, state: State, number: int) -> None:
+        """Set up the input queue and the query components for a state that was just loaded from the store.
+
+        `number` is the latest commit that `state` includes.
+        """
+        parts, store, limits = self._deps, self._deps.store, self._deps.settings.limits
+        self.state = state
+        self.inbox = Inbox(limits.inbox_count, parts.failpoints)
+        self.commits = Commits(number)
+        self.records = StoredRecords(store, self.inbox)
+        self.run_numbers = RunNumbers(state, self.commits, self.inbox, self.records)
+        self._secrets = LaunchSecrets(parts, self.records)
+        self.history = store
+        if (archive := parts.settings.plugins.get("archive")) and archive.enabled:
+            self.archive = Archive(store, self.records, parts.blobs, lambda name: self.names.projects_of(name))
+            self.history = History(store, self.archive)
+        self.names = RefResolver(state, self.history, self.run_numbers)
+        self.reads = Reads(state, self.commits, self.history, limits)
+        self.runs = Runs(self.reads, store, self.history, self.ephemeral)
+        self.blobs = StoredProjectBlobs(parts, self.records, self.check_lease)
+        eviction = CacheEviction(parts, self.records, self.inbox)
+        self.blob_collector = BlobCollector(
+            parts, state, self.commits, self.records, self.blobs, eviction, self.cleanup
+        )
+        series_count = parts.settings.telemetry.task_series_count
+        self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count, self.started_at_ms)
+        self.use_recorder = UseRecorder(parts, state, self.ephemeral.use)
+        self.trends = Trends(state, self.ready_count, parts.clock, parts.past_trends)
+        self.idle_gpus = IdleGpus(parts, state, self.ephemeral)
+        self.measured_ledger = MeasuredLedger(parts, state, self.records)
+        self.ephemeral.use.listeners += [self.idle_gpus.observe, self.measured_ledger.observe]
+        self.ephemeral.use.end_listeners.append(self.idle_gpus.end)
+        self.publisher = Publisher(
+            self.history, self.names, number, limits.watch_backlog_count, parts.clock, self._metrics
+        )
+
+    async def _lead(self) -> None:
+        tasks: list[tuple[str, Callable[[], Awaitable[None]]]] = [
+            ("controller", self._control),
+            ("controller", self.controller.commit_all),
+            ("watcher", self.watcher.run),
+            ("watcher", self.files_check.run),
+            ("timers", self.timers.fire_all),
+            ("timers", self.timers.fire_idle),
+            ("idle stacks", self._idle_stacks.run),
+            ("usage sums", self.measured_ledger.run),
+            ("blob collector", self.blob_collector.run),
+            ("marks", partial(self.restores.run, self.records)),
+            ("migration", partial(migrate_history, self._deps, self._lease_guard.lease, self.archive)),
+            *[("launcher", work) for work in self.launcher.tasks()],
+            *[("artifacts", work) for work in self._artifact_checker.tasks()],
+        ]
+        if optional.reads_ranges(self._deps.store):  # otherwise, reading one record loads the whole state
+            tasks.append(("run numbers", partial(self.run_numbers.unload_periodically, self._deps.clock)))
+        if self.archive is not None:
+            reindexer = Reindexer(self._deps, self.archive, self.records, self.names, self.run_numbers)
+            tasks.append(("reindex", partial(reindexer.run, self.restores)))
+        if optional.supports(self._runtime, SupportsUseSamples):
+            tasks.append(("measured use", partial(self.use_recorder.watch, self._runtime)))
+        if self._deps.settings.idle_gpus.stop_after_ms and self._runtime is not None:
+            tasks.append(("idle GPUs", partial(self.idle_gpus.enforce, self._runtime, self.inbox)))
+        if self.demand is not None:
+            tasks.append(("demand", self.demand.run))
+        if self.export is not None:
+            tasks.append(("export", self.export.run))
+        async with anyio.create_task_group() as group:
+            self._scope = group.cancel_scope
+            for name, work in tasks:
+                group.start_soon(run_guarded, name, work, self._on_failure)
+            try:
+                await anyio.sleep_forever()
+            finally:
+                self.controller.set_commit_deadline()
+
+    async def _control(self) -> None:
+        """Finish crash recovery, and then process new commands and reports (inputs) until cancelled.
+
+        Recovery first passes the runtime's list of nodes and replicas to the core. If a batch of inputs made the core
+        raise an exception in the previous leader term, recovery then retries them one at a time to find the faulty one.
+        """
+        await self._process(self._recovery_inputs, self.restores.first_commit)
+        if self.restores.is_accepted and self._deps.accepted_loss and await self.commits.wait_durable():
+            self._deps.accepted_loss.unlink(missing_ok=True)
+        suspects = self._poison.suspects
+        while suspects:
+            await self._process([suspects.pop(0)])
+        await self.controller.step_all()
+
+    async def _process(self, entries: list[Entry], first_number: int = 0) -> None:
+        prepared = self.controller.prepare(entries, first_number)
+        if prepared is not None:
+            await self.controller.hand_over(prepared)
+
+    def _on_failure(self, name: str, error: Exception) -> None:
+        """Step down as the leader because a component failed. Only the first error is kept.
+
+        If the controller crashed on a batch of inputs, the batch is saved so that the next leader term can find the
+        input that caused the crash.
+        """
+        if self.failure is None:
+            self.failure = error
+            action = "reloading the state" if isinstance(error, CommitRejected) else "stepping down as leader"
+            self._deps.log.error(f"{action} because a component failed", part=name, reason=str(error))
+            if isinstance(error, CommitRejected):
+                if self._poison.step_failed(error.entries, error.refusal):
+                    self._metrics.poisoned.inc()
+                    kind = type(error.entries[0].given).__name__
+                    self._deps.log.error("dropped an input whose result the store cannot take", kind=kind)
+            elif name == "controller" and not isinstance(error, FfdError) and self.controller.suspects:
+                entries, self.controller.suspects = self.controller.suspects, []
+                if self._poison.step_failed(entries):
+                    self._metrics.poisoned.inc()
+                    kind = type(entries[0].given).__name__
+                    self._deps.log.error("dropped an input that caused an internal error", kind=kind)
+        self._scope.cancel()
+
+    async def _close(self, reason: Unavailable) -> None:
+        self._on_end()
+        if hasattr(self, "controller"):
+            self.controller.close(reason)
+            self.inbox.close(reason)
+            self.publisher.close(reason)
+            self.launcher.close()
+            self.ephemeral.close(reason)
+        if self._runtime is not None:
+            with anyio.move_on_after(CLOSE_S, shield=True):
+                await self._runtime.close()
+
+    # ------------------------------------------------------------------------------------------- committed decisions
+
+    def _refresh_demand(self) -> None:
+        if self.demand is not None:
+            self.demand.stepped()
+
+    def _dispatch(self, decision: Decision, batch: Batch | None) -> None:
+        perform = self._effect_handlers
+        for effect in decision.effects:
+            perform[type(effect)](effect)
+        self._refresh_demand()
+        if batch is not None:
+            self.restores.committed(batch)
+            self.records.committed(batch.rows.meta)
+            self.blob_collector.committed(batch.rows)
+            self.ephemeral.polls.recheck(batch.rows.items)
+            self.names.learn(batch.listings)
+            self.names.forget_unloaded(batch.rows.meta)
+            self.reads.invalidate(batch.listings)
+            self.runs.finished.note(batch.listings)
+            self.publisher.publish(batch)
+            if self.export is not None:
+                self.export.committed(batch)
+            for listener in self.commit_listeners:
+                listener(batch)
+            self.tenant_metrics.committed(batch)
+            self.trends.committed(batch)
+            for listing in batch.listings:
+                if not listing.live:
+                    self._metrics.ended.labels(listing.state).inc()
+
+    def _effect_table(self) -> dict[type, Callable[[Any], None]]:
+        return {
+            effects.Launch: self.launcher.perform,
+            effects.Stop: self._idle_stacks.perform,
+            effects.Settled: self._end_attempt,
+            effects.CheckArtifacts: self._artifact_checker.perform,
+            effects.SetTimer: self.timers.set,
+            effects.ClearTimers: self.timers.clear,
+            effects.Forget: self._forget,
+            effects.Again: lambda effect: self.inbox.poke(),
+        }
+
+    async def _notify_demand(self, notify: TellDemand, waiting: tuple[effects.Waiting, ...]) -> None:
+        """Tell the runtime about pending tasks. Like a launch, this needs a valid lease, because it can add nodes."""
+        await self._lease_guard.wait_until_valid()
+        await notify(waiting)
+
+    def _end_attempt(self, effect: effects.Settled) -> None:
+        self.ephemeral.end_attempt(effect.attempt)
+        self._secrets.obstacles.pop(effect.attempt, None)
+        self._idle_stacks.release(effect.attempt)
+        self.launcher.perform(effect)
+
+    def _forget(self, effect: effects.Forget) -> None:
+        self.ephemeral.forget(effect.workflow)
+        self.timers.forget(effect.workflow)
+
+    async def _last_activity_ms(self, attempt: AttemptId) -> int:
+        """Return when the attempt last wrote log output or showed activity through the SDK, such as a heartbeat.
+
+        An attempt whose logs cannot be read counts as active, so that an outage does not make it time out.
+        """
+        ranks = watched_ranks(self.state, attempt)
+        unseen_ms = await unseen_activity_ms(self._runtime, attempt, self._deps.clock.wall_ms(), ranks)
+        logged_ms = await logged_at_ms(self._deps.logs, attempt, ranks)
+        return max(unseen_ms, logged_ms, self.ephemeral.active_at_ms(attempt))

@@ -1,0 +1,40 @@
+"""The part of `ffd fsck` that decodes the records of access and of measured use. Records have no events to replay."""
+
+from __future__ import annotations
+
+import msgspec
+
+from ffd._api.auth.blocks import BLOCKED, Block
+from ffd._api.auth.identities import GROUPS, Identity
+from ffd._api.auth.roles import ROLES, Pairs
+from ffd._api.operations.schedule_owners import OWNERS
+from ffd._daemon.queries import measured_usage
+from ffd.plugins._interfaces.records import LAST_CHAR, ROW_PREFIX
+from ffd.plugins._interfaces.store_snapshots import CheckedStore
+
+RECORD_TYPES = {
+    BLOCKED: Block,
+    GROUPS: Identity,
+    OWNERS: Identity,
+    ROLES: Pairs,
+    measured_usage.PREFIX: measured_usage.Hours,
+}
+PAGE_COUNT = 1_000
+
+
+async def damaged_records(store: CheckedStore) -> list[str]:
+    """Describe each record that cannot be decoded. A store plugin that cannot read ranges is not checked."""
+    read_meta = getattr(store, "read_meta", None)
+    if read_meta is None:
+        return []
+    problems = []
+    for prefix, kind in RECORD_TYPES.items():
+        start, end = ROW_PREFIX + prefix, ROW_PREFIX + prefix + LAST_CHAR
+        while rows := await read_meta(start, end, PAGE_COUNT, False):
+            for name, row in rows:
+                try:
+                    msgspec.json.decode(row, type=kind)
+                except msgspec.DecodeError as error:
+                    problems.append(f"the record {name.removeprefix(ROW_PREFIX)} is damaged: {error}")
+            start = f"{rows[-1][0]}\x01"
+    return problems

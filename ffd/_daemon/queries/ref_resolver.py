@@ -1,0 +1,323 @@
+"""Resolve the workflow references that users type to workflow IDs.
+
+A reference is `name.N`, `name`, `name@latest`, `@latest`, a numeric ID or a unique name prefix.
+
+In a query, `etl` means the newest workflow of that name in any project. A command that modifies a workflow needs an
+unambiguous reference. If two projects have an `etl`, cancelling `etl` is rejected with a list of IDs to choose from.
+
+Active workflows are looked up in an index that is updated after each commit, and finished workflows in the store. The
+latest run numbers of the recently used names are in memory, and the others in records. Spelling suggestions come only
+from the recent names of the requested projects, and `_api.access` decides which projects a caller may see.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import NamedTuple
+
+from ffd._daemon.write_path.run_numbers import RunNumbers
+from ffd.core._state.apply import State
+from ffd.core._text import did_you_mean
+from ffd.core.model import REMOVED, Listing
+from ffd.errors import Refusal
+from ffd.plugins.ports import ListQuery, WorkflowHistory, is_within
+
+HANDLE = re.compile(r"(?P<name>.+)\.(?P<number>[1-9]\d{0,17})")
+LATEST = "@latest"
+HANDLES_COUNT = 10_000  # number of finished workflows whose project and handle are cached
+MAX_CANDIDATES = 5  # maximum number of candidates listed for an ambiguous reference
+MAX_SUGGESTION_NAMES = 2_000  # maximum number of names searched for a "did you mean" suggestion
+
+
+class Candidate(NamedTuple):
+    """One of the workflows that match an ambiguous reference."""
+
+    workflow: int
+    handle: str
+    project: str
+
+
+class Owner(NamedTuple):
+    """The project and handle (such as `train.3`) of the workflow that an event belongs to.
+
+    Both are "" if the event has no workflow or the workflow was deleted.
+    """
+
+    project: str = ""
+    handle: str = ""
+
+
+NO_OWNER = Owner()
+
+
+class RefResolver:
+    """An index that translates workflow references, such as `train.3`, to numeric IDs and back.
+
+    Active and recently finished workflows are indexed in memory to avoid store queries.
+    """
+
+    def __init__(self, state: State, store: WorkflowHistory, run_numbers: RunNumbers | None = None) -> None:
+        self._state = state
+        self._run_numbers = run_numbers
+        self._store = store
+        self._owners: dict[int, Owner] = {}
+        self._ended: dict[int, Owner] = {}
+        self._live: dict[tuple[str, str], int] = {}  # (project, handle) -> workflow ID
+        self._projects: dict[str, None] = {}
+        self._numbers: dict[str, dict[str, int]] = {}  # name -> project -> last run number, as of the last commit
+        for label, number in state.numbers.items():
+            project, _, name = label.rpartition("/")
+            self._record_name(project, name, number)
+        for workflow, live in state.workflows.items():
+            self._add_live(workflow, live.row.project, live.row.handle)
+
+    def learn(self, listings: Sequence[Listing]) -> None:
+        """Update the workflow name index after a commit has added or changed the workflows in `listings`."""
+        for listing in listings:
+            # Record the name even for a finished workflow, which may have been accepted in this same commit.
+            if f"{listing.project}/{listing.name}" in self._state.numbers:
+                self._record_name(listing.project, listing.name, listing.number)
+            handle = f"{listing.name}.{listing.number}"
+            if listing.live:
+                if listing.workflow not in self._owners:
+                    self._add_live(listing.workflow, listing.project, handle)
+            else:
+                self._owners.pop(listing.workflow, None)
+                self._live.pop((listing.project, handle), None)
+                self._cache_ended(listing.workflow, Owner(listing.project, handle))
+
+    def forget_unloaded(self, meta: Mapping[str, bytes]) -> None:
+        """Forget the names that a commit with these metadata rows has moved to records."""
+        if "unload_count" not in meta:
+            return
+        for key in [key for key, row in meta.items() if row == REMOVED and key.startswith("number/")]:
+            project, _, name = key.removeprefix("number/").rpartition("/")
+            self._numbers.get(name, {}).pop(project, None)
+            if not self._numbers.get(name):
+                self._numbers.pop(name, None)
+
+    def drop(self, workflow: int) -> None:
+        """Forget a workflow that was deleted from the store."""
+        self._ended.pop(workflow, None)
+
+    def _add_live(self, workflow: int, project: str, handle: str) -> None:
+        self._owners[workflow] = Owner(project, handle)
+        self._live[(project, handle)] = workflow
+
+    def _record_name(self, project: str, name: str, number: int) -> None:
+        self._projects[project] = None
+        numbers = self._numbers.setdefault(name, {})
+        numbers[project] = max(number, numbers.get(project, 0))
+
+    def _cache_ended(self, workflow: int, owner: Owner) -> None:
+        self._ended[workflow] = owner
+        if len(self._ended) > HANDLES_COUNT:
+            del self._ended[next(iter(self._ended))]
+
+    async def handle(self, workflow: int) -> str:
+        """Return the handle (`name.N`) of an active or finished workflow, or "" if the workflow does not exist."""
+        return (await self.owner(workflow)).handle
+
+    async def owner(self, workflow: int) -> Owner:
+        """Return a workflow's project and handle (such as `train.3`), or `NO_OWNER` if the workflow does not exist."""
+        owner = self.known_owner(workflow)
+        if owner is NO_OWNER and workflow:
+            listing = await self._read_listing(workflow)
+            if listing is not None:
+                owner = Owner(listing.project, f"{listing.name}.{listing.number}")
+                self._cache_ended(workflow, owner)
+        return owner
+
+    def known_owner(self, workflow: int) -> Owner:
+        """Return the project and handle (such as `train.3`) of an active or recent workflow, using only memory.
+
+        Returns `NO_OWNER` if the workflow is not in the index.
+        """
+        return self._owners.get(workflow) or self._ended.get(workflow) or NO_OWNER
+
+    def projects(self) -> tuple[str, ...]:
+        """Return every project that has ever had a workflow."""
+        return tuple(self._projects)
+
+    def projects_of(self, name: str) -> tuple[str, ...]:
+        """Return the projects that may have had a workflow with this name, or with any name if it is empty."""
+        return tuple(self._numbers.get(name, ()) if name and not self._state.unload_count else self._projects)
+
+    async def last_numbers(self, name: str) -> dict[str, int]:
+        """Return the last run number of `name` in each project that has ever used it."""
+        numbers = dict(self._numbers.get(name, {}))  # first, so that a name that is being unloaded is not missed
+        if self._run_numbers is not None:
+            async for project, _, number in self._run_numbers.unloaded(f"{name}:"):
+                numbers[project] = max(number, numbers.get(project, 0))
+        return numbers
+
+    # ---------------------------------------------------------------------------------------------------- resolving
+
+    async def resolve(self, text: str, projects: tuple[str, ...], *, to_change: bool = False) -> int:
+        """Return the ID of the workflow that `text` refers to.
+
+        Args:
+            text: The reference, such as `etl.3` or `etl@latest`.
+            projects: The projects to search (see `ports.is_within`). An empty tuple means all projects.
+            to_change: If true, reject a name that exists in several projects instead of choosing the newest workflow.
+
+        Raises:
+            Refusal: With code `not_found` and similar names, or with code `conflict` and the matching workflows.
+        """
+        if text.isascii() and text.isdecimal():
+            return await self._by_id(text, projects)
+        if text.endswith(LATEST):
+            return await self._latest(text.removesuffix(LATEST), text, projects, to_change)
+        match = HANDLE.fullmatch(text)
+        if match:
+            matches = await self._by_handle(match["name"], int(match["number"]), projects)
+            if len(matches) > 1:
+                raise _ambiguous(text, [Candidate(matches[project], text, project) for project in sorted(matches)])
+            if matches:
+                return next(iter(matches.values()))
+        if not text:
+            raise self._not_found(text, projects)
+        if any(_is_in_scope(project, projects) for project in await self.last_numbers(text)):
+            return await self._latest(text, text, projects, to_change)
+        return await self._by_prefix(text, projects)
+
+    def is_shared(
+        self, name: str, number: int, projects: tuple[str, ...], last_numbers: Mapping[str, int] | None = None
+    ) -> bool:
+        """Return whether the handle `name.number` has been used in more than one of the given projects.
+
+        Pass the result of `last_numbers` to include the names that are not in memory.
+        """
+        return len(_projects_reaching(number, last_numbers or self._numbers.get(name, {}), projects)) > 1
+
+    def _projects_in_scope(self, projects: tuple[str, ...]) -> list[str]:
+        """Return the known projects that are within `projects`, or all of them if `projects` is empty."""
+        return [project for project in self._projects if _is_in_scope(project, projects)]
+
+    async def _by_id(self, text: str, projects: tuple[str, ...]) -> int:
+        listing = await self._read_listing(int(text)) if len(text) <= 18 else None
+        if listing is None or not _is_in_scope(listing.project, projects):
+            raise self._not_found(text, projects)
+        return listing.workflow
+
+    async def _read_listing(self, workflow: int) -> Listing | None:
+        listings = await self._store.list_workflows(ListQuery(before=workflow + 1, limit=1))
+        return listings[0] if listings and listings[0].workflow == workflow else None
+
+    async def _latest(self, name: str, text: str, projects: tuple[str, ...], to_change: bool) -> int:
+        """Return the ID of the newest workflow with this name, or with any name if `name` is empty.
+
+        `text` is the reference as the user typed it, for error messages. If `to_change` is true, matches in several
+        projects raise Refusal (conflict).
+        """
+        listings: list[Listing] = []
+        for project in projects or ("",):
+            listings += await self._store.list_workflows(ListQuery(project=project, name=name, limit=1))
+        if not listings:
+            raise self._not_found(text, projects)
+        newest = max(listings, key=_by_age)
+        if to_change:
+            others = await self._latest_in_other_projects(name, newest.project, projects)
+            if others:
+                raise _ambiguous(text, [_candidate(newest), *others])
+        return newest.workflow
+
+    async def _latest_in_other_projects(self, name: str, project: str, projects: tuple[str, ...]) -> list[Candidate]:
+        """Return the newest workflow named `name` from each project other than `project`, newest first.
+
+        The result is used to report an ambiguous name, so the search stops once it has more matches than the error
+        message can list.
+        """
+        listings: list[Listing] = []
+        for other in await self.last_numbers(name) if name else self.projects():
+            if other != project and _is_in_scope(other, projects) and len(listings) <= MAX_CANDIDATES:
+                listings += await self._store.list_workflows(ListQuery(project=other, name=name, limit=1))
+        return [_candidate(listing) for listing in sorted(listings, key=_by_age, reverse=True)]
+
+    async def _by_handle(self, name: str, number: int, projects: tuple[str, ...]) -> dict[str, int]:
+        """Return the IDs of the workflows called `name.number` (such as `train.3`), keyed by project.
+
+        If many projects match, some may be omitted. The reference is ambiguous in that case, and the error message
+        lists only a few matches anyway.
+        """
+        with_handle = _projects_reaching(number, await self.last_numbers(name), projects)
+        live = {project: self._live.get((project, f"{name}.{number}")) for project in with_handle}
+        matches = {project: workflow for project, workflow in live.items() if workflow is not None}
+        if len(matches) < len(with_handle):  # the remaining workflows have finished, so query the store
+            for scope in projects or ("",):
+                query = ListQuery(project=scope, name=name, number=number, limit=MAX_CANDIDATES + 1)
+                matches |= {listing.project: listing.workflow for listing in await self._store.list_workflows(query)}
+        return matches
+
+    async def _by_prefix(self, text: str, projects: tuple[str, ...]) -> int:
+        """Return the ID of the only workflow whose name starts with `text`.
+
+        Raises Refusal if there is no match or more than one. Only the name may be abbreviated: `tra` matches
+        `train.12`, but `train.1` does not.
+        """
+        listings: list[Listing] = []
+        async for project, name in self._names_starting_with(text, projects):
+            query = ListQuery(project=project, name=name, limit=MAX_CANDIDATES + 1)
+            listings.extend(await self._store.list_workflows(query))
+            if len(listings) > MAX_CANDIDATES:
+                break
+        if len(listings) > 1:
+            raise _ambiguous(text, [_candidate(listing) for listing in listings])
+        if not listings:
+            raise self._not_found(text, projects)
+        return listings[0].workflow
+
+    async def _names_starting_with(self, text: str, projects: tuple[str, ...]) -> AsyncIterator[tuple[str, str]]:
+        """Yield (project, name) for each name ever used in these projects for which `name.` starts with `text`."""
+        recent = dict.fromkeys(pair for pair in self._names(projects) if f"{pair[1]}.".startswith(text))
+        for pair in recent:
+            yield pair
+        if self._run_numbers is not None:
+            async for project, name, _ in self._run_numbers.unloaded(text.removesuffix(".")):
+                if f"{name}.".startswith(text) and _is_in_scope(project, projects) and (project, name) not in recent:
+                    yield project, name
+
+    def _names(self, projects: tuple[str, ...]) -> list[tuple[str, str]]:
+        """Return a (project, name) pair for each name of these projects that is in memory, oldest first."""
+        in_scope = frozenset(self._projects_in_scope(projects))
+        return [(project, name) for name, used in self._numbers.items() for project in used if project in in_scope]
+
+    def _not_found(self, text: str, projects: tuple[str, ...]) -> Refusal:
+        stem = text.partition("@")[0].rpartition(".")[0] or text
+        # A name stays known after retention has deleted its last run, but must not be suggested for itself.
+        names = [name for _, name in self._names(projects) if name != text.removesuffix(LATEST)]
+        hint = (
+            did_you_mean(stem, dict.fromkeys(names[-MAX_SUGGESTION_NAMES:]), most=3) or "list workflows with `ffd ls`"
+        )
+        return Refusal(f"there is no workflow {text[:200]!r}", code="not_found", field="ref", hint=hint)
+
+
+def _is_in_scope(project: str, projects: tuple[str, ...]) -> bool:
+    return not projects or any(is_within(project, scope) for scope in projects)
+
+
+def _projects_reaching(number: int, last_numbers: Mapping[str, int], projects: tuple[str, ...]) -> list[str]:
+    return [project for project, last in last_numbers.items() if last >= number and _is_in_scope(project, projects)]
+
+
+def _by_age(listing: Listing) -> int:
+    return listing.workflow
+
+
+def _candidate(listing: Listing) -> Candidate:
+    return Candidate(listing.workflow, f"{listing.name}.{listing.number}", listing.project)
+
+
+def _ambiguous(text: str, candidates: list[Candidate]) -> Refusal:
+    """Build the error for a reference that matches several workflows.
+
+    The error lists the matches in the form `train.3`, or by numeric ID if they belong to different projects.
+    """
+    if len({candidate.project for candidate in candidates}) == 1:
+        names, hint = [candidate.handle for candidate in candidates], "use one of these full names, or NAME@latest"
+    else:
+        names = [f"{candidate.workflow} ({candidate.handle} in {candidate.project})" for candidate in candidates]
+        hint = "use the numeric workflow ID, or select a project with --project"
+    choices = " or ".join(names[:MAX_CANDIDATES]) + (" ..." if len(names) > MAX_CANDIDATES else "")
+    return Refusal(f"{text!r} is ambiguous: it could refer to {choices}", code="conflict", field="ref", hint=hint)

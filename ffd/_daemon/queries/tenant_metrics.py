@@ -1,0 +1,245 @@
+"""Prometheus metrics by tenant, for `GET /metrics/tenants`.
+
+Unlike those in `telemetry`, these metrics contain names, so each scrape covers only the projects that its caller may
+read (invariant S23). Counters follow the committed events of one leader term. Gauges are computed at scrape time.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import accumulate
+from typing import Any
+
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from ffd._daemon.execution.ephemeral import Ephemeral
+from ffd._daemon.queries.ref_resolver import RefResolver
+from ffd.core import events as ev
+from ffd.core._quota.accounting import Totals, gpu_millis_by_model, sum_of
+from ffd.core._quota.tenant_rules import project_of
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import GPU_MILLIS
+from ffd.core._state.apply import State
+from ffd.core._views.usage import active_usage
+from ffd.core.model import RUNTIME_CAUSES
+from ffd.plugins.ports import Batch
+
+WAIT_BUCKETS_S = (1, 10, 60, 300, 900, 3_600, 4 * 3_600, 12 * 3_600, 48 * 3_600)
+# These series start at 0, because `increase()` does not see a series that first appears at 1.
+FAILURE_CAUSES = tuple(sorted({*RUNTIME_CAUSES, "output"}))
+END_STATES = ("succeeded", "failed", "cancelled")
+_GPU_TIME_COUNTERS = (  # in the order of `accounting.Totals`
+    ("ffd_tenant_gpu_seconds", "GPU time from allocation to release"),
+    ("ffd_tenant_preempted_gpu_seconds", "GPU time lost to preemption"),
+    ("ffd_tenant_failed_gpu_seconds", "GPU time lost to failures"),
+    ("ffd_tenant_starting_gpu_seconds", "GPU time before all replicas were running"),
+    ("ffd_tenant_waiting_gpu_seconds", "GPU time that attempts waited for"),
+    ("ffd_tenant_unconfirmed_gpu_seconds", "GPU time of failed attempts that may have saved a checkpoint"),
+)
+
+Visible = Callable[[str], bool]  # whether the caller may read a project
+
+
+class ProjectCounters:
+    """The counters of one project. `waits` has one count per bucket, and a last one for longer waits."""
+
+    def __init__(self) -> None:
+        self.waits = [0] * (len(WAIT_BUCKETS_S) + 1)
+        self.waited_s = 0.0
+        self.failures = Counter(dict.fromkeys(FAILURE_CAUSES, 0))
+        self.ended = Counter(dict.fromkeys(END_STATES, 0))
+
+
+class TenantMetrics:
+    """The metrics by tenant of one leader term. `series_count` limits each tenant's series of task metrics."""
+
+    def __init__(
+        self, state: State, names: RefResolver, ephemeral: Ephemeral, series_count: int, now_ms: int = 0
+    ) -> None:
+        self._state = state
+        self._now_ms = now_ms  # never decreases, so that the counters do not either
+        self._gpu_time_at_start = self._gpu_time()
+        self._names = names
+        self._ephemeral = ephemeral
+        self._series_count = series_count
+        self._projects = {live.row.project: ProjectCounters() for live in state.workflows.values()}
+        self._requeued_at_ms: dict[tuple[int, str, int], int] = {}  # when each pending retry became ready
+        self._handlers: dict[type, Callable[[Any, int], None]] = {
+            ev.WorkflowAccepted: self._accepted,
+            ev.WorkflowEnded: self._workflow_ended,
+            ev.ItemReady: self._requeued,
+            ev.ItemAdmitted: self._admitted,
+            ev.AttemptEnded: self._attempt_ended,
+            ev.ItemEnded: self._item_ended,
+        }
+
+    # ----------------------------------------------------------------------------------------------------- counting
+
+    def committed(self, batch: Batch) -> None:
+        handler_of = self._handlers.get
+        for event in batch.events:
+            if (handler := handler_of(type(event))) is not None:
+                handler(event, batch.at_ms)
+
+    def _counters(self, workflow: int) -> ProjectCounters:
+        project = self._names.known_owner(workflow).project
+        if project not in self._projects:
+            if len(self._projects) >= self._state.limits.tenants_count:  # forget the projects that the core forgot
+                self._projects = {name: each for name, each in self._projects.items() if name in self._tenants}
+            self._projects[project] = ProjectCounters()
+        return self._projects[project]
+
+    @property
+    def _tenants(self) -> dict[str, Tenant]:
+        return self._state.tenancy.nodes
+
+    def _accepted(self, event: ev.WorkflowAccepted, at_ms: int) -> None:
+        self._counters(event.workflow)
+
+    def _workflow_ended(self, event: ev.WorkflowEnded, at_ms: int) -> None:
+        self._counters(event.workflow).ended[event.state] += 1
+
+    def _requeued(self, event: ev.ItemReady, at_ms: int) -> None:
+        self._requeued_at_ms[event.attempt.workflow, event.attempt.task, event.attempt.item] = at_ms
+
+    def _item_ended(self, event: ev.ItemEnded, at_ms: int) -> None:
+        if self._requeued_at_ms:
+            self._requeued_at_ms.pop((event.attempt.workflow, event.attempt.task, event.attempt.item), None)
+
+    def _admitted(self, event: ev.ItemAdmitted, at_ms: int) -> None:
+        """Count an item's wait, unless `max_parallel` may have caused it or an earlier leader saw it begin."""
+        attempt = event.attempt
+        since_ms = self._requeued_at_ms.pop((attempt.workflow, attempt.task, attempt.item), None)
+        live = self._state.workflows.get(attempt.workflow)
+        if live is None or attempt.task not in live.tasks or live.is_bounded(attempt.task):
+            return
+        row = live.tasks[attempt.task].row
+        if since_ms is None and attempt.attempt == row.attempts_before + 1:
+            since_ms = row.opened_at_ms
+        if since_ms is not None:
+            wait_s = max(0, at_ms - live.skip_suspensions(since_ms)) / 1000
+            counters = self._counters(attempt.workflow)
+            counters.waits[bisect_left(WAIT_BUCKETS_S, wait_s)] += 1
+            counters.waited_s += wait_s
+
+    def _attempt_ended(self, event: ev.AttemptEnded, at_ms: int) -> None:
+        if event.outcome == "failed" and event.cause is not None:
+            self._counters(event.attempt.workflow).failures[event.cause.kind] += 1
+
+    # ----------------------------------------------------------------------------------------------------- scraping
+
+    def snapshot(self, is_visible: Visible, now_ms: int = 0) -> Snapshot:
+        """Collect the current values. The result no longer refers to the state, so a thread can format it."""
+        self._now_ms = max(self._now_ms, now_ms, self._state.now_ms)
+        sources = (self._counter_families, self._gpu_time_families, self._gpus, self._reported)
+        return Snapshot([family for source in sources for family in source(is_visible)])
+
+    def _gpu_time(self) -> dict[str, Totals]:
+        """Return each project's GPU time in the attempts that are active or have ended since the state was loaded."""
+        totals = {project: list(charged) for project, charged in self._state.usage._since_load.items()}
+        for (project, _, _), part in active_usage(self._state, 0, self._now_ms):
+            totals[project] = sum_of(totals.get(project, []), part)
+        return totals
+
+    def _gpu_time_families(self, is_visible: Visible) -> list[CounterMetricFamily]:
+        families = [CounterMetricFamily(name, text, labels=["tenant"]) for name, text in _GPU_TIME_COUNTERS]
+        totals = self._gpu_time()
+        for project in sorted(self._projects):
+            if project and is_visible(project):
+                at_start = [-amount for amount in self._gpu_time_at_start.get(project, ())]
+                amounts = sum_of([0] * len(families), totals.get(project, []), at_start)
+                for family, amount in zip(families, amounts, strict=True):
+                    family.add_metric([project], max(0, amount) / (GPU_MILLIS * 1_000))
+        return families
+
+    def _counter_families(self, is_visible: Visible) -> Iterator[Metric]:
+        waits = HistogramMetricFamily(
+            "ffd_tenant_queue_wait_seconds", "Time from ready to scheduled", labels=["tenant"]
+        )
+        failures = CounterMetricFamily("ffd_tenant_failed_attempts", "Failed attempts", labels=["tenant", "cause"])
+        ended = CounterMetricFamily("ffd_tenant_ended_workflows", "Finished workflows", labels=["tenant", "state"])
+        pending = GaugeMetricFamily("ffd_tenant_pending_items", "Items in the ready queue", labels=["tenant"])
+        counts: Counter[str] = Counter()
+        for lane in self._state.ready_queue.lanes.values():
+            if lane.project:
+                counts[project_of(lane.project)] += lane.count
+        if not self._state.is_fair:  # all projects share the lanes
+            for live in self._state.workflows.values():
+                counts[live.row.project] += sum(task.counts().get("ready", 0) for task in live.tasks.values())
+        bounds = (*map(str, map(float, WAIT_BUCKETS_S)), "+Inf")
+        for project, counters in sorted(self._projects.items()):
+            if not project or not is_visible(project):
+                continue
+            waits.add_metric([project], list(zip(bounds, accumulate(counters.waits), strict=True)), counters.waited_s)
+            pending.add_metric([project], counts[project])
+            for family, values in ((failures, counters.failures), (ended, counters.ended)):
+                for label, count in values.items():
+                    family.add_metric([project, label], count)
+        yield from (waits, pending, failures, ended)
+
+    def _gpus(self, is_visible: Visible) -> Iterator[Metric]:
+        allocated = GaugeMetricFamily("ffd_tenant_gpus", "Allocated GPUs", labels=["tenant", "model"])
+        millis: Counter[tuple[str, str]] = Counter()
+        for attempt, running, live in self._state.active_attempts():
+            for model, amount in gpu_millis_by_model(live.spec_of(attempt.task, attempt.item), running).items():
+                millis[live.row.project, model] += amount
+        for (project, model), amount in sorted(millis.items()):
+            if is_visible(project):
+                allocated.add_metric([project, model], amount / GPU_MILLIS)
+        nominal = GaugeMetricFamily("ffd_tenant_nominal_gpus", "Nominal GPU quota", labels=["tenant"])
+        for path, tenant in sorted(self._tenants.items()):
+            if (quota := tenant.row.quotas.get("gpus")) is not None and path and is_visible(project_of(path)):
+                nominal.add_metric([path], quota.nominal / GPU_MILLIS)
+        yield from (allocated, nominal)
+
+    def _reported(self, is_visible: Visible) -> Iterator[Metric]:
+        """Yield the values from `ffd.progress`. The oldest attempts come first, so their series are never displaced."""
+        labels = ["tenant", "workflow", "task", "item", "name"]
+        reported = GaugeMetricFamily("ffd_task_metric", "The last value that a running task reported", labels=labels)
+        dropped = GaugeMetricFamily("ffd_task_metrics_dropped", "Series beyond the tenant's limit", labels=["tenant"])
+        used: Counter[str] = Counter()
+        missing: Counter[str] = Counter()
+        for attempt, _, live in self._state.active_attempts():
+            if not (values := self._ephemeral.metrics(attempt)):
+                continue
+            project, owner = live.row.project, _limit_owner(live.tenant)
+            names = sorted(values)[: self._series_count - used[owner]]
+            used[owner] += len(names)
+            missing[project] += len(values) - len(names)
+            for name in names if is_visible(project) else ():
+                series = [project, live.handle, attempt.task, str(attempt.item), name]
+                reported.add_metric(series, _number(values[name]))
+        for project, count in sorted(missing.items()):
+            if is_visible(project):
+                dropped.add_metric([project], count)
+        yield from (reported, dropped)
+
+
+def _number(value: Any) -> float:
+    """Convert a reported value, which may be "nan" or an integer that is too large for a float."""
+    return float(value if isinstance(value, bool) else str(value))
+
+
+def _limit_owner(tenant: Tenant) -> str:
+    """Return the nearest configured tenant, or else the top-level one, so that new sub-projects share one limit."""
+    chain = tenant.chain()[:-1]
+    return next((level for level in chain if level.declared), chain[-1]).path
+
+
+class Snapshot(Collector):
+    """The metrics of one scrape."""
+
+    def __init__(self, families: list[Metric]) -> None:
+        self._families = families
+
+    def collect(self) -> Iterable[Metric]:
+        return self._families
+
+    def text(self) -> str:
+        registry = CollectorRegistry()
+        registry.register(self)
+        return generate_latest(registry).decode()

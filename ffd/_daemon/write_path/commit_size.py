@@ -1,0 +1,45 @@
+"""Keep each commit well below the size that a store can write.
+
+SQLite rejects a row above 1 GB, and Postgres rejects a statement above 1 GB, which holds a whole commit. After a
+rejected commit, the daemon must reload its state, which is already ahead of the store. The size is therefore limited
+before the core sees an input:
+
+* The API rejects a workflow definition above `DocumentLimits.stored_bytes`.
+* The inbox ends a batch once its inputs carry `BATCH_BYTES` of data. A commit can store that data several times, for
+  example in an event, an item's row and a cached result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from ffd.core.commands import AnyCommand, Retry, Submit
+from ffd.core.reports import AnyReport, CheckpointReported, OutputsReported, ReplicaExited
+
+BATCH_BYTES = 32 << 20
+
+
+def _json_bytes(value: Any) -> int:
+    try:
+        return len(msgspec.json.encode(value)) if value else 0
+    except (TypeError, ValueError, RecursionError):
+        return 0  # The core rejects such a value, so it is not stored.
+
+
+# A submission without a `draft` has a small definition (see `_api.submit.submission_compiler.SMALL_SPEC_BYTES`).
+_PAYLOAD_BYTES: dict[type, Callable[[Any], int]] = {
+    Submit: lambda command: _json_bytes(command.params) + (len(command.draft.row) if command.draft else 0),
+    Retry: lambda command: BATCH_BYTES if command.mended else 0,  # too slow to measure, so it ends the batch
+    ReplicaExited: lambda report: _json_bytes(report.outputs),
+    OutputsReported: lambda report: _json_bytes(report.outputs),
+    CheckpointReported: lambda report: _json_bytes(report.value),
+}
+
+
+def payload_bytes(message: AnyCommand | AnyReport) -> int:
+    """Return the size of the user data that a command or report adds to a commit, or 0 if it is always small."""
+    measure = _PAYLOAD_BYTES.get(type(message))
+    return measure(message) if measure else 0

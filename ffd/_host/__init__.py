@@ -1,0 +1,1 @@
+"""This installation of ffd and its machine."""

@@ -1,0 +1,28 @@
+"""How this copy of ffd was installed: with pip or as one executable, and with or without the compiled core."""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib.machinery import EXTENSION_SUFFIXES
+
+_PACKAGE_DIR = os.path.dirname(os.path.dirname(__file__))
+
+
+def bundle_dir() -> str:
+    """Return the directory into which the single executable unpacked itself, or "" for any other installation."""
+    return sys.prefix if os.path.exists(f"{sys.prefix}/ffd-bundle") else ""
+
+
+def is_core_compiled() -> bool:
+    """Return whether the core was compiled with mypyc, without importing it."""
+    return any(os.path.exists(f"{_PACKAGE_DIR}/core/_step{suffix}") for suffix in EXTENSION_SUFFIXES)
+
+
+def module_command(module: str) -> tuple[str, ...]:
+    """Return the command that runs one of ffd's modules in a new process, with the same packages as this process.
+
+    The current directory is never on the import path. If this process ignores PYTHONPATH and PYTHONHOME, as the single
+    executable does, the new process ignores them too.
+    """
+    return (sys.executable, "-I" if sys.flags.isolated else "-P", "-m", module)

@@ -1,0 +1,18 @@
+"""The files of the standalone SDK, which needs Python 3.9 and no other package.
+
+`ffd sdk --copy` and the local runtime write them to a directory. The Kubernetes runtime mounts them into pods.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+PARTS = ("__init__.py", "aio.py", "errors.py", "py.typed", "sdk", "_runner", "_portable", "_compat")
+LEFT_OUT = ("__pycache__", "transport.py")  # gRPC needs dependencies and generated code, so copies use HTTP
+
+
+def sdk_files() -> dict[str, bytes]:
+    """Return the contents of the SDK's files in a stable order, keyed by path relative to the `ffd` package."""
+    package_dir = Path(__file__).parents[1]
+    paths = [path for name in PARTS for path in sorted((package_dir / name).rglob("*.py")) or [package_dir / name]]
+    return {str(path.relative_to(package_dir)): path.read_bytes() for path in paths if path.name not in LEFT_OUT}

@@ -1,0 +1,1 @@
+"""Store a task's artifacts."""

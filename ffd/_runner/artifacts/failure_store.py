@@ -1,0 +1,184 @@
+"""Store the artifacts with `store_on_failure` when an attempt does not succeed.
+
+The daemon extends the grace period of such a task, and the wrapper keeps the extra time for the upload:
+
+    SIGTERM ──── the program's grace period ────┬── scheduling.failure_upload_ms ──┐
+                 the program may exit earlier   the wrapper kills the program      the runtime kills the wrapper
+
+Nothing here changes how the attempt ends. A problem only goes to the log, and the wrapper exits as the program did.
+`ffd.core._handlers.failure_artifacts` describes the daemon's side.
+
+The replicas of a gang cannot rely on each other at this point, so each stores its own copy, and nothing is merged.
+A path that they share is stored by rank 0, once the other programs have ended.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import NoReturn
+
+from ffd._runner.artifacts.store import PAUSES_S, Artifact, is_on_shared_storage, skipped_lines
+from ffd._runner.replaced_link import follow_moved_link
+from ffd._runner.setup import Setup, StagingError, failing_as
+from ffd.errors import FfdError
+from ffd.sdk._blobs.transfer import Stored, upload_chunks
+from ffd.sdk.lines import notice
+
+NOT_FAILURES = ("preempted", "leader-done")  # the task runs again as soon as it can, or has succeeded
+MAX_RANKS_COUNT = 64
+MARGIN_S = 2.0  # the wrapper gives up this long before it would be killed
+POLL_S = 0.25
+
+
+class _OutOfTime(BaseException):
+    """Raised when the extended grace period is about to end."""
+
+
+class FailureStore:
+    """The artifacts with `store_on_failure` of one replica. Without any, no method does anything.
+
+    Attributes:
+        has_killed: Whether the program was killed because it outlasted its grace period.
+    """
+
+    def __init__(self, setup: Setup) -> None:
+        self.has_killed = False
+        self._setup, self._rank = setup, int(setup.env["FFD_RANK"])
+        self._artifacts = list[Artifact]()
+        self._grace_s, self._upload_s = setup.plan.get("grace_s", 0.0), setup.plan.get("upload_s", 0.0)
+        # A shell has no checkpoint from which a new attempt could recover its user's files.
+        self._not_failures = () if setup.plan.get("shell") else NOT_FAILURES
+        self._pid = 0
+        self._stopped_s: float | None = None
+        self._is_stopped = threading.Event()
+
+    @contextmanager
+    def watching(self, pid: int, artifacts: list[Artifact]) -> Iterator[None]:
+        """Enforce the grace period of the program `pid` during the block. Before this, there is nothing to store."""
+        names = self._setup.plan.get("stored_on_failure", ())
+        self._pid, self._artifacts = pid, [each for each in artifacts if each.name in names]
+        if self._artifacts:
+            threading.Thread(target=self._enforce_grace, daemon=True).start()
+        yield
+        self._pid = 0
+
+    def note_stop(self) -> None:
+        """Note that SIGTERM has arrived. A signal handler may call this."""
+        if self._stopped_s is None:
+            self._stopped_s = time.monotonic()
+            self._is_stopped.set()
+
+    def _enforce_grace(self) -> None:
+        while self._is_stopped.wait():
+            time.sleep(self._grace_s)
+            try:
+                reason = self._stop_reason() if self._pid else ""
+            except FfdError:
+                return
+            if not self._pid or reason in self._not_failures:
+                return
+            if reason:
+                notice(f"killing the program, because it is still running {self._grace_s:g} s after SIGTERM")
+                self.has_killed = True
+                _kill_tree(self._pid)
+                return
+            self._is_stopped.clear()  # The signal did not come from ffd, so the program may keep running.
+            self._stopped_s = None
+
+    def _stop_reason(self) -> str:
+        return str(self._setup.daemon.post("heartbeat", {"rank": self._rank}).get("stop_reason", ""))
+
+    def store(self, code: int) -> None:
+        """Store the artifacts. `code` is the wrapper's exit code, or the negated signal that it will end with."""
+        if not self._artifacts:
+            return
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        started_s = self._stopped_s or time.monotonic()
+        signal.signal(signal.SIGALRM, _raise_out_of_time)
+        remaining_s = started_s + self._grace_s + self._upload_s - MARGIN_S - time.monotonic()
+        try:
+            try:
+                signal.setitimer(signal.ITIMER_REAL, max(remaining_s, POLL_S))
+                self._store_all(code, started_s)
+            finally:
+                signal.setitimer(signal.ITIMER_REAL, 0)
+        except _OutOfTime:
+            notice("ran out of time to store the artifacts with `store_on_failure` (scheduling.failure_upload_ms)")
+        except FfdError as error:
+            notice(f"cannot store the artifacts with `store_on_failure`: {error.message}")
+
+    def _store_all(self, code: int, started_s: float) -> None:
+        daemon = self._setup.daemon
+        status = {"code": str(code)} if self._stopped_s is None else {}  # The runtime knows better why it was stopped.
+        ended = {"rank": self._rank, "phase": "program-ended", "parts": status}
+        have_all_ended = daemon.post("phase", ended)["proceed"]
+        if self._stop_reason() in self._not_failures:
+            return
+        follow_moved_link(self._setup)
+        for artifact in self._artifacts:
+            is_shared = is_on_shared_storage(self._setup, os.path.realpath(artifact.path))
+            if self._setup.rank and is_shared:
+                continue
+            while not (have_all_ended or self._setup.rank) and time.monotonic() < started_s + self._grace_s + MARGIN_S:
+                time.sleep(POLL_S)
+                have_all_ended = daemon.post("phase", ended)["proceed"]
+            try:
+                self._store_one(artifact)
+            except StagingError as error:
+                notice(f"{error}; `ffd cp` can copy the files for as long as they exist")
+
+    def _store_one(self, artifact: Artifact) -> None:
+        name, daemon = artifact.name, self._setup.daemon
+        with failing_as(f"cannot store artifact {name}"):
+            has_files = os.listdir(artifact.path) if os.path.isdir(artifact.path) else os.path.exists(artifact.path)
+        if not has_files:
+            notice(f"artifact {name} is not stored, because there are no files at {artifact.path}")
+            return
+        if self._setup.rank >= MAX_RANKS_COUNT:
+            raise StagingError(f"artifact {name}: only the first {MAX_RANKS_COUNT} ranks store their copies on failure")
+        daemon.phase(f"storing artifact {name}")
+        stored = self._upload_when_stable(artifact)
+        parts = {name: f"{stored.size} {stored.sha256} {stored.digest}"}
+        daemon.post("phase", {"rank": self._rank, "phase": "stored-on-failure", "parts": parts})
+        notice(f"stored artifact {name} of this unsuccessful attempt; download it with `ffd artifact get`")
+
+    def _upload_when_stable(self, artifact: Artifact) -> Stored:
+        link, pauses_s = self._setup.checkpoint, iter(PAUSES_S)
+        link = link if link and link.is_intact() else None
+        if self._setup.rank and link and is_on_shared_storage(self._setup, link.directory):
+            link = None  # Rank 0 stores the checkpoint directory.
+        while True:
+            skipped: list[str] = []
+            try:
+                with failing_as(f"cannot store artifact {artifact.name}", missing_cause="output"):
+                    stored = upload_chunks(self._setup.daemon.blobs, artifact.path, None, link, skipped)
+            except StagingError as error:  # The cause is "output" only if a file has changed or vanished.
+                if error.cause != "output" or not (pause_s := next(pauses_s, 0)):
+                    raise
+                time.sleep(pause_s)
+            else:
+                skipped_lines(artifact.name, skipped)
+                return stored
+
+
+def _raise_out_of_time(number: int, frame: object) -> NoReturn:
+    raise _OutOfTime
+
+
+def _kill_tree(root: int) -> None:
+    """Kill a process and its descendants. Without /proc, the descendants end with the wrapper instead."""
+    children = defaultdict(list)
+    for name in filter(str.isdecimal, os.listdir("/proc") if os.path.isdir("/proc") else ()):
+        with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as file:
+            children[int(file.read().rpartition(b")")[2].split()[1])].append(int(name))
+    tree = [root] if root else []
+    for pid in tree:
+        tree += children.pop(pid, ())
+        with suppress(OSError):
+            os.kill(pid, signal.SIGKILL)

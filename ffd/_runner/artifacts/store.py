@@ -1,0 +1,329 @@
+"""Store a task's artifacts after its program has succeeded.
+
+Rank 0 registers each artifact once. If the replicas of a gang do not share the artifact's path, their changes are
+merged (see `gang_changes`):
+
+    rank 0 wrote    ckpt/shard-0  ckpt/config
+    rank 1 wrote    ckpt/shard-1  ckpt/config
+    stored          ckpt/shard-0  ckpt/shard-1  ckpt/config (rank 0's; the log says so if the two differ)
+
+Each replica normally uploads its own files (`gang_exchange`). For an artifact with `to`, or if that fails, the others
+pass their copies to rank 0 through the blob store, and rank 0 merges the files.
+
+A copy that fails does not repeat the program. The attempt fails with the cause `output` once the other artifacts have
+been copied, and its message says where the files of each artifact are.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import shutil
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import NamedTuple
+
+from ffd._portable.checkpoint_dir import is_inside as is_inside
+from ffd._runner.artifacts import gang_exchange
+from ffd._runner.artifacts.gang_changes import InitialFiles
+from ffd._runner.artifacts.space_wait import SpaceWait
+from ffd._runner.s3 import transfers
+from ffd._runner.setup import Setup, StagingError, failing_as, signatures
+from ffd.sdk._authoring.returned_files import collect_returned, send_returned
+from ffd.sdk._blobs.transfer import Stored, download, upload_chunks, uri_of
+from ffd.sdk.lines import notice
+
+ARTIFACT = "FFD_ARTIFACT_"
+_CHANGES = ".changes"  # ends the name of the part that has a replica's `InitialFiles.changes`
+_FAILED, _FAILURE_CHARS = "failed ", 380  # starts the text that a replica sends if it has no digest to send
+_PHASE_REPEAT_S = 30.0  # A new leader does not know the phase.
+PAUSES_S = (1, 2, 4)  # before copying again a file that a leftover process, such as a tracker, is still writing
+
+
+class Artifact(NamedTuple):
+    """An artifact to store.
+
+    Attributes:
+        destination: Its `to`, or "" for the blob store.
+        before: The signatures of the files at its path before the program started.
+        initial: The files with which this replica of a gang started.
+        located_s: The monotonic time just before the program started.
+    """
+
+    name: str
+    path: str
+    destination: str
+    before: dict[str, tuple[int, ...]]
+    initial: InitialFiles | None = None
+    located_s: float = math.inf
+
+
+def locate_artifacts(setup: Setup) -> list[Artifact]:
+    """Expand the path of each stored artifact, and pass it to the program as FFD_ARTIFACT_<name>."""
+    artifacts = []
+    for name, (parts, destination) in setup.plan["stored"].items():
+        for variable in parts[1::2]:
+            if not setup.env.get(variable):
+                message = f"${variable} is not set in the task's environment; use a different `path`"
+                raise StagingError(f"artifact {name}: {message}")
+        path = "".join(setup.env[part] if index % 2 else part for index, part in enumerate(parts))
+        path = setup.env[f"{ARTIFACT}{name}"] = os.path.abspath(path)
+        with failing_as(f"artifact {name}: cannot read {path}"):
+            # Other replicas may be writing already, and the lock of a Python environment is written during set-up.
+            is_untouched = setup.plan["ranks"] == 1 and "request" not in (setup.plan["python"] or ())
+            before = signatures(path) if is_untouched and not _has_checkpoint(setup, path) else {}
+            link = setup.checkpoint.path if setup.checkpoint else ""
+            initial = InitialFiles(path, setup.directory, link) if setup.plan["ranks"] > 1 else None
+        artifacts.append(Artifact(name, path, destination, before, initial, time.monotonic()))
+    return artifacts
+
+
+def _has_checkpoint(setup: Setup, path: str) -> bool:
+    """Return whether `path` overlaps the checkpoint directory, where an earlier attempt may have done the work."""
+    if link := setup.checkpoint:
+        artifact, checkpoint = link.resolve(path), link.path
+    elif setup.env["FFD_ATTEMPT"] != "1" and setup.env.get("FFD_CHECKPOINT_DIR"):  # The directory is shared.
+        artifact, checkpoint = os.path.realpath(path), os.path.realpath(setup.env["FFD_CHECKPOINT_DIR"])
+    else:
+        return False
+    return is_inside(artifact, checkpoint) or is_inside(checkpoint, artifact)
+
+
+def store_artifacts(setup: Setup, artifacts: list[Artifact]) -> list[str]:
+    """Store the artifacts, and return the lines that register them (see `ffd.plugins._runtime.shell_wrapper`)."""
+    rank, is_gang = setup.rank, setup.plan["ranks"] > 1
+    lines: list[str] = []
+    volumes = setup.plan["shared"]
+    if volumes is not None and not any(os.access(volume, os.W_OK) for volume in volumes):
+        wait = SpaceWait(setup, [artifact.path for artifact in artifacts], artifacts[-1].located_s)
+        setup.daemon.blobs._pause_after = wait.pause
+    if rank:
+        if is_gang:
+            setup.daemon.wait_for_gang("finished", _upload_parts(setup, artifacts, lines))
+        return lines
+    parts = setup.daemon.wait_for_gang("listed") if is_gang else []
+    dropped_returns, merged = {}, {}
+    for name, path, *_ in artifacts:
+        with _gathering(setup, name):
+            dropped_returns[name] = collect_returned(setup.daemon.blobs, name, path, parts)
+    if is_gang:
+        with _staying_active(setup, "storing artifacts"):
+            merged = gang_exchange.assemble(setup, artifacts, parts)
+        parts = setup.daemon.wait_for_gang("finished", {name + gang_exchange.STORED: "yes" for name in merged})
+    places, errors = [], []
+    for artifact in artifacts:
+        name, path, digests = artifact.name, artifact.path, [each.get(artifact.name, "") for each in parts]
+        dropped = dropped_returns[name]
+        if name in merged:
+            lines += _dropped_lines(name, dropped + merged[name].dropped)
+            lines += _stored_lines(setup, name, merged[name].stored, merged[name].skipped)
+            places.append(f"{name} is at {lines[-1].split(' ', 2)[2]}")
+            continue
+        if not os.path.exists(path) and not any(digests):
+            raise StagingError(
+                f"artifact {name}: no regular file or directory exists at {path}; "
+                f"make the task write to ${ARTIFACT}{name}, or correct the artifact's `path`"
+            )
+        with _staying_active(setup, f"storing artifact {name}"):
+            try:
+                with failing_as(f"cannot store artifact {name}"):
+                    lines += _dropped_lines(name, dropped + _add_parts(setup, artifact, parts))
+                    if artifact.before and artifact.before == signatures(path):
+                        lines.append(f"{ARTIFACT}{name}=+old - -")
+                lines += _copy_when_stable(setup, artifact)
+                places.append(f"{name} is at {lines[-1].split(' ', 2)[2]}")
+            except StagingError as error:
+                errors.append(error)
+                places.insert(0, _rescue(setup, artifact))
+    if errors:
+        raise _copy_error(errors[0], places)
+    return lines
+
+
+@contextmanager
+def _gathering(setup: Setup, name: str) -> Iterator[None]:
+    """Wrap the copying of the files that a task function returned (see `_authoring.returned_files`)."""
+    try:
+        with _staying_active(setup, f"storing artifact {name}"), failing_as(f"cannot store artifact {name}"):
+            yield
+    except StagingError as error:
+        setup.copies.clear()
+        raise _copy_error(error, [f"{name} remains where it was written"]) from None
+
+
+def _copy_error(error: StagingError, places: list[str]) -> StagingError:
+    """Build the error for a failed copy. A stored URI in its message keeps that blob for as long as the workflow."""
+    return StagingError(f"{str(error)[:450]}; the program had finished, and {', '.join(places)}", "output")
+
+
+def _copy_when_stable(setup: Setup, artifact: Artifact) -> list[str]:
+    pauses_s = iter(PAUSES_S)
+    while True:
+        try:
+            with failing_as(f"cannot store artifact {artifact.name}", missing_cause="output"):
+                return _copy(setup, artifact)
+        except StagingError as error:  # The cause is "output" only if a file has changed or vanished.
+            if error.cause != "output" or not (pause_s := next(pauses_s, 0)):
+                raise
+            time.sleep(pause_s)
+
+
+def _copy(setup: Setup, artifact: Artifact) -> list[str]:
+    """Copy an artifact to its destination. Return the lines of its warnings, and last the one that registers it."""
+    link = setup.checkpoint if setup.checkpoint and setup.checkpoint.is_intact() else None
+    start, skipped = f"{ARTIFACT}{artifact.name}=", list[str]()
+    if not artifact.destination:
+        stored = upload_chunks(setup.daemon.blobs, artifact.path, None, link, skipped)
+        return _stored_lines(setup, artifact.name, stored, skipped)
+    request = {"uri": artifact.destination, "path": artifact.path, "checkpoint": link.directory if link else ""}
+    request["origin"] = f"{setup.env['FFD_WORKFLOW']} {setup.env['FFD_TASK']}"
+    copied = transfers.run_copier(setup.s3_python, setup.env, request, is_upload=True)
+    bucket = artifact.destination.removeprefix(transfers.S3).partition("/")[0]
+    return [
+        *skipped_lines(artifact.name, copied.get("skipped", [])),
+        *([f"{start}+others - {_shortened(copied['other'])}"] if copied.get("other") else []),
+        f"{start}{copied['size']} {copied['sha256']} {transfers.S3}{bucket}/{copied['key']}",
+    ]
+
+
+def _stored_lines(setup: Setup, name: str, stored: Stored, skipped: list[str]) -> list[str]:
+    uri = uri_of(setup.daemon.blobs.project, stored.digest)
+    return [*skipped_lines(name, skipped), f"{ARTIFACT}{name}={stored.size} {stored.sha256} {uri}"]
+
+
+def skipped_lines(name: str, skipped: list[str]) -> list[str]:
+    for path in skipped[:20]:
+        notice(f"artifact {name}: left out {path}, a special file or a link that is broken or leaves the directory")
+    return [f"{ARTIFACT}{name}=+skipped {len(skipped)} {_shortened(skipped[0])}"] if skipped else []
+
+
+def _dropped_lines(name: str, dropped: list[str]) -> list[str]:
+    """Return the warning about the files that were not stored, because a lower rank had another with the same name."""
+    return [f"{ARTIFACT}{name}=+dropped - {_shortened(os.path.basename(dropped[0]))}"] if dropped else []
+
+
+def _shortened(name: str) -> str:
+    """Fit a file's name into one short line, because a pod's outputs are limited."""
+    return repr(name)[1:-1][:60]
+
+
+def _rescue(setup: Setup, artifact: Artifact) -> str:
+    """Keep the files of an artifact that could not be copied, and return a phrase that says where they are."""
+    name, path, env = artifact.name, artifact.path, setup.env
+    if setup.plan["shared"] is None or is_on_shared_storage(setup, os.path.realpath(path)):
+        setup.copies.clear()
+        return f"{name} remains at {path}"
+    if artifact.destination and setup.rank == 0:
+        with suppress(StagingError):
+            return f"{name} is at {_copy_when_stable(setup, artifact._replace(destination=''))[-1].split(' ', 2)[2]}"
+    replica = ".".join(env[f"FFD_{each}"] for each in ("WORKFLOW", "TASK", "ITEM", "ATTEMPT", "RANK"))
+    for volume in setup.plan["shared"]:
+        with suppress(OSError):
+            os.makedirs(directory := f"{volume}/.ffd/rescued/{replica}", exist_ok=True)
+            if os.path.isdir(path):
+                shutil.copytree(path, f"{directory}/{name}", symlinks=True)
+            else:
+                shutil.copy2(path, f"{directory}/{name}")
+            return f"{name} is at {directory}/{name}"
+    return f"{name} is lost, because the pod has no volume to keep it on"
+
+
+def _upload_parts(setup: Setup, artifacts: list[Artifact], warning_lines: list[str]) -> dict[str, str]:
+    """Do the part of a replica other than rank 0, and return the copies that rank 0 must still merge."""
+    parts = {}
+    for name, path, *_ in artifacts:
+        dropped: list[str] = []
+        with _gathering(setup, name):
+            parts.update(
+                send_returned(setup.daemon.blobs, name, path, lambda each: is_on_shared_storage(setup, each), dropped)
+            )
+        warning_lines += _dropped_lines(name, dropped)
+    private = [artifact for artifact in artifacts if not is_on_shared_storage(setup, os.path.realpath(artifact.path))]
+    if private and setup.checkpoint and setup.checkpoint.is_intact():
+        os.unlink(setup.checkpoint.path)  # Rank 0 stores the checkpoint directory, which all replicas share.
+    with _staying_active(setup, "listing artifacts"):
+        copies, lists = gang_exchange.list_copies(setup, artifacts, private)
+    layouts = gang_exchange.await_layouts(setup, {**parts, **lists})
+    with _staying_active(setup, "storing artifacts"):
+        stored = gang_exchange.upload_shares(setup, copies, layouts)
+    for name in stored:
+        warning_lines += skipped_lines(name, copies[name].listing.skipped)
+    for artifact in (artifact._replace(destination="") for artifact in private if artifact.name not in stored):
+        with _staying_active(setup, f"storing artifact {artifact.name}"):
+            try:
+                parts.update(_upload_copy(setup, artifact, warning_lines))
+            except (
+                StagingError
+            ) as error:  # Exiting now would stop the other replicas before they have kept their files.
+                place = _rescue(setup, artifact)
+                notice(f"{error}; {place}")
+                parts[artifact.name] = _FAILED + f"({place}): {str(error).partition(': ')[2]}"[:_FAILURE_CHARS]
+    return parts
+
+
+def _upload_copy(setup: Setup, artifact: Artifact, warning_lines: list[str]) -> dict[str, str]:
+    parts = {}
+    if changes := artifact.initial and artifact.initial.changes():
+        with failing_as(f"cannot store artifact {artifact.name}"):
+            parts[artifact.name + _CHANGES] = setup.daemon.blobs.put(json.dumps(changes).encode())
+    if os.path.exists(artifact.path):
+        *warnings, line = _copy_when_stable(setup, artifact)
+        warning_lines += warnings
+        parts[artifact.name] = line.rpartition("/")[2]
+    return parts
+
+
+def is_on_shared_storage(setup: Setup, path: str) -> bool:
+    shared = setup.plan["shared"]
+    if shared is None:
+        return not (setup.directory and is_inside(path, setup.directory))
+    return any(is_inside(path, directory) for directory in shared)
+
+
+def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) -> list[str]:
+    """Merge the other replicas' copies of an artifact into rank 0's. `parts` starts with those of rank 1.
+
+    Return the paths at which a replica's file was dropped, because a lower rank has a different one. Raise
+    `StagingError` if a replica could not upload its copy, after merging the others.
+    """
+    dropped = []
+    copies = [(each.get(artifact.name), each.get(artifact.name + _CHANGES)) for each in parts]
+    failures = {rank: text for rank, (text, _) in enumerate(copies, 1) if text and text.startswith(_FAILED)}
+    for digest, changes_digest in filter(any, dict.fromkeys(copies)):
+        if digest in failures.values():
+            continue
+        assert artifact.initial is not None
+        rank = copies.index((digest, changes_digest)) + 1
+        part = setup.temporary_path(f"{artifact.name}.{rank}")
+        if digest:
+            download(setup.daemon.blobs, digest, part)
+        changes = json.loads(setup.daemon.blobs.get(changes_digest)) if changes_digest else {}
+        for path in artifact.initial.apply(part, changes):
+            notice(f"artifact {artifact.name}: rank {rank} has a different {path}; the lowest rank's is stored")
+            dropped.append(path)
+    if failures:
+        first, others = min(failures), f" and {len(failures) - 1} more (see their logs)" * (len(failures) > 1)
+        reason = failures[first].removeprefix(_FAILED)
+        raise StagingError(f"artifact {artifact.name} lacks the files of rank {first}{others} {reason}")
+    return dropped
+
+
+@contextmanager
+def _staying_active(setup: Setup, phase: str) -> Iterator[None]:
+    """Report a phase repeatedly, so that neither `timeout.idle` nor idle GPUs stop the task during a long transfer."""
+    done = threading.Event()
+
+    def report() -> None:
+        setup.daemon.phase(phase)
+        while not done.wait(min(setup.plan["idle_s"] / 3 or _PHASE_REPEAT_S, _PHASE_REPEAT_S)):
+            setup.daemon.phase(phase)
+
+    if setup.plan["idle_s"] or setup.env.get("FFD_GPU_COUNT", "0") != "0":
+        threading.Thread(target=report, daemon=True).start()
+    try:
+        yield
+    finally:
+        done.set()

@@ -1,0 +1,90 @@
+"""The task wrapper's calls to the daemon. They block, and wait for as long as no daemon leads."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import math
+import time
+from contextlib import suppress
+from typing import Any
+
+from ffd.errors import FfdError, why_unreachable
+from ffd.sdk._blobs import client
+from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk._http import blocking_retries
+from ffd.sdk._http.blocking_retries import BlockingRetries
+from ffd.sdk._http.keep_alive import ConnectionPool
+from ffd.sdk._http.problems import error_of, parse_problem, parse_success
+from ffd.sdk.context import content_of, read_env
+from ffd.sdk.target import Target
+
+WAIT_S = 50  # the length of a long poll; proxies commonly end a request after 60 seconds
+FIRST_POLL_S, MAX_POLL_S = 0.02, 0.5  # the pause between polls, which matters if an older daemon answers at once
+MAX_RESPONSE_BYTES = 64 << 20
+OUTAGE_NOTICE_S = blocking_retries.OUTAGE_NOTICE_S  # compat: 0.2.0 defined it here
+exchange = client.exchange  # compat: 0.2.0 imported it here
+PHASE_CHARS = 120
+_RESPONSE_FIELDS = {"phase": ("proceed", "parts"), "uv": ("digest",), "use": ("wait_ms",)}  # by route
+
+
+class DaemonLink:
+    """The connection of one replica.
+
+    Attributes:
+        blobs: The client for the project's blobs.
+    """
+
+    def __init__(self) -> None:
+        self.blobs = BlobClient.for_task()
+        self._env = read_env()
+        self._retries = BlockingRetries(self._env.address, math.inf, math.inf, has_connected=True)
+        self._connections = ConnectionPool(MAX_RESPONSE_BYTES)
+
+    def phase(self, text: str) -> None:
+        """Say what the wrapper is doing, for `ffd why`. This counts as activity. It is tried only once."""
+        body = {"rank": self._env.rank, "phase": text[:PHASE_CHARS]}
+        with suppress(FfdError):
+            self._retries.run_once(lambda target: self._try(target, "phase", body))
+
+    def _warn_of_lost_progress(self, text: str) -> None:
+        """Send a warning for `ffd describe`. It is tried only once, so that it never delays the attempt's exit."""
+        body = {"rank": self._env.rank, "phase": "unsaved", "parts": {"warning": text}}
+        with suppress(FfdError):
+            self._retries.run_once(lambda target: self._try(target, "phase", body))
+
+    def _report_use(self, sample: dict[str, Any]) -> float:
+        """Send a sample of measured use once, and return the seconds until the next is due."""
+        body = {"rank": self._env.rank, "use": sample}
+        return float(self._retries.run_once(lambda target: self._try(target, "use", body))["wait_ms"]) / 1000
+
+    def wait_for_gang(self, phase: str, parts: dict[str, str] | None = None) -> list[dict[str, str]]:
+        """Report "ready" or "finished", and wait until the replica may proceed (see `ffd._daemon.backend.staging`).
+
+        Return what the other replicas have stored, in the order of their ranks.
+        """
+        delay_s, body = FIRST_POLL_S, {"rank": self._env.rank, "phase": phase, "parts": parts or {}}
+        while not (state := self._retries.run(lambda target: self._try(target, "phase", body, WAIT_S)))["proceed"]:
+            time.sleep(delay_s)
+            delay_s = min(2 * delay_s, MAX_POLL_S)
+        self._connections.close()  # the next call may be days away
+        return list(state["parts"])
+
+    def post(self, route: str, body: dict[str, Any]) -> Any:
+        """Call a route of the task API, and return its response. Raise `Refusal` if the daemon rejects the call."""
+        return self._retries.run(lambda target: self._try(target, route, body))
+
+    def _try(self, target: Target, route: str, body: dict[str, Any], wait_s: int = 0) -> Any:
+        token, data = content_of(self._env.token_path) or self._env.token, json.dumps(body).encode()
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        if wait_s:
+            headers["Prefer"] = f"wait={wait_s}"
+        try:
+            path = f"/api/v1/task/{route}"
+            response = self._connections.request(target.address, "POST", path, data, headers, client.SILENCE_S)
+            if response.status < 300:
+                return parse_success(response.status, response.body, _RESPONSE_FIELDS.get(route, ())) or {}
+        except (OSError, ValueError, http.client.HTTPException) as error:
+            raise target.left(f"cannot be reached: {why_unreachable(error) or 'no response'}") from None
+        problem = parse_problem(response.status, response.body, response.headers.get("Retry-After", ""))
+        raise error_of(target, problem, response.status < 500)

@@ -1,0 +1,1 @@
+"""Resolve, build and share a task's Python environment."""

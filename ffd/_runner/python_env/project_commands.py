@@ -1,0 +1,62 @@
+"""Provide the commands that a project declares, such as `[project.scripts]`, without installing the project.
+
+`uv run` installs the project as editable, so its commands run the code in the project's directory. An environment is
+shared by tasks with different snapshots, so each command finds that directory through a variable.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+
+from ffd._runner.python_env.setup import CODE_ROOT
+from ffd._runner.python_env.uv_settings import toml_entries, toml_strings
+
+_TABLES = ("project.scripts.", "project.gui-scripts.", "tool.poetry.scripts.")
+_TARGET = r"([\w.]+) *: *([\w.]+)"
+_ENTRY_POINT = re.compile(rf"""(?:^|["'])[ \t]*(\w[\w.-]*) *= *{_TARGET}""", re.MULTILINE)
+_SCRIPTS_GROUP = re.compile(r"""(?:console|gui)_scripts(?:["']\s*:\s*\[([^]]*)|\s*=((?:.*\n?)(?:[ \t]+.*:.*\n?)*))""")
+_INLINE_ENTRY = re.compile(rf"""(\w[\w.-]*)["']? *= *["']{_TARGET}""")
+# The first lines are both a shell command and a Python string, because `#!` cannot name a long path or one with spaces.
+_COMMAND = """#!/bin/sh
+'''exec' {python} "$0" "$@"
+' '''
+import os, sys
+if {variable!r} in os.environ:
+    project = os.path.normpath(os.path.join(os.environ[{variable!r}], {directory!r}))
+    sys.path += [path for path in (project, project + "/src") if path not in sys.path]
+from {module} import {name}
+if __name__ == "__main__":
+    sys.exit({function}())
+"""
+
+
+def declared_commands(directory: Path) -> dict[str, str]:
+    """Return `module:function` for each command that the metadata files of the project in `directory` spell out."""
+
+    def read(name: str) -> str:
+        return (directory / name).read_text("utf-8", "replace") if (directory / name).is_file() else ""
+
+    groups = _SCRIPTS_GROUP.findall(f"{read('setup.cfg')}\n\n{read('setup.py')}")
+    found = [entry for group in groups for entry in _ENTRY_POINT.findall("".join(group))]
+    for key, entry in toml_entries(read("pyproject.toml"), ""):
+        for table in _TABLES:
+            if f"{key}." == table:
+                found += _INLINE_ENTRY.findall(entry)
+            elif key.startswith(table):
+                found += _ENTRY_POINT.findall(f"{key.removeprefix(table)}={''.join(toml_strings(entry)[-1:])}")
+    return {name: f"{module}:{function}" for name, module, function in found}
+
+
+def add_project_commands(venv: str, directory: str, commands: Mapping[str, str]) -> None:
+    """Write the commands of the project in the snapshot's `directory`. A package's command of the same name stays."""
+    python = shlex.quote(f"{venv}/bin/python")
+    for command, target in commands.items():
+        module, _, function = target.partition(":")
+        names = {"module": module, "function": function, "name": function.partition(".")[0]}
+        if not (path := Path(venv, "bin", command)).exists():
+            text = _COMMAND.format(python=python, variable=CODE_ROOT, directory=directory, **names)
+            path.write_text(text, encoding="utf-8")
+            path.chmod(0o755)

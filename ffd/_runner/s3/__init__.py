@@ -1,0 +1,1 @@
+"""Copy a task's inputs and artifacts from and to S3."""

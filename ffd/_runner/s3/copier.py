@@ -1,0 +1,195 @@
+"""Copy a task's input from S3, or its artifact to S3.
+
+The task wrapper runs this module in a Python environment that has obstore. It reads one request as JSON from stdin, and
+prints the result as JSON.
+
+Only the settings in the request are used. Without keys, requests are anonymous: the machine's own role, which may be
+the daemon's, is never looked up.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from datetime import timedelta
+from typing import Any
+
+from ffd._runner.s3.checks import TAG, Expected, check_access, directory_checksum, download_artifact, file_checksum
+from ffd.errors import Refusal
+from ffd.sdk.lines import notice
+
+PARALLEL_COUNT = 8  # objects in flight
+PART_BYTES, MAX_PARTS_COUNT = 8 << 20, 10_000  # S3 allows at most 10,000 parts for an object
+MAX_OBJECTS_COUNT = 500_000
+SILENCE = timedelta(minutes=2)
+
+
+def open_bucket(bucket: str, config: dict[str, str], retry_s: float) -> Any:
+    from obstore.store import S3Store
+
+    settings: Any = config if "access_key_id" in config else {**config, "skip_signature": "true"}
+    options: Any = {"timeout": timedelta(days=7), "read_timeout": SILENCE, "allow_http": True}
+    retries: Any = {"max_retries": 1_000, "retry_timeout": timedelta(seconds=retry_s)}
+    return S3Store(bucket, config=settings, client_options=options, retry_config=retries)
+
+
+def download(store: Any, key: str, path: str) -> None:
+    """Copy an object to the file `path`. If there is no such object, copy those below the prefix to a directory."""
+    if key and not key.endswith("/") and _download_object(store, key, path):
+        # Some servers answer for a directory as if it were an empty object.
+        if os.path.getsize(path) or not _has_objects(store, f"{key}/"):
+            return
+        os.unlink(path)
+    prefix, sizes = f"{key.rstrip('/')}/".lstrip("/"), {}
+    for batch in store.list(prefix or None):
+        sizes.update({each["path"][len(prefix) :]: each["size"] for each in batch})
+        if len(sizes) > MAX_OBJECTS_COUNT:
+            raise Refusal(f"there are more than {MAX_OBJECTS_COUNT:,} objects below this prefix", code="limit")
+    if not sizes:
+        raise Refusal("there is no such object, and no object below this prefix", code="not_found")
+    sizes.pop("", None)  # the marker of the directory itself
+    for name in sizes:
+        if {"", ".", ".."} & set(name.split("/")):
+            raise Refusal(f"the key {prefix}{name} is not a valid path")
+    directories = {name[:index] for name in sizes for index, character in enumerate(name) if character == "/"}
+
+    def copy(name: str) -> None:
+        if not sizes[name] and name in directories:
+            return  # a directory marker, which some tools create
+        if not _download_object(store, prefix + name, f"{path}/{name}"):
+            if sizes[name]:
+                raise Refusal(f"{prefix}{name} was deleted during the download", code="not_found")
+            os.makedirs(f"{path}/{name}", exist_ok=True)  # the marker of an empty directory
+
+    os.makedirs(path, exist_ok=True)
+    _in_parallel(copy, list(sizes))
+
+
+def _has_objects(store: Any, prefix: str) -> bool:
+    from obstore.exceptions import PermissionDeniedError
+
+    try:
+        return any(store.list(prefix, chunk_size=1))
+    except PermissionDeniedError:  # The keys may only allow reading single objects.
+        return False
+
+
+def _download_object(store: Any, key: str, path: str) -> bool:
+    """Copy an object to a file, and return whether the object exists."""
+    try:
+        response = store.get(key)
+    except FileNotFoundError:
+        return False
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "wb") as file:
+        for chunk in response.stream(min_chunk_size=1 << 20):
+            file.write(chunk)
+    return True
+
+
+def upload(store: Any, key: str, path: str) -> dict[str, Any]:
+    """Copy a file or directory, and return its `key`, `size` and `sha256`, as for an artifact that is not stored."""
+    copied = _upload(store, key, path, "", "")
+    return {name: copied[name] for name in ("key", "size", "sha256")}
+
+
+def _upload(store: Any, key: str, path: str, checkpoint: str, origin: str) -> dict[str, Any]:
+    """Upload like `upload`, and follow the link to the directory `checkpoint`.
+
+    `origin` names the workflow and task in the objects' tags. The result of a directory also has the entries that were
+    `skipped`, and the key of an `other` object below the prefix.
+    """
+    if os.path.isfile(path):
+        key, sha256 = key + (os.path.basename(path) if key.endswith("/") else ""), file_checksum(path)
+        _upload_file(store, key, path, f"{sha256} {origin}")
+        return {"key": key, "size": os.path.getsize(path), "sha256": sha256}
+    prefix, skipped = f"{key.rstrip('/')}/", list[str]()
+    names = files_in(path, checkpoint, skipped)
+    before = [_stamp(f"{path}/{name}") for name in names]
+    sha256 = directory_checksum(zip(names, _in_parallel(lambda name: file_checksum(f"{path}/{name}"), names)))
+    _in_parallel(lambda name: _upload_file(store, prefix + name, f"{path}/{name}", f"{sha256} {origin}"), names)
+    for name, stamp in zip(names, before):
+        if stamp != _stamp(f"{path}/{name}"):
+            raise Refusal(f"{path}/{name} changed while it was being copied", code="conflict")
+    other = _warn_of_other_objects(store, prefix, set(names))
+    size = sum(size for size, _ in before)
+    return {"key": prefix, "size": size, "sha256": sha256, "skipped": skipped, "other": other}
+
+
+def _stamp(path: str) -> tuple[int, int]:
+    status = os.stat(path)
+    return status.st_size, status.st_mtime_ns
+
+
+def files_in(root: str, checkpoint: str, skipped: list[str]) -> list[str]:
+    """List the files of a directory. S3 has no links, so follow those to files and to directories inside the tree."""
+    inside = tuple(f"{os.path.realpath(each)}/" for each in (root, checkpoint) if each)
+    names: list[str] = []
+    pending: list[tuple[str, tuple[str, ...]]] = [("", (os.path.realpath(root),))]
+    while pending:
+        relative, ancestors = pending.pop()
+        for name in (os.path.join(relative, entry) for entry in sorted(os.listdir(os.path.join(root, relative)))):
+            path = os.path.join(root, name)
+            if os.path.isfile(path):
+                names.append(name)
+            elif os.path.isdir(path) and f"{(real := os.path.realpath(path))}/".startswith(inside):
+                pending += [] if real in ancestors else [(name, (*ancestors, real))]
+            else:
+                skipped.append(name)
+    return names
+
+
+def _upload_file(store: Any, key: str, path: str, tag: str) -> None:
+    part_bytes = max(PART_BYTES, os.path.getsize(path) // MAX_PARTS_COUNT + 1)
+    with open(path, "rb") as file:
+        store.put(key, file, attributes={TAG: tag.strip()}, chunk_size=part_bytes, max_concurrency=2)
+
+
+def _warn_of_other_objects(store: Any, prefix: str, names: set[str]) -> str:
+    """Return the key of an object below the prefix that is not among the names, or ""."""
+    from obstore.exceptions import BaseError
+
+    try:
+        keys = (each["path"] for batch in store.list(prefix) for each in batch if each["size"])
+        other = next((key for key in keys if key[len(prefix) :] not in names), None)
+    except (BaseError, OSError):
+        return ""  # The keys may only allow writing.
+    if other:
+        notice(f"{prefix} also has objects that this task did not write, such as {other}; ffd does not delete them")
+    return other or ""
+
+
+def _in_parallel(work: Any, names: list[str]) -> list[Any]:
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(PARALLEL_COUNT) as pool:
+        return list(pool.map(work, names))
+
+
+def main() -> None:
+    from obstore.exceptions import BaseError
+
+    request = json.load(sys.stdin)
+    bucket, _, key = request["uri"].removeprefix("s3://").partition("/")
+    try:
+        store = open_bucket(bucket, request["config"], request["retry_s"])
+        result = {}
+        if request["is_upload"]:
+            result = _upload(store, key, request["path"], request.get("checkpoint", ""), request.get("origin", ""))
+        elif "artifact" in request:
+            expected = Expected(*request["artifact"])
+            result = {"is_edited": not download_artifact(download, store, key, request["path"], expected)}
+        elif "path" not in request:
+            check_access(store, key)
+        else:
+            download(store, key, request["path"])
+    except Refusal as error:
+        result = {"error": error.message, "code": error.code}
+    except (BaseError, OSError, ValueError) as error:
+        result = {"error": str(error).partition("\n\nDebug source")[0], "code": "invalid"}
+    json.dump(result, sys.stdout)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,79 @@
+"""Run the `nvml` program, and summarize what it has printed. Nothing here waits for the GPU driver."""
+
+# `zip` has no `strict` in Python 3.9
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+START = "import sys; sys.path.append(sys.argv[1]); from ffd._runner.sampling.nvml import main; main(sys.argv[2:])"
+RESTART_S = 60.0
+EXIT_S = 1.0
+READ_BYTES = 1 << 20
+
+Json = dict[str, Any]
+
+
+class GpuMonitor:
+    """The readings of the devices with these UUIDs, or of all accessible devices if there are none."""
+
+    def __init__(self, uuids: Sequence[str] = ()) -> None:
+        self._uuids = uuids
+        self._process: subprocess.Popen[bytes] | None = None
+        self._start_at_s = 0.0
+        self._partial_line = b""
+
+    def collect(self) -> dict[str, Json]:
+        """Return each device's `GpuUse` since the last call, by UUID. Start the program if it is not running."""
+        *lines, self._partial_line = (self._partial_line + self._read()).split(b"\n")
+        readings: dict[str, list[list[Any]]] = {}
+        for line in lines:
+            with suppress(ValueError, AttributeError):  # The driver's library can print warnings.
+                for uuid, reading in json.loads(line).items():
+                    readings.setdefault(uuid, []).append(reading)
+        return {uuid: _summarize(each) for uuid, each in readings.items()}
+
+    def _read(self) -> bytes:
+        if self._process is not None and self._process.stdout is not None:
+            try:
+                if data := os.read(self._process.stdout.fileno(), READ_BYTES):
+                    return data
+            except BlockingIOError:  # If the driver hangs, a second process would only hang too.
+                return b""
+            self.close()
+        if time.monotonic() >= self._start_at_s:
+            self._start_at_s = time.monotonic() + RESTART_S
+            with suppress(OSError):
+                self._start()
+        return b""
+
+    def _start(self) -> None:
+        command = [sys.executable, "-I", "-S", "-c", START, str(Path(__file__).parents[3]), *self._uuids]
+        self._process = subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, start_new_session=True
+        )
+        assert self._process.stdout is not None
+        os.set_blocking(self._process.stdout.fileno(), False)
+
+    def close(self) -> None:
+        process, self._process, self._partial_line = self._process, None, b""
+        if process is not None:
+            process.kill()
+            for pipe in filter(None, (process.stdin, process.stdout)):
+                pipe.close()
+            with suppress(subprocess.TimeoutExpired):  # A process that is stuck in the driver cannot be killed.
+                process.wait(EXIT_S)
+
+
+def _summarize(readings: list[list[Any]]) -> Json:
+    means, *others = ([value for value in column if value is not None] for column in zip(*readings))
+    names = ("peak_percent", "memory_bytes", "total_memory_bytes")
+    use = {name: max(values) for name, values in zip(names, others) if values}
+    return {"percent": round(sum(means) / len(means), 2), **use} if means else use

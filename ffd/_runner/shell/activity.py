@@ -1,0 +1,81 @@
+"""Tell whether a shell in which nobody types is still in use. It is if any of these holds:
+
+    a job runs in the foreground          unless it reads keys (an editor, a REPL) or the task is a server (Jupyter)
+    the task's processes use the CPU      such as a background job, or a notebook's kernel
+    a client is connected to the task     such as a browser, through `ffd port-forward`
+
+The task's processes are those in the shell's session, and those that have the task's $FFD_SPOOL_DIR.
+"""
+
+from __future__ import annotations
+
+import os
+import termios
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+
+BUSY_CORES = 0.05
+LISTENING, ESTABLISHED = "0A", "01"  # the states of a socket in /proc/net/tcp
+
+
+class Activity:
+    def __init__(self, spool_dir: str) -> None:
+        self._mark = os.fsencode(f"FFD_SPOOL_DIR={spool_dir}")
+        self._ticks = dict(self._processes(0))
+        self._sampled_s = time.monotonic()
+
+    def is_in_use(self, shell: int, terminal: int) -> bool:
+        """Return whether the task was in use since the last call. `shell` is the shell's PID, or 0 if there is none."""
+        ticks, now_s = dict(self._processes(shell)), time.monotonic()
+        used_s = sum(max(0, count - self._ticks.get(pid, 0)) for pid, count in ticks.items()) / os.sysconf("SC_CLK_TCK")
+        is_computing = used_s > BUSY_CORES * (now_s - self._sampled_s)
+        self._ticks, self._sampled_s = ticks, now_s
+        is_server, has_client = connections({link for pid in ticks for link in open_files(pid)})
+        return is_computing or has_client or (bool(shell) and not is_server and _runs_job(shell, terminal))
+
+    def _processes(self, session: int) -> Iterator[tuple[int, int]]:
+        """Yield each of the task's other processes, with the CPU time of itself and its finished children."""
+        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
+            with suppress(OSError, IndexError):
+                fields = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
+                is_in_session = session and int(fields[3]) == session
+                if pid != os.getpid() and (is_in_session or self._mark in _read(f"/proc/{pid}/environ").split(b"\0")):
+                    yield pid, sum(map(int, fields[11:15]))
+
+
+def foreground_job(terminal: int) -> int:
+    """Return the process group in the terminal's foreground, or 0 if its session has ended."""
+    try:
+        return max(0, os.tcgetpgrp(terminal))
+    except OSError:
+        return 0
+
+
+def _runs_job(shell: int, terminal: int) -> bool:
+    """Return whether the foreground has a job that leaves the terminal in line mode."""
+    return foreground_job(terminal) not in (0, shell) and bool(termios.tcgetattr(terminal)[3] & termios.ICANON)
+
+
+def open_files(pid: int) -> Iterator[str]:
+    with suppress(OSError):
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with suppress(OSError):
+                yield os.readlink(f"/proc/{pid}/fd/{name}")
+
+
+def connections(open_files: set[str]) -> tuple[bool, bool]:
+    """Return whether one of the sockets in `open_files` listens, and whether another process has connected to it."""
+    sockets = []  # (state, local port, remote port)
+    for table in ("tcp", "tcp6"):
+        with suppress(OSError):
+            rows = map(str.split, _read(f"/proc/net/{table}").decode().splitlines()[1:])
+            sockets += [(row[3], row[1][-4:], row[2][-4:]) for row in rows if f"socket:[{row[9]}]" in open_files]
+    ports = {local for state, local, _ in sockets if state == LISTENING}
+    links = {(local, remote) for state, local, remote in sockets if state == ESTABLISHED}
+    return bool(ports), any(local in ports and (remote, local) not in links for local, remote in links)
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()

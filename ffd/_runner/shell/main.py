@@ -1,0 +1,22 @@
+"""The command `ffd-shell`."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from ffd._runner.sidecar.environment import restore_environment
+
+
+def main(directory: str, action: str = "", *arguments: str) -> int:
+    restore_environment()
+    if action == "serve" and not os.path.exists(f"{directory}/socket"):
+        from ffd._runner.shell.host import serve
+
+        return serve(directory)
+    if action == "attach" and len(arguments) == 2 and arguments[1].isdecimal() and os.isatty(0):
+        from ffd._runner.shell.attach import attach
+
+        return attach(directory, arguments[0], int(arguments[1]))
+    print(f"error: this command is internal; run `ffd shell {os.environ.get('FFD_RUN', 'REF')}`", file=sys.stderr)
+    return 2

@@ -1,0 +1,118 @@
+"""The relay: the main process of a task's container, which copies the program's output to the spool and to its own.
+
+The program starts as it would without the relay: as the leader of a session, with the same variables. It prints to a
+pipe, because a file would be truncated by `echo text > /dev/stderr`. The relay exits with the program's status.
+
+Only signals from the relay's parent, such as the container runtime, are passed on. A process inside the pod that
+signals all processes, as the stop hook does, reaches the program by itself.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import signal
+import sys
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+
+from ffd._runner.sidecar.environment import restore_environment
+from ffd._runner.sidecar.spool import SpoolWriter
+
+LINGER_S = 0.5
+F_GETPIPE_SZ = 1032  # `fcntl` has this name from Python 3.10 on.
+KILLED = 128  # The exit code 128 + N means that signal N killed the program.
+NOT_STARTED = 127
+MESSAGE_CHARS = 900
+SAMPLING_DELAY_S = 1.0  # A shorter program pays for nothing but a thread.
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Run a command. The arguments are the spool's directory, its size limit, and the command."""
+    directory, limit_bytes, *command = arguments
+    restore_environment()
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    spool = SpoolWriter(directory, int(limit_bytes))
+    output, program_output = os.pipe()
+    exited, tell_exited = os.pipe()
+    pid = os.fork()
+    if not pid:
+        _start(command, program_output, mask)
+    os.close(program_output)
+    copier = threading.Thread(target=_copy, args=(output, exited, spool))
+    copier.start()
+    with suppress(RuntimeError):  # The pod may have reached its limit of threads.
+        threading.Thread(target=_sample_use, args=(directory,), daemon=True).start()
+    code = _wait_and_forward_signals(pid)
+    os.close(tell_exited)
+    copier.join()
+    os._exit(code if code >= 0 else KILLED - code)
+
+
+def _start(command: list[str], output: int, mask: set[int | signal.Signals]) -> None:
+    """Replace the forked process with the program, or exit after explaining why that is impossible."""
+    try:
+        os.setsid()
+        os.dup2(output, 1)
+        os.dup2(output, 2)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these.
+            signal.signal(number, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        os.execvp(command[0], command)
+    except OSError as error:
+        message = f"the command cannot be started: {command[0]!a}: {error.strerror}"[:MESSAGE_CHARS]
+        print(f"ffd: {message}", file=sys.stderr, flush=True)
+        with open(os.environ["FFD_OUTPUT"], "a", encoding="ascii") as file:
+            file.write(f"FFD_FAILURE=error {message}\n")
+    finally:
+        os._exit(NOT_STARTED)
+
+
+def _sample_use(directory: str) -> None:
+    """Measure what the container uses, for the sidecar to send."""
+    time.sleep(SAMPLING_DELAY_S)
+    from ffd._runner.sampling import container, handover
+
+    handover.publish(directory, container.samples(os.environ, threading.Event()))
+
+
+def _wait_and_forward_signals(pid: int) -> int:
+    """Return the program's exit code, or the negated number of the signal that ended it."""
+    while True:
+        received = signal.sigwaitinfo(signal.valid_signals())
+        if received.si_signo == signal.SIGCHLD:
+            exited_pid, status = os.waitpid(pid, os.WNOHANG)
+            if exited_pid:
+                return os.waitstatus_to_exitcode(status)
+        elif received.si_pid in (0, os.getppid()):  # A sender outside the PID namespace has the PID 0.
+            with suppress(OSError):
+                os.kill(pid, received.si_signo)
+
+
+def _copy(output: int, exited: int, spool: SpoolWriter) -> None:
+    """Copy the output until the pipe closes, or until `LINGER_S` after the program has exited.
+
+    The wait lets a filter such as `exec > >(tee file)` pass on the program's last lines. Background processes that are
+    still running afterwards end with the container.
+    """
+    while exited not in select.select([output, exited], [], [])[0]:
+        if not _copy_once(output, spool):
+            return
+    deadline_s = time.monotonic() + LINGER_S
+    while True:
+        left_s = deadline_s - time.monotonic()
+        if not (select.select([output], [], [], max(0, left_s))[0] and _copy_once(output, spool) and left_s > 0):
+            return
+
+
+def _copy_once(output: int, spool: SpoolWriter) -> bool:
+    """Copy all that the pipe holds. Return False if it is closed."""
+    data = rest = os.read(output, fcntl.fcntl(output, F_GETPIPE_SZ))
+    spool.write(data)
+    with suppress(OSError):
+        while rest:
+            rest = rest[os.write(1, rest) :]
+    return bool(data)

@@ -1,0 +1,252 @@
+"""The task wrapper, which runs the program of a task with `code`, `python`, `inputs`, `metrics` or stored artifacts.
+
+    set up ──► wait for the gang ──► run the program ──► store artifacts ──► remove unchanged copies
+    └─ the attempt is launching ─┘   └──────────────── the attempt is running ────────────────────┘
+
+It also runs all replicas of a gang that has a service, whose program starts without waiting (`service_role`).
+
+Both runtimes start it as described in `ffd.plugins._runtime.staging`. It exits with the program's status. If the
+wrapper itself fails, it writes the reason to the log and as an FFD_FAILURE line to $FFD_OUTPUT, and exits with 1.
+Before it exits with a status other than 0, it stores the artifacts with `store_on_failure` (`artifacts.failure_store`).
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import resource
+import shutil
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from itertools import count, takewhile
+from typing import TYPE_CHECKING, NoReturn
+
+from ffd._runner.artifacts.failure_store import FailureStore
+from ffd._runner.artifacts.leftovers import Leftovers
+from ffd._runner.artifacts.store import ARTIFACT, Artifact, is_inside, locate_artifacts, store_artifacts
+from ffd._runner.daemon_link import DaemonLink
+from ffd._runner.output_filters import wait_for_filters
+from ffd._runner.progress_watch import ProgressWatch
+from ffd._runner.replaced_link import follow_moved_link, save_replacement
+from ffd._runner.setup import STEPS, Plan, Setup, StagingError, failing_as
+from ffd._runner.use_reports import reporting_use
+from ffd.errors import FfdError
+from ffd.sdk.lines import notice
+
+if TYPE_CHECKING:
+    from ffd._runner.curves.launcher import MetricsReader
+
+# The program receives these signals too, because they are sent to the process group. It decides whether to exit.
+GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
+MESSAGE_CHARS = 900  # a pod's outputs must fit in 4 KiB
+INLINE_OUTPUT_BYTES = 512  # containers that a cluster adds to the pod reduce the limit, so larger outputs are sent
+MAX_OUTPUT_BYTES = 16 << 20  # the end of $FFD_OUTPUT that is read; far above `limits.output_bytes`
+
+
+class Stopped(BaseException):
+    """Raised when SIGTERM arrives while the program is not running."""
+
+
+def main(command: Sequence[str]) -> NoReturn:
+    env = dict(os.environ)
+    variables = list(takewhile(env.__contains__, (f"FFD_STAGING_{number}" for number in count())))
+    plan: Plan = json.loads("".join(map(env.pop, variables)))
+    output, setup, failure_store = env["FFD_OUTPUT"], None, None
+    try:
+        signal.signal(signal.SIGTERM, _raise_stopped)
+        setup = Setup(plan, env, DaemonLink())
+        failure_store = FailureStore(setup)
+        with ExitStack() as cleanup:
+            code = _stage_and_run(setup, command, cleanup, failure_store)
+    except Stopped:
+        code = -signal.SIGTERM
+        if failure_store is not None:
+            failure_store.note_stop()
+    except (StagingError, FfdError) as error:
+        message, code = " ".join(str(error).split()), 1
+        notice(message)
+        with suppress(OSError):
+            append_lines(output, [f"FFD_FAILURE={getattr(error, 'cause', 'error')} {message[:MESSAGE_CHARS]}"])
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    if code and failure_store is not None:
+        failure_store.store(code)
+    if setup is not None and plan["shared"] is None:  # A pod's files are deleted with the pod.
+        shutil.rmtree(plan["scratch"], ignore_errors=True)
+        setup.remove_copies()
+    exit_as(code)
+
+
+def _raise_stopped(number: int, frame: object) -> None:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    raise Stopped
+
+
+def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore) -> int:
+    """Return the program's exit code, or the negated number of the signal that ended it."""
+    plan, env, output = setup.plan, setup.env, setup.env["FFD_OUTPUT"]
+    for step in STEPS:
+        step(setup)
+    artifacts = locate_artifacts(setup)
+    if "output_bytes" in plan:  # The wrapper passes the outputs on, so the runtime's limit does not apply to them.
+        with failing_as("cannot create $FFD_OUTPUT"):
+            env["FFD_OUTPUT"] = setup.temporary_path("output")
+        env.pop("FFD_OUTPUT_BYTES", None)
+    program = _find_program(command[0], env)
+    leftovers = {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
+    progress = ProgressWatch(setup)
+    reader = cleanup.enter_context(closing(_metrics_reader(setup))) if "metrics" in plan else None
+    if "service" not in plan:
+        setup.daemon.wait_for_gang("ready")
+    with progress.watching(), reporting_use(env, plan.get("reports_use", False)):
+        redirections = reader.redirections if reader else []
+        forwards_stop = plan.get("forwards_stop", False)
+        run = partial(_run, program, command, env, forwards_stop, artifacts, failure_store, redirections)
+        code, was_stopped = _run_service(setup, run) if "service" in plan else run()
+    last_values = reader.finish(has_succeeded=code == 0) if reader else []
+    if not (code or was_stopped):
+        follow_moved_link(setup)
+    elif not save_replacement(setup):
+        progress.check(has_ended=True)
+    with failing_as("cannot pass on $FFD_OUTPUT"):
+        content = _read_end(env["FFD_OUTPUT"])
+        if "output_bytes" in plan:
+            append_lines(output, fit_outputs(setup, content, has_succeeded=code == 0))
+        append_lines(output, last_values)
+    lines = [line for line in content.splitlines() if line.startswith(ARTIFACT)]
+    if any(is_inside(line.split(" ", 2)[-1], setup.directory) for line in lines if setup.directory):
+        setup.copies.clear()  # An artifact that stays at its path may contain copies or link to them.
+    for uri, editor in list(setup.edited_inputs.items())[:1] if code == 0 else ():
+        with failing_as("cannot write $FFD_OUTPUT"):
+            append_lines(output, [f"{ARTIFACT}input=+edited {editor} {uri[:100]}"])
+    if code == 0 and setup.unmet_uv_version:
+        with failing_as("cannot write $FFD_OUTPUT"):
+            append_lines(output, ["{}python=+uv {:.60} {}".format(ARTIFACT, *setup.unmet_uv_version)])
+    if code == 0 and artifacts:
+        if was_stopped:
+            return -signal.SIGTERM  # The artifacts may be incomplete.
+        lines = store_artifacts(setup, artifacts)
+        for name, path, *_ in artifacts:
+            lines += [f"{ARTIFACT}{name}=+left {owner} {path}"] if (owner := leftovers[name].finish()) else []
+        with failing_as("cannot write $FFD_OUTPUT"):
+            append_lines(output, lines)
+    return code
+
+
+def _metrics_reader(setup: Setup) -> MetricsReader:
+    from ffd._runner.curves.launcher import MetricsReader  # Tasks without `metrics` start sooner without this import.
+
+    return MetricsReader(setup)
+
+
+def _run_service(setup: Setup, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
+    from ffd._runner.service_role import Service  # Other tasks start sooner without this import.
+
+    return Service(setup).run(run_program)
+
+
+def _find_program(name: str, env: dict[str, str]) -> str:
+    program = shutil.which(name, path=env.get("PATH", os.defpath))
+    if program is not None:
+        return program
+    if "/" not in name:
+        raise StagingError(f"the command {name} was not found on the task's PATH")
+    problem = "is not executable" if os.path.exists(name) else "does not exist"
+    raise StagingError(f"the command {name} {problem} (working directory: {os.getcwd()})")
+
+
+def _run(
+    program: str,
+    command: Sequence[str],
+    env: dict[str, str],
+    forwards_stop: bool,
+    artifacts: list[Artifact],
+    failure_store: FailureStore,
+    redirections: Sequence[tuple[int, int, int]] = (),
+) -> tuple[int, bool]:
+    """Run the program. Return its exit code or negated signal, and whether it was asked to stop."""
+    pid, received = 0, []
+
+    def on_signal(number: int, frame: object) -> None:
+        received.append(number)
+        if number == signal.SIGTERM:
+            failure_store.note_stop()
+        if forwards_stop and pid:
+            with suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    for number in GROUP_SIGNALS:
+        signal.signal(number, on_signal)
+    try:
+        ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
+        pid = os.posix_spawn(program, list(command), env, file_actions=redirections, setsigdef=ignored_by_python)
+    except OSError as error:
+        hint = "; check that a script starts with a line such as #!/bin/sh, and that this interpreter exists"
+        raise StagingError(f"cannot start {command[0]}: {error.strerror}{hint}") from None
+    if signal.SIGTERM in received:  # It may have arrived before the program existed.
+        os.kill(pid, signal.SIGTERM)
+    with failure_store.watching(pid, artifacts):
+        while (child := os.wait())[0] != pid:  # The main process of a GPU task also adopts the program's orphans.
+            pass
+    pid = 0
+    wait_for_filters(bool(artifacts) and child[1] == 0 and signal.SIGTERM not in received)
+    # A pod gets SIGTERM from its stop hook and again from the kubelet. The second must not interrupt the steps that
+    # keep a stopped program's checkpoint, exit status and last points.
+    if signal.SIGTERM not in received:
+        signal.signal(signal.SIGTERM, _raise_stopped)
+    code = os.waitstatus_to_exitcode(child[1])
+    return -signal.SIGTERM if failure_store.has_killed else code, signal.SIGTERM in received
+
+
+def exit_as(code: int) -> NoReturn:
+    sys.stderr.flush()
+    if code < 0:
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
+        if -code != signal.SIGKILL:
+            signal.signal(-code, signal.SIG_DFL)
+        os.kill(os.getpid(), -code)
+    os._exit(code)
+
+
+# ------------------------------------------------------------------------------------------------------------ outputs
+
+
+def _read_end(path: str) -> str:
+    if not os.path.isfile(path):
+        return ""
+    with open(path, "rb") as file:
+        file.seek(max(0, os.path.getsize(path) - MAX_OUTPUT_BYTES))
+        return file.read().decode(errors="replace")
+
+
+def append_lines(path: str, lines: list[str]) -> None:
+    if lines:
+        with open(path, "a", encoding="utf-8", errors="replace") as file:
+            file.write("\n" + "\n".join(lines) + "\n")
+
+
+def fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
+    """Return the lines of the program's output file for the runtime. If they are too large, send the outputs instead.
+
+    Of a failed program, only the errors of artifacts and of a launcher matter. Without them, Kubernetes reports the end
+    of the log.
+    """
+    artifacts = [line for line in content.split("\n") if line.startswith(ARTIFACT)]
+    rest = "\n".join(line for line in content.split("\n") if not line.startswith(ARTIFACT)).strip("\ufeff \n")
+    if not has_succeeded:
+        return artifacts + [line for line in content.split("\n") if line.startswith("FFD_FAILURE=")][-1:]
+    if not rest:
+        return artifacts
+    if len(rest.encode()) + 2 <= min(setup.plan["output_bytes"], INLINE_OUTPUT_BYTES):
+        return [rest, *artifacts]
+    is_text = not rest.lstrip().startswith("{")
+    try:
+        pairs = (line.partition("=") for line in rest.split("\n"))
+        outputs = {name.strip(): value.strip() for name, equals, value in pairs if equals and name.strip()}
+        setup.daemon.post("outputs", {"outputs": outputs if is_text else json.loads(rest), "is_text": is_text})
+    except (FfdError, ValueError, RecursionError) as error:
+        notice(f"cannot send the outputs in $FFD_OUTPUT to the daemon: {error}")
+        return [rest, *artifacts]  # The runtime reports that the file is too large.
+    return artifacts

@@ -1,0 +1,119 @@
+"""Render a compiled workflow as human-readable YAML."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from ffd._view import terminal
+
+INTERNAL_FIELDS = ("line", "rules", "file_names", "resources_by_gpus")  # Spec fields that the user did not write
+
+_TASK_WIDE_FIELDS = ("name", "inputs", "artifacts", "metrics", "outputs")  # not repeated in each gang role
+SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options
+
+
+def readable(value: Any) -> Any:
+    """Convert a compiled workflow, given as plain dicts and lists, back to the notation of a workflow file.
+
+    This restores `${{ }}` templates, and drops empty maps and internal fields.
+    """
+    if isinstance(value, list | tuple):
+        return [readable(entry) for entry in value]
+    if not isinstance(value, dict):
+        return value
+    parts = value.get("parts") if set(value) <= {"type", "parts"} else value.get("$cel")
+    if isinstance(parts, list | tuple):
+        return "".join(f"${{{{ {part} }}}}" if index % 2 else str(part) for index, part in enumerate(parts))
+    if isinstance(value.get("env"), dict) and "kind" in value:
+        value = _with_artifacts(_with_python(_with_metrics(value)))
+    if value.get("role_programs") and "kind" in value:
+        value = _with_roles(value)
+    if "tasks" in value and value.get("code") == {}:
+        value = {**value, "code": "."}
+    value = {key: True if entry == {} and key in SWITCHES else entry for key, entry in value.items()}
+    shown = {key: entry for key, entry in value.items() if entry != {} and key not in INTERNAL_FIELDS}
+    return {key.rstrip("_"): readable(entry) for key, entry in shown.items()}
+
+
+def _with_roles(task: dict[str, Any]) -> dict[str, Any]:
+    """Return a compiled task with a `roles` field, and without its copy of the lead role's program."""
+    from ffd.core._roles import OWN_FIELDS
+
+    roles = {}
+    for role in task["gang"]["roles"]:
+        program = task["role_programs"][role["name"]]
+        program = _with_artifacts(_with_python(_with_metrics({"env": {}, **program})))
+        fields = {**role, **program}
+        roles[role["name"]] = {key: fields[key] for key in fields if key not in _TASK_WIDE_FIELDS}
+    gang = {key: entry for key, entry in task["gang"].items() if key not in ("roles", "replicas", "is_single")}
+    moved = (*OWN_FIELDS, "python", "resources", "role_programs")
+    return {**{key: entry for key, entry in task.items() if key not in moved}, "gang": gang, "roles": roles}
+
+
+def _with_metrics(task: dict[str, Any]) -> dict[str, Any]:
+    """Return a compiled task with a `metrics` field in place of the entries of `env` that describe it."""
+    from ffd.core.spec import _METRICS
+
+    metrics = {key.removeprefix(_METRICS): text for key, text in task["env"].items() if key.startswith(_METRICS)}
+    env = {key: text for key, text in task["env"].items() if not key.startswith(_METRICS)}
+    return {**task, "metrics": metrics, "env": env} if metrics else task
+
+
+def _with_python(task: dict[str, Any]) -> dict[str, Any]:
+    """Return a compiled task with a `python` field in place of the entry of `env` that describes its environment."""
+    from ffd.core.spec import PYTHON_LOCK, PYTHON_REQUEST
+
+    env = dict(task["env"])
+    if PYTHON_REQUEST in env:
+        return {**task, "python": json.loads(env.pop(PYTHON_REQUEST)), "env": env}
+    if PYTHON_LOCK in env:
+        return {**task, "python": {"lock": f"${{{{ {env.pop(PYTHON_LOCK)['parts'][1]} }}}}"}, "env": env}
+    return task
+
+
+def _with_artifacts(task: dict[str, Any]) -> dict[str, Any]:
+    """Return a compiled task with its `artifacts` section (its output files) restored for display.
+
+    The compiler merges that section into the task's `env` and `outputs`. This function moves the entries back.
+    """
+    from ffd.core.spec import ARTIFACT, INPUT, SCHEME, STORE
+
+    locations = {
+        key.removeprefix(ARTIFACT): readable(location)
+        for key, location in task["env"].items()
+        if key.startswith(ARTIFACT)
+    }
+    inputs = {key.removeprefix(INPUT): uri for key, uri in task["env"].items() if key.startswith(INPUT)}
+    if not locations and not inputs:
+        return task
+    artifacts: dict[str, dict[str, Any]] = {}
+    for name, location in locations.items():
+        artifacts[name] = {"uri" if SCHEME.match(location) else "path": location}
+        if (destination := task["env"].get(f"{STORE}{name}")) is not None:
+            artifacts[name] |= {"to": destination} if destination else {"store": True}
+        if name in task.get("stored_on_failure", ()):
+            artifacts[name]["store_on_failure"] = True
+    return {
+        **{field: value for field, value in task.items() if field != "stored_on_failure"},
+        "env": {key: entry for key, entry in task["env"].items() if not key.startswith((ARTIFACT, INPUT, STORE))},
+        "outputs": {key: entry for key, entry in task.get("outputs", {}).items() if key not in locations},
+        **{field: value for field, value in (("inputs", inputs), ("artifacts", artifacts)) if value},
+    }
+
+
+def to_yaml(value: Any) -> str:
+    """Serialize plain data as block-style YAML, preserving key order and using literal blocks for multiline strings."""
+    import yaml
+
+    class Dumper(yaml.SafeDumper):
+        """A private copy of `yaml.SafeDumper`, so that our string formatting does not affect other YAML output."""
+
+    def represent_string(dumper: yaml.SafeDumper, value: str) -> yaml.ScalarNode:
+        return dumper.represent_scalar("tag:yaml.org,2002:str", value, style="|" if "\n" in value else None)
+
+    Dumper.add_representer(str, represent_string)
+    dumped: str = yaml.dump(value, Dumper=Dumper, sort_keys=False, allow_unicode=True, width=120)
+    if not terminal.is_safe(dumped):
+        dumped = yaml.dump(value, Dumper=Dumper, sort_keys=False, allow_unicode=False, width=120)
+    return dumped

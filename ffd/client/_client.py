@@ -1,0 +1,582 @@
+"""The `Client` class, with its methods for submitting, inspecting and controlling workflows.
+
+The other methods are defined in mixins in the other modules of this package.
+"""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Any, Self
+
+from ffd.client._cluster_client import ClusterCalls, new_key
+from ffd.client._code_client import with_snapshot
+from ffd.client._connection import Connection
+from ffd.client._exec_client import ExecCalls
+from ffd.client._export_client import ExportCalls
+from ffd.client._history_client import PAGE_COUNT, HistoryCalls
+from ffd.client._live_client import LiveCalls, LivePage
+from ffd.client._role_client import RoleCalls
+from ffd.client._schedule_client import ScheduleCalls
+from ffd.client._secret_client import SecretCalls
+from ffd.client._series_client import SeriesCalls
+from ffd.client._stack_client import StackCalls
+from ffd.client._storage_client import StorageCalls
+from ffd.client._tenant_client import TenantCalls
+from ffd.client._user_client import UserCalls
+from ffd.core.commands import Done
+from ffd.core.model import AttemptId
+from ffd.core.pages import Explain, ItemPage, RetryPage, TaskPage, WorkflowPage
+from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.proto.ffd.v1 import workflows_pb2 as pb
+from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
+from ffd.protocol._address import found_address, parse_address
+from ffd.protocol._codec import decode_object, encode_json, from_proto
+from ffd.protocol._problem import DocumentRefusal, from_detail
+from ffd.protocol.shapes import (
+    CodeRequest,
+    EventBatch,
+    LogBatch,
+    LogChunk,
+    LogLines,
+    Submission,
+    SubmitResult,
+    WatchPage,
+)
+
+__all__ = [
+    "Client",
+    "DocumentRefusal",
+    "EventBatch",
+    "LivePage",
+    "LogBatch",
+    "LogChunk",
+    "LogLines",
+    "Submission",
+    "SubmitResult",
+    "WatchPage",
+    "with_snapshot",
+]
+
+ONE_MESSAGE_BYTES = 1 << 20  # larger workflow files are streamed in chunks
+PIECE_BYTES = 256 << 10
+BATCH_BYTES = 2 << 20  # total size of the workflow files in one batch; stays below the server's message limit
+BATCH_COUNT = 500
+TIMEOUT_MS = 30_000
+
+
+class Client(
+    ClusterCalls,
+    HistoryCalls,
+    ExecCalls,
+    TenantCalls,
+    ExportCalls,
+    RoleCalls,
+    ScheduleCalls,
+    SecretCalls,
+    StorageCalls,
+    UserCalls,
+    StackCalls,
+    SeriesCalls,
+    LiveCalls,
+):
+    """An asynchronous client for the daemon's gRPC API.
+
+    Create a client with `connect`, and close it with `async with` or `aclose`:
+
+        async with await Client.connect() as client:
+            result = await client.submit(b"tasks: {hi: {run: echo hi}}")
+            async for batch in client.events(result.handle, token="0.0"):
+                print(batch.events)
+
+    Many asyncio tasks on the same event loop can use one client concurrently. They share a single connection.
+
+    Methods raise the exceptions in `ffd.errors`. `Refusal` means that the daemon rejected the request, and its `code`
+    gives the reason. `Unavailable` means that the daemon could not be reached or cannot serve requests right now.
+
+    If the client has never reached the daemon, a connection error is raised immediately. After the first contact, the
+    client handles restarts and failovers by retrying until the timeout and following redirects to the leader. Retries
+    are safe because every request that changes state carries an idempotency key. The client generates this key unless
+    you pass your own as `key`.
+
+    A `ref` argument identifies a workflow. It can be a handle such as `train.3`, a name (for its latest run), a name
+    prefix that matches only one workflow, `@latest` or a numeric ID. If the client has a project, names are looked up
+    in that project.
+
+    If you stop reading from an async iterator early, close it, for example with `contextlib.aclosing`.
+    """
+
+    def __init__(self, link: Connection, project: str) -> None:
+        self._connection = link
+        self._project = project
+
+    @classmethod
+    async def connect(
+        cls, address: str = "", *, project: str = "", token: str = "", timeout_ms: int = TIMEOUT_MS
+    ) -> Self:
+        """Create a client for the daemon at `address`.
+
+        The connection is opened on first use, so this method succeeds even if the daemon is not running.
+
+        Args:
+            address: E.g. `https://HOST`, `grpcs://HOST:PORT` or `unix:PATH`. Defaults to `FFD_ADDRESS` if that variable
+                is set, and otherwise to the current user's daemon socket.
+            project: The project in which to look up workflow names, and the default project for submissions.
+            token: The bearer token to authenticate with, if the daemon requires one. Defaults to the token in
+                `FFD_TOKEN_FILE`, or else the one that `ffd login` saved for this address. Both are kept up to date.
+            timeout_ms: The time limit for each call, including its retries.
+
+        Raises:
+            Refusal: If the address is malformed (`invalid`).
+        """
+        return cls(Connection(parse_address(address or found_address()), token, timeout_ms), project)
+
+    def in_project(self, project: str) -> Self:
+        """Return a client that uses `project` for name lookups and as the default for submissions.
+
+        The two clients share one connection, so close only one of them.
+        """
+        return type(self)(self._connection, project)
+
+    async def aclose(self) -> None:
+        """Close the connection. A later call reopens it."""
+        await self._connection.aclose()
+
+    def set_reconnect_timeout(self, away_ms: int) -> None:
+        """Limit how long the client tries to reconnect to an unreachable daemon to `away_ms` milliseconds.
+
+        This does not change the timeout for a daemon that is reachable but slow.
+        """
+        self._connection.reconnect_timeout_s = away_ms / 1000
+
+    def retry_during_outages(self) -> None:
+        """Make `watch`, `events` and `follow_log` keep retrying indefinitely while the daemon reports an outage.
+
+        For example, the daemon reports an outage while its database is down. If the client cannot connect to the daemon
+        at all, these methods still time out as usual.
+        """
+        self._connection.waits_out_outages = True
+
+    def set_wait_callback(self, on_wait: Callable[[FfdError, float], None] | None) -> None:
+        """Set a callback to notify when a call has spent about two seconds waiting for an unavailable daemon.
+
+        Args:
+            on_wait: Called with the error that caused the wait and the maximum remaining wait in seconds, which can be
+                `math.inf` after `retry_during_outages`. Pass None to remove the callback.
+        """
+        self._connection.on_wait = on_wait
+
+    # compat: the 0.1.0 names are part of the public API, so type checkers must see them
+    look_for = set_reconnect_timeout
+    outlast_outages = retry_during_outages
+    tell_waits = set_wait_callback
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self.aclose()
+
+    # ------------------------------------------------------------------------------------------------------- submit
+
+    async def submit(
+        self,
+        source: bytes,
+        *,
+        filename: str = "<stdin>",
+        format: str = "auto",
+        params: Mapping[str, Any] | None = None,
+        params_text: Mapping[str, str] | None = None,
+        project: str = "",
+        priority: int | None = None,
+        key: str = "",
+        base_dir: str = "",
+        dry_run: bool = False,
+        labels: Mapping[str, str] | None = None,
+        no_cache: bool = False,
+        documents: Mapping[str, bytes] | None = None,
+        code: bool | str = False,
+    ) -> SubmitResult:
+        """Submit a workflow and return once the daemon has stored it durably.
+
+        Args:
+            source: The contents of the workflow file, as UTF-8.
+            filename: The file name for error messages. It also provides the default workflow name.
+            format: "yaml", "json", or "auto" to detect the format.
+            params: Parameter values, as JSON-compatible Python objects.
+            params_text: Parameter values as strings, which the daemon converts to their declared types.
+            project: Overrides the project of the workflow file and of the client.
+            priority: Overrides the priority in the workflow file.
+            key: An idempotency key. Repeating a submission with the same key returns the original workflow.
+            base_dir: The absolute directory against which local tasks resolve relative paths.
+            dry_run: If true, validate the submission without starting a workflow.
+            labels: Labels to attach to the workflow.
+            no_cache: If true, run every task even if it has a cached result.
+            documents: The contents of the sub-workflow files, keyed by path.
+            code: True to send the directory in the workflow file's `code`, relative to `filename`, or another directory
+                to send. By default, no local file is read, and a workflow file with `code` is rejected.
+
+        Returns:
+            The workflow's ID, handle and project, and any warnings.
+
+        Raises:
+            DocumentRefusal: If the workflow file is invalid. Its `faults` attribute lists the errors.
+            Refusal: If the request exceeds a limit (`limit`), you lack permission (`forbidden`), or `key` was already
+                used for a different submission (`conflict`).
+        """
+        submission = Submission(
+            source=source,
+            filename=filename,
+            format=format,
+            params=dict(params or {}),
+            params_text=dict(params_text or {}),
+            project=project,
+            priority=priority,
+            key=key,
+            base_dir=base_dir,
+            dry_run=dry_run,
+            labels=dict(labels or {}),
+            no_cache=no_cache,
+            documents=dict(documents or {}),
+        )
+        if code:
+            submission, _ = await with_snapshot(self, submission, "" if code is True else code)
+        return await self.submit_one(submission)
+
+    async def submit_one(self, submission: Submission) -> SubmitResult:
+        """Submit a workflow like `submit`, taking the arguments from a `Submission` object."""
+        request = self._submit_request(submission)
+        if len(submission.source) <= ONE_MESSAGE_BYTES:
+            request.source = submission.source
+            return submit_result(await self._call_workflows("Submit", request))
+        budget = self._connection.retry_budget()
+        while True:
+            try:
+                return submit_result(await self._submit_stream(request, submission.source))
+            except Unavailable as error:
+                await budget.wait(error)
+
+    async def _submit_stream(self, header: pb.SubmitRequest, source: bytes) -> pb.SubmitReply:
+        async with self._connection.send(WorkflowsStub, "SubmitStream") as stream:
+            await stream.send_message(pb.SubmitPart(header=header))
+            for start in range(0, len(source), PIECE_BYTES):
+                chunk = pb.SubmitPart(source=source[start : start + PIECE_BYTES])
+                await stream.send_message(chunk, end=start + PIECE_BYTES >= len(source))
+            reply: pb.SubmitReply = await stream.recv_message()
+        return reply
+
+    async def submit_many(self, sources: Sequence[bytes | Submission]) -> builtins.list[SubmitResult | FfdError]:
+        """Submit many small workflow files in batches, to reduce the number of requests.
+
+        The daemon accepts or rejects each workflow independently, in the order given.
+
+        Returns:
+            One entry per source: either its result, or the exception that `submit` would have raised.
+        """
+        results: builtins.list[SubmitResult | FfdError] = []
+        batch = pb.SubmitBatchRequest()
+        size = 0
+        for source in sources:
+            submission = source if isinstance(source, Submission) else Submission(source=source)
+            length = len(submission.source) + sum(map(len, submission.documents.values()))
+            if size + length > BATCH_BYTES or len(batch.entries) >= BATCH_COUNT:
+                results += await self._submit_batch(batch)
+                batch, size = pb.SubmitBatchRequest(), 0
+            entry = self._submit_request(submission)
+            entry.source = submission.source
+            batch.entries.append(entry)
+            size += length
+        return results + await self._submit_batch(batch)
+
+    async def _submit_batch(self, batch: pb.SubmitBatchRequest) -> builtins.list[SubmitResult | FfdError]:
+        if not batch.entries:
+            return []
+        reply = await self._call_workflows("SubmitBatch", batch)
+        return [
+            submit_result(entry.reply) if entry.HasField("reply") else from_detail(entry.error)
+            for entry in reply.entries
+        ]
+
+    def _submit_request(self, submission: Submission) -> pb.SubmitRequest:
+        """Build a submit request with every field set except `source`."""
+        return pb.SubmitRequest(
+            filename=submission.filename,
+            format=submission.format,
+            params_json=encode_json(submission.params),
+            params_text=submission.params_text,
+            project=submission.project,
+            default_project=submission.default_project or self._project,
+            priority=submission.priority,
+            key=submission.key or new_key(),
+            base_dir=submission.base_dir,
+            dry_run=submission.dry_run,
+            labels=submission.labels,
+            no_cache=submission.no_cache,
+            documents=submission.documents,
+            code=submission.code,
+            code_commit=submission.code_commit,
+        )
+
+    # -------------------------------------------------------------------------------------------------------- pages
+
+    async def get(self, ref: str) -> WorkflowPage:
+        """Return the current status of a workflow.
+
+        Raises:
+            Refusal: If `ref` matches no workflow that you can access (`not_found`) or is ambiguous (`conflict`).
+        """
+        return from_proto(
+            WorkflowPage, await self._call_workflows("Get", pb.GetRequest(ref=ref, project=self._project))
+        )
+
+    async def list(
+        self,
+        *,
+        project: str = "",
+        name: str = "",
+        states: Sequence[str] = (),
+        by: str = "",
+        before: int = 0,
+        limit: int = 100,
+        archived: bool = False,
+        since_at_ms: int = 0,
+        until_at_ms: int = 0,
+        outputs: bool = False,
+        labels: Mapping[str, str] | None = None,
+    ) -> builtins.list[WorkflowPage]:
+        """List workflows, newest first. An empty filter matches every workflow.
+
+        Args:
+            project: Only include workflows in this project. This does not default to the client's project.
+            name: Only include workflows with this name.
+            states: Only include workflows in one of these states.
+            by: Only include workflows that this user submitted.
+            before: Only include workflows with a lower ID. To get the next page, pass the last ID of the previous one.
+            limit: The maximum number of workflows to return.
+            archived: List the archive instead. Raises `Refusal` (`unsupported`) if the daemon has none.
+            since_at_ms: Exclude workflows that ended before this time.
+            until_at_ms: Exclude workflows that were submitted after this time.
+            outputs: Include the outputs of each workflow's successful tasks.
+            labels: Only include workflows that have all of these labels.
+        """
+        request = pb.ListRequest(project=project, name=name, states=states, by=by, before=before, labels=labels)
+        request.archived, request.since_at_ms, request.until_at_ms = archived, since_at_ms, until_at_ms
+        request.outputs, request.limit = outputs, limit
+        wanted = (labels or {}).items()
+        pages: list[WorkflowPage] = []
+        while True:
+            reply = await self._call_workflows("List", request)
+            if archived and not all(page.archived for page in reply.workflows):
+                raise Refusal("this daemon's version has no archive", code="unsupported", hint="upgrade the daemon")
+            received = [from_proto(WorkflowPage, page) for page in reply.workflows]
+            matches = [page for page in received if wanted <= page.labels.items()]
+            pages += matches
+            is_unfiltered = len(matches) < len(received)  # version 0.2.0 and older ignore the labels
+            more = reply.more or is_unfiltered or len(received) == request.limit
+            if not (received and more) or 0 < limit <= len(pages):
+                return pages[: limit or None]
+            request.before = received[-1].id
+            request.limit = limit and (max(limit, PAGE_COUNT) if is_unfiltered else limit - len(pages))
+
+    async def tasks(self, ref: str, *, after: str = "", limit: int = PAGE_COUNT) -> builtins.list[TaskPage]:
+        """List up to `limit` tasks of a workflow, in the order in which the workflow file defines them.
+
+        To get the next page, pass the name of the last task as `after`. `all_tasks` does this for you.
+        """
+        pages: list[TaskPage] = []
+        more = True
+        while more:
+            remaining = limit and limit - len(pages)
+            request = pb.TasksRequest(ref=ref, project=self._project, after=after, limit=remaining)
+            reply = await self._call_workflows("Tasks", request)
+            pages += [from_proto(TaskPage, page) for page in reply.tasks]
+            after, more = pages[-1].name if pages else "", reply.more
+        return pages
+
+    async def all_tasks(self, ref: str) -> AsyncIterator[TaskPage]:
+        """Iterate over all tasks of a workflow, fetching pages as needed."""
+        after = ""
+        while pages := await self.tasks(ref, after=after):
+            for page in pages:
+                yield page
+            after = pages[-1].name
+            if len(pages) < PAGE_COUNT:
+                return
+
+    async def items(
+        self, ref: str, task: str, *, after: int = -1, limit: int = PAGE_COUNT, history: bool = False
+    ) -> builtins.list[ItemPage]:
+        """List up to `limit` instances (items) of a task, ordered by index.
+
+        To get the next page, pass the index of the last item as `after`. If `history` is true, each item includes all
+        of its attempts.
+        """
+        pages: list[ItemPage] = []
+        more = True
+        while more:
+            remaining = limit and limit - len(pages)
+            request = pb.ItemsRequest(
+                ref=ref, project=self._project, task=task, after=after, limit=remaining, history=history
+            )
+            reply = await self._call_workflows("Items", request)
+            pages += [from_proto(ItemPage, page) for page in reply.items]
+            after, more = pages[-1].item if pages else -1, reply.more
+        return pages
+
+    async def all_items(self, ref: str, task: str, *, history: bool = False) -> AsyncIterator[ItemPage]:
+        """Iterate over all instances (items) of a task, fetching pages as needed.
+
+        If `history` is true, each item includes all of its attempts. This is slower, because the daemon reads the event
+        log once per page.
+        """
+        after = -1
+        while pages := await self.items(ref, task, after=after, history=history):
+            for page in pages:
+                yield page
+            after = pages[-1].item
+            if len(pages) < PAGE_COUNT:
+                return
+
+    async def attempts(self, ref: str, task: str, item: int = 0) -> builtins.list[AttemptId]:
+        """Return the IDs of all attempts to run one task instance (item), oldest first."""
+        request = pb.AttemptsRequest(ref=ref, project=self._project, task=task, item=item)
+        return [
+            from_proto(AttemptId, attempt) for attempt in (await self._call_workflows("Attempts", request)).attempts
+        ]
+
+    async def spec(self, ref: str) -> dict[str, Any]:
+        """Return a workflow's compiled definition as JSON-compatible data."""
+        reply = await self._call_workflows("Spec", pb.GetRequest(ref=ref, project=self._project))
+        return decode_object(reply.spec_json, "spec")
+
+    async def why(self, ref: str, task: str = "", item: int = -1, what_if: Sequence[str] = ()) -> Explain:
+        """Explain why a workflow, task or item is waiting, or why it ended in its final state.
+
+        Args:
+            ref: The workflow.
+            task: The task to explain, or "" for the whole workflow.
+            item: The index of the item to explain, or -1 for the whole task.
+            what_if: Hypothetical changes, such as `quota.gpus=+64`. The daemon predicts their combined effect without
+                applying them.
+        """
+        request = pb.ExplainRequest(
+            ref=ref, project=self._project, task=task, item=item if item >= 0 else None, what_if=what_if
+        )
+        return from_proto(Explain, await self._call_workflows("Explain", request))
+
+    # ------------------------------------------------------------------------------------------------------ control
+
+    async def cancel(self, ref: str, *, now: bool = False, key: str = "", if_round: int = 0) -> Done:
+        """Cancel a workflow, stopping its running tasks and preventing its remaining tasks from starting.
+
+        The workflow's `finally` tasks still run, unless `now` is true. With `if_round`, this and the other control
+        methods raise `Refusal` (`conflict`) unless the workflow is in that `round`, which each retry increases.
+        """
+        request = pb.CancelRequest(ref=ref, project=self._project, key=key or new_key(), now=now, if_round=if_round)
+        return from_proto(Done, await self._call_workflows("Cancel", request))
+
+    async def cancel_item(self, ref: str, task: str, item: int = -1, *, key: str = "") -> Done:
+        """Fail one item of a task without retrying it. `item` is required if the task is a fan-out."""
+        request = pb.CancelItemRequest(
+            ref=ref, project=self._project, key=key or new_key(), task=task, item=item if item >= 0 else None
+        )
+        return from_proto(Done, await self._call_workflows("CancelItem", request))
+
+    async def suspend(self, ref: str, *, key: str = "", if_round: int = 0) -> Done:
+        """Prevent a workflow from starting new tasks until it is resumed. Running tasks continue."""
+        return await self._control("Suspend", ref, key, if_round)
+
+    async def resume(self, ref: str, *, key: str = "", if_round: int = 0) -> Done:
+        """Allow a suspended workflow to start tasks again."""
+        return await self._control("Resume", ref, key, if_round)
+
+    async def retry(
+        self,
+        ref: str,
+        *,
+        key: str = "",
+        document: Submission | None = None,
+        may_lose: bool = False,
+        task: str = "",
+        keep_checkpoints: bool = False,
+        if_round: int = 0,
+    ) -> Done:
+        """Rerun the unsuccessful tasks of a finished workflow, and all tasks downstream of them.
+
+        The workflow keeps its ID and handle. Use `preview_retry` to see which tasks would run.
+
+        Args:
+            ref: The workflow.
+            key: An idempotency key.
+            document: An updated workflow file and parameters to use for the retry. Other submission options, such as
+                the project and priority, are ignored.
+            may_lose: If true, allow the retry to discard checkpoints, and the results of tasks that already succeeded.
+            task: Retry only this task and its downstream tasks, even if it succeeded.
+            keep_checkpoints: If true, failed tasks resume from their checkpoints even if `document` changes them.
+            if_round: As for `cancel`.
+
+        Raises:
+            Refusal: If the retry would discard results or checkpoints and `may_lose` is false (`conflict`).
+        """
+        if document is None and not task:
+            return await self._control("Retry", ref, key, if_round)
+        request = self._retry_request(ref, document, task, keep_checkpoints)
+        request.key, request.may_lose, request.if_round = key or new_key(), may_lose, if_round
+        return from_proto(Done, await self._call_workflows("RetryWith", request))
+
+    async def preview_retry(
+        self, ref: str, *, document: Submission | None = None, task: str = "", keep_checkpoints: bool = False
+    ) -> RetryPage:
+        """Report which tasks `retry` would rerun and which results it would discard, without changing anything."""
+        request = self._retry_request(ref, document, task, keep_checkpoints)
+        return from_proto(RetryPage, await self._call_workflows("PreviewRetry", request))
+
+    def _retry_request(
+        self, ref: str, document: Submission | None, task: str, keep_checkpoints: bool
+    ) -> pb.RetryWithRequest:
+        request = pb.RetryWithRequest(ref=ref, project=self._project, task=task, keep_checkpoints=keep_checkpoints)
+        if document is not None:
+            request.document.CopyFrom(self._submit_request(document))
+            request.document.source = document.source
+        return request
+
+    async def set_priority(self, ref: str, priority: int, *, key: str = "") -> Done:
+        """Set a workflow's priority, from 0 to 1000. Tasks that already hold resources are not affected."""
+        request = pb.SetPriorityRequest(ref=ref, project=self._project, key=key or new_key(), priority=priority)
+        return from_proto(Done, await self._call_workflows("SetPriority", request))
+
+    async def approve(
+        self, ref: str, task: str, *, reject: bool = False, reason: str = "", key: str = "", if_round: int = 0
+    ) -> Done:
+        """Approve a task that is waiting for manual approval.
+
+        If `reject` is true, the task fails instead of starting. Use `reason` to explain the rejection.
+
+        Raises:
+            Refusal: If you are not allowed to approve the task (`forbidden`). The error lists the approvers.
+        """
+        request = pb.ApproveRequest(ref=ref, project=self._project, key=key or new_key(), task=task, if_round=if_round)
+        request.reject, request.reason = reject, reason
+        return from_proto(Done, await self._call_workflows("Approve", request))
+
+    async def _control(self, method: str, ref: str, key: str, if_round: int) -> Done:
+        request = pb.ControlRequest(ref=ref, project=self._project, key=key or new_key(), if_round=if_round)
+        return from_proto(Done, await self._call_workflows(method, request))
+
+    async def _call_workflows(self, method: str, request: Any) -> Any:
+        return await self._connection.call(WorkflowsStub, method, request)
+
+
+def submit_result(reply: pb.SubmitReply) -> SubmitResult:
+    accepted = reply.accepted
+    warnings, code = tuple(reply.warnings), from_proto(CodeRequest, reply.code) if reply.HasField("code") else None
+    return SubmitResult(
+        accepted.workflow,
+        accepted.handle,
+        accepted.project,
+        accepted.duplicate,
+        warnings,
+        code,
+        tuple(reply.python_modules),
+        reply.url,
+    )

@@ -1,0 +1,63 @@
+"""The client's method for sending a workflow's code. `ffd.sdk._code.upload` describes the steps."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from msgspec.structs import asdict, replace
+
+from ffd.errors import Refusal
+from ffd.protocol.shapes import PENDING_CODE, CodeRequest, Submission
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+    from ffd.sdk._blobs.client import BlobClient
+    from ffd.sdk._code.upload import Snapshot
+
+
+async def with_snapshot(
+    client: Client, submission: Submission, directory: str = ""
+) -> tuple[Submission, Snapshot | None]:
+    """Upload the code snapshot that a submission needs, and return the submission with the snapshot's digest.
+
+    The workflow file's `code` is relative to the directory of `submission.filename`, or to the current directory if no
+    such file exists. For a dry run, the snapshot is made but not uploaded.
+
+    Args:
+        directory: The directory to send instead of the one in `code`. The workflow file then does not need `code`.
+
+    Returns:
+        The submission, and a description of its snapshot. A workflow without code is returned unchanged, with None.
+
+    Raises:
+        DocumentRefusal: If the workflow file is invalid.
+        Refusal: If the directory cannot be sent, for example because it is too large.
+    """
+    checked = await client.submit_one(replace(submission, dry_run=True, code=PENDING_CODE if directory else ""))
+    if checked.code is None and directory:
+        raise Refusal("this daemon is too old to run code snapshots", code="unsupported", hint="upgrade the daemon")
+    if checked.code is None:
+        return submission, None
+    return await attach_snapshot(client, submission, checked.code, checked.project, directory)
+
+
+async def attach_snapshot(
+    client: Client, submission: Submission, code: CodeRequest, project: str, directory: str = ""
+) -> tuple[Submission, Snapshot]:
+    """Do the work of `with_snapshot` for a caller that already knows the `code` field and the project."""
+    from ffd.sdk._code.upload import take_snapshot
+
+    blobs = None if submission.dry_run else blob_client(client, project)
+    source, filename = submission.source, submission.filename
+    snapshot = await asyncio.to_thread(take_snapshot, asdict(code), source, filename, directory, blobs)
+    if submission.dry_run:
+        return replace(submission, code=PENDING_CODE), snapshot
+    return replace(submission, code=snapshot.digest, code_commit=snapshot.commit), snapshot
+
+
+def blob_client(client: Client, project: str, patience_s: float = 30.0) -> BlobClient:
+    """Create a blocking client for a project's blobs, with the address and token of `client`."""
+    from ffd.sdk._blobs.client import BlobClient
+
+    return BlobClient(*client._connection.credentials(), project, patience_s)

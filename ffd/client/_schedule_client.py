@@ -1,0 +1,70 @@
+"""The `Client` methods for schedules."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Callable
+
+from ffd.client._cluster_client import new_key
+from ffd.client._connection import Connection
+from ffd.core.commands import Accepted
+from ffd.proto.ffd.v1 import schedules_pb2 as pb
+from ffd.proto.ffd.v1.schedules_grpc import SchedulesStub
+from ffd.proto.ffd.v1.workflows_pb2 import SubmitRequest
+from ffd.protocol._codec import from_proto, to_proto
+from ffd.protocol.schedule_shapes import SchedulePage, Timetable
+from ffd.protocol.shapes import Submission
+
+
+class ScheduleCalls:
+    """A mixin that provides the schedule methods of `Client`.
+
+    `project` may be empty if the schedule's name is unique among your projects.
+    """
+
+    _connection: Connection
+    _submit_request: Callable[[Submission], SubmitRequest]
+
+    async def set_schedule(self, name: str, timetable: Timetable, submission: Submission) -> SchedulePage:
+        """Create or replace a schedule that repeats `submission` with your permissions."""
+        request = pb.SetScheduleRequest(
+            name=name, timetable=to_proto(timetable), submission=self._submit_request(submission)
+        )
+        request.submission.source = submission.source
+        return from_proto(SchedulePage, await self._connection.call(SchedulesStub, "Set", request))
+
+    async def run_schedule(self, name: str, project: str = "") -> Accepted:
+        """Start an extra run now, with your own permissions."""
+        request = pb.ScheduleRequest(name=name, project=project, key=new_key())
+        return from_proto(Accepted, (await self._connection.call(SchedulesStub, "Run", request)).accepted)
+
+    async def schedules(self, project: str = "") -> builtins.list[SchedulePage]:
+        """List the schedules of `project` and its subprojects, or of all your projects."""
+        pages: builtins.list[SchedulePage] = []
+        request = pb.ListSchedulesRequest(project=project)
+        while True:
+            reply = await self._connection.call(SchedulesStub, "List", request)
+            pages += [from_proto(SchedulePage, page) for page in reply.schedules]
+            if not reply.next:
+                return pages
+            request.after = reply.next
+
+    async def schedule(self, name: str, project: str = "") -> SchedulePage:
+        """Return a schedule with its history and its next times."""
+        return await self._call_schedules("Get", name, project)
+
+    async def pause_schedule(self, name: str, project: str = "") -> SchedulePage:
+        """Stop starting runs. Running workflows continue."""
+        return await self._call_schedules("Pause", name, project)
+
+    async def resume_schedule(self, name: str, project: str = "") -> SchedulePage:
+        """Continue from the next future time. You become the schedule's owner."""
+        return await self._call_schedules("Resume", name, project)
+
+    async def remove_schedule(self, name: str, project: str = "") -> SchedulePage:
+        """Delete a schedule. Its workflows stay."""
+        return await self._call_schedules("Remove", name, project)
+
+    async def _call_schedules(self, method: str, name: str, project: str) -> SchedulePage:
+        request = pb.ScheduleRequest(name=name, project=project)
+        return from_proto(SchedulePage, await self._connection.call(SchedulesStub, method, request))

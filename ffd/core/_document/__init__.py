@@ -1,0 +1,50 @@
+"""Validate a parsed workflow file and compile it to a `Spec`, reporting all errors with their positions.
+
+- `compile_document` is the validator that the CLI, the gRPC and HTTP APIs and the Python SDK share.
+- `render` formats a validation error for the terminal.
+- `resolve_params` checks the parameter values of a submission against their declarations.
+- `json_schema` returns the JSON Schema for editors.
+- `render_graph` and `summary` produce the output of `ffd graph` and `ffd explain`.
+
+This package does no I/O. The YAML and JSON parsers are in `ffd._source`.
+"""
+
+from ffd.core._document.cache import cache_file_paths, has_file_artifacts, tasks_with_files
+from ffd.core._document.compile import check_task_count, compile_document, compile_raw
+from ffd.core._document.diagnostics import Compiled, Fault, Locate, Nowhere, Path, clean, render, show_path
+from ffd.core._document.graph import render_graph
+from ffd.core._document.limits import DocumentLimits
+from ffd.core._document.params import Given, resolve_params
+from ffd.core._document.raw import RawDocument
+from ffd.core._document.schema import json_schema
+from ffd.core._document.submit_time_fields import has_no_submit_time_expressions
+from ffd.core._document.subworkflow_library import Library, Place
+from ffd.core._document.summary import Summary, summary
+
+__all__ = [
+    "Compiled",
+    "DocumentLimits",
+    "Fault",
+    "Given",
+    "Library",
+    "Locate",
+    "Nowhere",
+    "Path",
+    "Place",
+    "RawDocument",
+    "Summary",
+    "cache_file_paths",
+    "check_task_count",
+    "clean",
+    "compile_document",
+    "compile_raw",
+    "has_file_artifacts",
+    "has_no_submit_time_expressions",
+    "json_schema",
+    "render",
+    "render_graph",
+    "resolve_params",
+    "show_path",
+    "summary",
+    "tasks_with_files",
+]

@@ -1,0 +1,286 @@
+"""Compile a task's `cache` field, identify the inputs of its cache key, and warn about caching mistakes.
+
+The two most common mistakes are:
+
+- A cached task depends on an uncached task, which runs every time. The cached task then runs every time too,
+  unless it reads only plain output values from the dependency and those values are unchanged.
+- A cached task runs `python train.py`, but `cache.files` does not list train.py. Editing the script then does not
+  invalidate the cached result.
+
+`ffd.core._cache.cache_key` uses this module to compute cache keys at run time.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from msgspec import UNSET
+
+from ffd.core._document.diagnostics import Diagnostics, Path, quote
+from ffd.core._document.interpolation import TextReader
+from ffd.core._document.raw import RawCache
+from ffd.core._document.scalars import InvalidScalar, duration_ms, is_file_path
+from ffd.core._expr import references
+from ffd.core._roles import role_tasks
+from ffd.core.spec import NOT_CONFIDENTIAL, Cache, Need, Spec, Task, Template, Text
+
+PER_RUN_NAMES = ("run.id", "run.handle", "run.scheduled_at")  # Expression variables that differ in every run.
+ITEM, RUN_DIR = "FFD_ITEM", "FFD_RUN_DIR"  # The item's index, and a directory deleted with the workflow.
+ADD_CODE_HINT = ", or add `code: .` to the workflow"  # Ends the hint of each warning that a snapshot resolves.
+_PROGRAM = re.compile(
+    r"(?<![\w./$}~-])((?:\./)?[\w-][\w./-]*\.(?:py|sh|bash|R|jl|pl|lua|js|ipynb|ya?ml|toml|cfg|ini))\b"
+)
+_OUTPUT = re.compile(r"tasks\.(\w+)\.(?:succeeded\.)?(?:outputs|artifacts)\.(\w+)")
+_REDIRECTION = re.compile(r">\s{0,4}[\"']?$")  # A shell redirection, which marks the next file name as an output.
+_MODULE = re.compile(r"\bpython[\d.]*\s+-m\s+([\w.]+)")
+_INSTALLED_MODULES = frozenset(
+    {"pip", "venv", "torch", "accelerate", "deepspeed", "pytest", "http", "json", "ipykernel", "uv"}
+)
+
+
+def read_cache(name: str, raw: bool | RawCache, path: Path, texts: TextReader) -> Cache | None:
+    """Validate the `cache` field of the task `name`, and return its settings, or None if caching is disabled."""
+    if not isinstance(raw, RawCache):
+        return Cache() if raw else None
+    faults = texts.faults
+    key = () if raw.key is UNSET else tuple(raw.key)
+    files = () if raw.files is UNSET else tuple(raw.files)
+    if (raw.key is not UNSET and not key) or (raw.files is not UNSET and not files):
+        faults.add(path, "`cache.key` and `cache.files` cannot be empty: add an entry or remove the field")
+    for index, file in enumerate(files):
+        if file != "." and not is_file_path(file.removesuffix("/")):
+            message = f"expected a path inside the directory you submit from, e.g. train.py or src, got {quote(file)}"
+            faults.add((*path, "files", index), message)
+        elif "${{" in file:
+            message = f"expected a path without expressions, got {quote(file)}"
+            faults.add(
+                (*path, "files", index),
+                message,
+                hint="list the parent directory, or move the expression to `cache.key`",
+            )
+        elif "*" in file:
+            hint = "list the directory instead, which covers every file in it"
+            faults.add((*path, "files", index), f"expected a path, got the glob pattern {quote(file)}", hint=hint)
+    ttl_ms = 0
+    if raw.ttl is not UNSET:
+        try:
+            ttl_ms = duration_ms(raw.ttl)
+        except InvalidScalar as error:
+            faults.add((*path, "ttl"), error.message, hint=error.hint)
+    key_parts = tuple([texts.text(name, word, (*path, "key", index)) for index, word in enumerate(key)])
+    return Cache(key_parts, tuple(posixpath.normpath(file) for file in files), ttl_ms)
+
+
+def cache_file_paths(spec: Spec) -> tuple[str, ...]:
+    """Return the paths that the workflow's tasks list in `cache.files`, without duplicates."""
+    tasks = (*spec.tasks, *spec.finally_tasks)  # The resolver of a Python environment is cached in both sections.
+    return tuple(dict.fromkeys(path for task in tasks if task.cache is not None for path in task.cache.files))
+
+
+def tasks_with_files(spec: Spec) -> tuple[str, ...]:
+    """Return the names of the tasks that enable caching and declare a file artifact.
+
+    The daemon must check that these files still exist before it reuses a cached result.
+    """
+    return tuple(task.name for task in spec.tasks if task.cache is not None and has_file_artifacts(task))
+
+
+def has_file_artifacts(task: Task) -> bool:
+    """Return whether the task declares an artifact that stays at its `path`."""
+    return any(map(task.is_file_artifact, task.outputs))
+
+
+# ----------------------------------------------------------------------------------------------------- Cache key inputs
+
+
+def sources(task: Task) -> Iterator[str]:
+    """Yield the text of each expression that contributes to the task's cache key, e.g. `params.lr`."""
+    if task.cache is not None and task.cache.key:
+        yield from _expressions_in(task.cache.key)
+    else:
+        yield from template_sources(task)
+
+
+def template_sources(task: Task) -> Iterator[str]:
+    """Yield the text of each expression in the task's script, arguments, environment, files and paths."""
+    if task.role_programs:
+        yield from (source for each in role_tasks(task) for source in template_sources(each))
+        return
+    yield from task.bindings.values()
+    yield from _expressions_in(
+        (*task.argv, *task.env.values(), *task.files.values(), *task.file_names.values(), task.workdir)
+    )
+    yield from _expressions_in_data(task.with_)
+    if task.checkpoint is not None:
+        yield from _expressions_in((task.checkpoint.path,))
+
+
+def _expressions_in(texts: Sequence[Text]) -> Iterator[str]:
+    for text in texts:
+        if isinstance(text, Template):
+            yield from text.expressions
+
+
+def _expressions_in_data(value: Any) -> Iterator[str]:
+    if isinstance(value, dict):
+        if set(value) == {"$cel"}:
+            yield from value["$cel"][1::2]
+        else:
+            for child in value.values():
+                yield from _expressions_in_data(child)
+    elif isinstance(value, list):
+        for child in value:
+            yield from _expressions_in_data(child)
+
+
+def mentions(task: Task, variable: str) -> bool:
+    """Return whether the name of the environment variable `variable` appears in the task's definition.
+
+    The search covers the script, arguments, `with`, environment values, file contents and working directory.
+    """
+    if task.role_programs:
+        return any(mentions(each, variable) for each in role_tasks(task))
+    texts = (*task.argv, str(task.with_), *task.env.values(), *task.files.values(), task.workdir)
+    parts = (part for text in texts for part in ((text,) if isinstance(text, str) else text.parts[::2]))
+    return variable in task.script or any(variable in part for part in parts)
+
+
+def names_used(task: Task) -> frozenset[str]:
+    """Return the expression variables, such as `params.lr`, that the task's cache key depends on.
+
+    Use the set only for membership tests, because its order is not deterministic.
+    """
+    return frozenset(name for source in sources(task) for name in references(source))
+
+
+def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
+    """Return whether the cached result of `task` becomes invalid whenever its dependency `need` runs again.
+
+    This is normally true. The exception is an uncached dependency from which `task` reads only plain output values,
+    such as numbers. The cached result then stays valid for as long as those values are unchanged. URIs and artifacts
+    are not plain values, because the data that they point to can change.
+    """
+    parent = tasks[need.task]
+    if parent.cache is not None or parent.is_workflow:
+        return True
+    outputs = outputs_read(task, parent)
+    return not outputs or any(parent.outputs[name] == "uri" or parent.is_artifact(name) for name in outputs)
+
+
+def outputs_read(task: Task, parent: Task) -> list[str]:
+    """Return the outputs and artifacts of `parent` that the cache key or the `foreach` of `task` uses."""
+    foreach_sources = task.foreach.expressions if isinstance(task.foreach, Template) else ()
+    names = (name for source in (*sources(task), *foreach_sources) for name in references(source))
+    matches = filter(None, map(_OUTPUT.match, names))
+    return [match[2] for match in matches if match[1] == parent.name and match[2] in parent.outputs]
+
+
+# ------------------------------------------------------------------------------------------------------------- Warnings
+
+
+def check_caches(tasks: Sequence[Task], path: Path, faults: Diagnostics, has_code: bool = False) -> None:
+    """Warn about tasks that could reuse a stale cached result or can never get a cache hit."""
+    if not any(task.cache is not None for task in tasks):
+        return
+    by_name = {task.name: task for task in tasks}
+    for task in tasks:
+        if task.cache is None:
+            continue
+        task_path = (*path, task.name)
+        per_run_name = next((name for name in PER_RUN_NAMES if name in names_used(task)), "")
+        if per_run_name:
+            message = f"`cache` has no effect because the task uses `{per_run_name}`, which is different in every run"
+            faults.add(
+                task_path,
+                message,
+                hint="set `cache.key` to the values that determine the result",
+                key=True,
+                warning=True,
+            )
+        if task.cache.key:
+            continue
+        if mentions(task, RUN_DIR):
+            message = f"`cache` has no effect because the task uses {RUN_DIR}, which is deleted with the workflow"
+            hint = "write results to a permanent location, or set `cache.key` to the values that determine the result"
+            faults.add(task_path, message, hint=hint, key=True, warning=True)
+        if any(NOT_CONFIDENTIAL in each.env for each in role_tasks(task)):
+            message = "`cache` has no effect because the result may depend on a secret that is not confidential"
+            hint = "pass the value as a param, or set `cache.key` to the values that determine the result"
+            faults.add(task_path, message, hint=hint, key=True, warning=True)
+        _check_needs(task, by_name, task_path, faults)
+        if task.cache.files or not has_code:  # otherwise, the key covers the whole snapshot
+            for each in role_tasks(task):
+                _check_files(each, task_path, faults, has_code)
+
+
+def _check_needs(task: Task, tasks: Mapping[str, Task], where: Path, faults: Diagnostics) -> None:
+    for need in task.needs:
+        if need.task in tasks and not tasks[need.task].is_workflow and has_uncached_dependency(need, task, tasks):
+            warn_of_uncached_dependency(task, need, where, faults)
+            return
+
+
+def has_uncached_dependency(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
+    """Return whether `task` can never get a cache hit because its dependency `need` runs every time."""
+    return tasks[need.task].cache is None and requires_same_result(need, task, tasks)
+
+
+def warn_of_uncached_dependency(task: Task, need: Need, where: Path, faults: Diagnostics) -> None:
+    """Warn that an uncached dependency makes the task's `cache` setting ineffective."""
+    task_suffix = "" if where[-1] == task.name else f" on `{task.name}`"
+    message = (
+        f"`cache` has no effect{task_suffix} because the dependency `{need.task}` is not cached and runs every time"
+    )
+    hint = "add `cache: true` to the dependency, or set `cache.key` to the values that determine the result"
+    faults.add(where, message, hint=hint, key=True, warning=True)
+
+
+def _check_files(task: Task, where: Path, faults: Diagnostics, has_code: bool = False) -> None:
+    """Warn if the task appears to use local scripts that are missing from `cache.files`.
+
+    The task's image and its `files` field are already part of the cache key.
+    """
+    assert task.cache is not None
+    if task.image and not has_code:
+        return
+    directory = task.workdir if isinstance(task.workdir, str) else ""
+    names = [name for name in dict.fromkeys(_programs(task)) if name not in task.files]
+    paths = [posixpath.normpath(posixpath.join(directory, name)) for name in names]
+    missing = [path for path in paths if path[0] not in "/." and not _is_covered(path, task.cache.files)][:3]
+    if missing:
+        message = f"changes to {' and '.join(missing)} will not invalidate this task's cached result"
+        hint = f"write cache: {{files: [{', '.join((*task.cache.files, *missing))}]}} and add the scripts' imports"
+        hint += "" if task.cache.files else ADD_CODE_HINT
+        faults.add(where, message, hint=hint, key=True, warning=True)
+
+
+def _programs(task: Task) -> Iterator[str]:
+    if task.function:
+        yield _file_of(task.function.partition(":")[0])
+        return
+    command_line = " ".join(word if isinstance(word, str) else "${{" for word in task.argv)
+    for text in (task.script, command_line):
+        for match in _PROGRAM.finditer(text):
+            if not _REDIRECTION.search(text[max(0, match.start() - 6) : match.start()]):
+                yield posixpath.normpath(match[1])
+        yield from (
+            _file_of(name) for name in _MODULE.findall(text) if name.partition(".")[0] not in _INSTALLED_MODULES
+        )
+
+
+def _file_of(module: str) -> str:
+    """Return the path to list in `cache.files` for a Python module: `train.py` for `train`, `pkg` for `pkg.train`."""
+    first, _, more = module.partition(".")
+    return first if more else f"{first}.py"
+
+
+def _is_covered(path: str, files: Sequence[str]) -> bool:
+    """Return whether `files` lists `path` or one of its parent directories.
+
+    The entry `train` also matches `train.py`, because a Python module can be a directory or a file.
+    """
+    names = {path, path.removesuffix(".py")}
+    return any(file == "." or name == file or name.startswith(f"{file}/") for file in files for name in names)

@@ -1,0 +1,409 @@
+"""Run the compiler passes that turn a parsed workflow file into a `Spec` or a list of errors.
+
+Compilation is deterministic and does no I/O. Its cost is linear in the size of the file and bounded by
+`DocumentLimits`. `_Compiler.compile` and `_Compiler.build` show the order of the passes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+from msgspec import UNSET
+
+from ffd.core._document.cache import check_caches
+from ffd.core._document.code import MainCode, check_subworkflow_code, read_code
+from ffd.core._document.cycles import check_cycles
+from ffd.core._document.decoding import read_as, read_document
+from ffd.core._document.defaults import with_defaults
+from ffd.core._document.diagnostics import Compiled, Diagnostics, Fault, Locate, Nowhere, Path, TooManyErrors, quote
+from ffd.core._document.expansion import Budget, LimitExceeded, has_path
+from ffd.core._document.expressions import check_expressions
+from ffd.core._document.interpolation import TextReader
+from ffd.core._document.joins import check_joins
+from ffd.core._document.limits import DocumentLimits
+from ffd.core._document.params import Given, compile_params
+from ffd.core._document.python_envs import add_resolvers
+from ffd.core._document.raw import RawDocument, RawTask, RawTtl
+from ffd.core._document.roles import RoleReader
+from ffd.core._document.scalars import (
+    NAME,
+    PROJECT,
+    PROJECT_CHARS,
+    WORKFLOW_NAME,
+    InvalidScalar,
+    check_name,
+    duration_ms,
+)
+from ffd.core._document.staging import check_staging
+from ffd.core._document.submit_time_fields import SubmitTimeEvaluator
+from ffd.core._document.subworkflow import SubworkflowReader
+from ffd.core._document.subworkflow_counting import count_subworkflows
+from ffd.core._document.subworkflow_inlining import Subworkflow, inline_subworkflows
+from ffd.core._document.subworkflow_library import Document, Library, Place
+from ffd.core._document.tasks import TaskReader
+from ffd.core._document.volumes import read_volume
+from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
+
+PROJECT_LEVELS = 8
+
+
+def compile_document(
+    mapping: Any,
+    *,
+    locate: Locate | None = None,
+    limits: DocumentLimits | None = None,
+    default_name: str = "workflow",
+    given: Given | None = None,
+    place: Place | None = None,
+    checkpoint: Callable[[], None] | None = None,
+) -> Compiled:
+    """Validate and compile a parsed workflow file. Errors are returned in the result and never raised.
+
+    Args:
+        mapping: The workflow as plain dicts, lists and scalars. It is not modified and may be shared.
+        locate: Finds the source positions for error messages.
+        default_name: The workflow name to use if the file has no `name`.
+        given: The submitted parameter values.
+        place: The file's path and the sub-workflow files available to it.
+        checkpoint: Called often during the work. An exception that it raises is passed on to the caller.
+    """
+    limits = limits or DocumentLimits()
+    faults = Diagnostics(locate or Nowhere(), limits.faults_count)
+    compiler = _Compiler(
+        mapping, faults, limits, locate or Nowhere(), given or Given(), place, Budget(limits, checkpoint)
+    )
+    try:
+        return compiler.run(default_name)
+    except LimitExceeded as error:
+        faults = Diagnostics(compiler.locate, 1)
+        faults.add(error.path, error.message, hint=error.hint, code="limit", key=True)
+        return Compiled(None, faults.sorted())
+
+
+def compile_raw(
+    raw: RawDocument,
+    *,
+    limits: DocumentLimits | None = None,
+    default_name: str = "workflow",
+    locate: Locate | None = None,
+) -> Spec | None:
+    """Compile a workflow that was decoded directly into a `RawDocument`. This is the fast path for JSON.
+
+    Return None at the first error or warning. The caller should then use `compile_document` to get messages with
+    positions. The workflow must not have `defaults`.
+    """
+    limits = limits or DocumentLimits()
+    locate = locate or Nowhere()
+    compiler = _Compiler(None, Diagnostics(locate, 1, is_strict=True), limits, locate)
+    try:
+        if raw.storage is not UNSET:
+            tasks_count = sum(len(group) for group in (raw.tasks, raw.finally_, raw.on_exit) if group is not UNSET)
+            compiler.budget.add("expanded_bytes", len(msgspec.json.encode(raw.storage)) * tasks_count)
+        return compiler.build(raw, default_name)
+    except (TooManyErrors, LimitExceeded):
+        return None
+
+
+def check_task_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -> tuple[Fault, ...]:
+    """Return an error if the workflow has too many tasks, and an empty tuple otherwise.
+
+    Call this first to avoid computing source positions for an oversized file.
+    """
+    faults = Diagnostics(locate, 1)
+    compiler = _Compiler(None, faults, limits, locate)
+    groups = (raw.tasks, raw.finally_, raw.on_exit)
+    compiler.too_many_tasks(sum(len(group) for group in groups if group is not UNSET))
+    return faults.sorted()
+
+
+class _Compiler:
+    def __init__(
+        self,
+        mapping: Any,
+        faults: Diagnostics,
+        limits: DocumentLimits,
+        locate: Locate,
+        given: Given | None = None,
+        place: Place | None = None,
+        budget: Budget | None = None,
+    ) -> None:
+        self.mapping = mapping
+        self.faults = faults
+        self.limits = limits
+        self.locate = locate
+        self.given = given or Given()
+        self.place = place or Place(Library())
+        self.budget = budget or Budget(limits)
+        self.by_params = False
+        self.main_code: MainCode | None = None
+
+    def run(self, default_name: str) -> Compiled:
+        """Compile the file and collect its errors. `LimitExceeded` is left to the caller, since it ends all files."""
+        faults, spec = self.faults, None
+        try:
+            spec = self.compile(default_name)
+        except RecursionError:
+            faults.add((), "the workflow file is nested too deeply", code="limit")
+        except TooManyErrors:
+            pass
+        return Compiled(None if len(faults) else spec, faults.sorted(), faults.sorted_warnings(), self.by_params)
+
+    def compile(self, default_name: str) -> Spec | None:
+        if not isinstance(self.mapping, dict):
+            hint = "a workflow needs at least one task, e.g. tasks: {hello: {run: echo hello}}"
+            self.faults.add((), f"expected a map with `tasks`, got {quote(self.mapping)}", hint=hint)
+            return None
+        groups = [self.mapping.get(group) for group in ("tasks", "finally", "on_exit")]
+        if self.too_many_tasks(sum(len(group) for group in groups if isinstance(group, dict))):
+            return None
+        if not self.place.trail:  # Count everything once, starting from the main file.
+            self.budget.add("expanded_bytes", self.budget.document_size(self.mapping))
+            count_subworkflows(self.mapping, self.given, self.place, self.budget)
+        evaluator = SubmitTimeEvaluator(self.mapping, self.given, self.faults, self.limits, self.budget)
+        self.mapping = evaluator.evaluate_document()
+        self.by_params = evaluator.has_expressions
+        raw = read_document(self._merged(), self.faults)
+        return None if raw is None else self.build(raw, default_name)
+
+    def build(self, raw: RawDocument, default_name: str) -> Spec | None:
+        finals = self._finals(raw)
+        if self.too_many_tasks(len(raw.tasks) + len(finals)):
+            return None
+        known = dict.fromkeys(self._names("tasks", raw.tasks), False)
+        for name in self._names("finally" if raw.finally_ is not UNSET else "on_exit", finals):
+            if name in known:
+                self.faults.add(
+                    self._final_path(raw, name), f"a task named `{name}` is already defined under `tasks`", key=True
+                )
+            known.setdefault(name, True)
+        if not raw.tasks and not known:
+            self.faults.add(("tasks",), "expected at least one task, got an empty map")
+        storage = None if raw.storage is UNSET else read_volume(raw.storage, ("storage",), self.faults)
+        reader = TaskReader(self.faults, self.limits, known, storage)
+        reader.has_code = raw.code is not UNSET
+        tasks = self._read_tasks(raw.tasks, ("tasks",), reader)
+        final_tasks = self._read_tasks(finals, self._final_path(raw), reader)
+        reader.texts._check_count()
+        reader.check_failures(raw.tasks, ("tasks",))
+        reader.check_failures(finals, self._final_path(raw))
+        if reader.edges_count > self.limits.edges_count:
+            message = f"the workflow has more than {self.limits.edges_count} dependencies (limit edges_count)"
+            self.faults.add((), message, code="limit")
+            return None
+        check_cycles(tasks, ("tasks",), self.faults)
+        check_cycles(final_tasks, self._final_path(raw), self.faults)
+        check_joins(tasks, ("tasks",), self.faults)
+        check_joins(final_tasks, self._final_path(raw), self.faults)
+        check_staging(tasks, final_tasks, self._final_path(raw), self.faults)
+        code = None if raw.code is UNSET else read_code(raw.code, self.faults)
+        if code is not None and self.place.trail:
+            check_subworkflow_code(code, self.place.file, self.main_code, self.faults)
+        elif code is not None:
+            self.main_code = MainCode.of(code, self.place.file)
+        check_caches(tasks, ("tasks",), self.faults, has_code=self.main_code is not None)
+        params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
+        subworkflow_reader = self._subworkflow_reader(raw, finals, params)
+        subworkflows: dict[str, Subworkflow] = {}
+        if subworkflow_reader is not None:
+            errors_before = len(self.faults)
+            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, reader.texts.sites)
+            self.by_params |= subworkflow_reader.by_params
+            if len(self.faults) > errors_before:
+                return None  # Avoid follow-on errors in expressions that read the sub-workflows' outputs.
+        spec = self._spec(raw, default_name, tasks, final_tasks, params)
+        self._check_header(raw, reader.texts)
+        check_expressions(spec, reader.texts.sites, self.faults, self.limits)
+        if subworkflow_reader is not None and not len(self.faults):
+            subworkflow_reader.check_deferred_params(spec, subworkflows)
+        if subworkflows and not len(self.faults):
+            spec = inline_subworkflows(spec, subworkflows, self.faults, self.limits, self.budget)
+        if not self.place.trail and not len(self.faults):
+            spec = add_resolvers(spec)
+            self.too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
+        return spec
+
+    def _subworkflow_reader(
+        self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]
+    ) -> SubworkflowReader | None:
+        """Return the compiler for the workflow's sub-workflows, or None if no task includes one with `use`.
+
+        Also report an error for each task in `finals`, the `finally` section, that has `use`.
+        """
+        for name in [name for name, task in finals.items() if task.use is not UNSET and task.roles is UNSET]:
+            hint = "copy the sub-workflow's tasks here, or move this task to `tasks`"
+            message = "`use` is not allowed under `finally`"
+            self.faults.add(self._final_path(raw, name, "use"), message, hint=hint, key=True)
+        if all(task.use is UNSET for task in raw.tasks.values()):
+            return None
+        return SubworkflowReader(
+            self.faults,
+            self.limits,
+            self.place,
+            self.locate,
+            params,
+            self.given,
+            self._compile_subworkflow,
+            self.budget,
+        )
+
+    def _compile_subworkflow(self, document: Document, given: Given) -> Compiled:
+        text = document.text
+        if text.mapping is None and text.faults:
+            return Compiled(None)  # Parsing failed, and the caller reports the parser's errors.
+        faults = Diagnostics(text.locate, self.limits.faults_count)
+        compiler = _Compiler(text.mapping, faults, self.limits, text.locate, given, document.place, self.budget)
+        compiler.main_code = self.main_code
+        return compiler.run("workflow")
+
+    # --- defaults -----------------------------------------------------------------------------------------------------
+
+    def _merged(self) -> Any:
+        """Return the workflow with `defaults` merged into each task.
+
+        A later error in an inherited value is reported at that value's position under `defaults`.
+        """
+        mapping = self.mapping
+        defaults = mapping.get("defaults")
+        if defaults is None and "defaults" not in mapping:
+            return mapping
+        errors_before = len(self.faults)
+        raw = read_as(RawTask, defaults, ("defaults",), self.faults)
+        for field in ("needs", "when", "use", "roles"):
+            if raw is not None and getattr(raw, field) is not UNSET:
+                message = f"`{field}` is not allowed in `defaults`: set it on individual tasks"
+                self.faults.add(("defaults", field), message, key=True)
+        merged = {key: value for key, value in mapping.items() if key != "defaults"}
+        if len(self.faults) > errors_before or raw is None or not isinstance(defaults, dict):
+            return merged
+        for group in ("tasks", "finally", "on_exit"):
+            if isinstance(mapping.get(group), dict):
+                merged[group] = {name: with_defaults(defaults, task) for name, task in mapping[group].items()}
+        self.faults.origin = self._origin
+        return merged
+
+    def _origin(self, path: Path) -> Path:
+        if len(path) > 2 and path[0] in ("tasks", "finally", "on_exit") and not has_path(self.mapping, path[:3]):
+            return ("defaults", *path[2:])
+        if len(path) > 3 and not has_path(self.mapping, path) and has_path(self.mapping, ("defaults", *path[2:])):
+            return ("defaults", *path[2:])
+        return path
+
+    # --- tasks --------------------------------------------------------------------------------------------------------
+
+    def too_many_tasks(self, count: int) -> bool:
+        if count > self.limits.tasks_count:
+            limit = f"{self.limits.tasks_count} (limit tasks_count)"
+            message = f"the workflow has {count} tasks, but the maximum is {limit}"
+            self.faults.add(("tasks",), message, code="limit", key=True)
+        return count > self.limits.tasks_count
+
+    def _finals(self, raw: RawDocument) -> dict[str, RawTask]:
+        if raw.on_exit is not UNSET and raw.finally_ is not UNSET:
+            message = "`on_exit` is an alias for `finally`: use only one of them"
+            self.faults.add(("on_exit",), message, key=True)
+        if raw.finally_ is not UNSET:
+            return raw.finally_
+        return {} if raw.on_exit is UNSET else raw.on_exit
+
+    @staticmethod
+    def _final_path(raw: RawDocument, *names: str) -> Path:
+        return ("finally" if raw.finally_ is not UNSET else "on_exit", *names)
+
+    def _names(self, group: str, tasks: dict[str, RawTask]) -> list[str]:
+        """Validate and return the task names in one section of the workflow file, such as `tasks` or `finally`.
+
+        The result includes invalid tasks, so that depending on one does not cause an extra "unknown task" error.
+        """
+        section = self.mapping.get(group) if isinstance(self.mapping, dict) else None
+        names = [name for name in section if isinstance(name, str)] if isinstance(section, dict) else list(tasks)
+        for name in names:
+            if not NAME.fullmatch(name):
+                try:
+                    check_name(name, "task")
+                except InvalidScalar as error:
+                    self.faults.add((group, name), error.message, hint=error.hint, code="name", key=True)
+        return names
+
+    def _read_tasks(self, tasks: dict[str, RawTask], path: Path, reader: TaskReader) -> tuple[Task, ...]:
+        lines = self.locate.lines(path)
+        compiled, checkpoint, roles = [], self.budget.checkpoint, RoleReader(reader, self.budget)
+        for name, raw in tasks.items():
+            checkpoint()
+            read = reader.read if raw.roles is UNSET else roles.read
+            compiled.append(read(name, raw, (*path, name), lines.get(name, 0)))
+        return tuple(compiled)
+
+    # -------------------------------------------------------------------------------------------- workflow-level fields
+
+    def _spec(
+        self,
+        raw: RawDocument,
+        default_name: str,
+        tasks: tuple[Task, ...],
+        finals: tuple[Task, ...],
+        params: tuple[Param, ...],
+    ) -> Spec:
+        success_ms, failure_ms = self._ttl(raw)
+        return Spec(
+            name=self._name(raw, default_name),
+            tasks=tasks,
+            finally_tasks=finals,
+            description="" if raw.description is UNSET else raw.description,
+            labels=self._labels(raw),
+            project="" if raw.project is UNSET else self._project(raw.project),
+            priority=500 if raw.priority is UNSET else raw.priority,
+            params=params,
+            max_parallel=0 if raw.max_parallel is UNSET else raw.max_parallel,
+            fail_fast=raw.fail_fast is not False,
+            timeout_ms=0 if raw.timeout is UNSET else self._duration(raw.timeout, ("timeout",)),
+            ttl_success_ms=success_ms,
+            ttl_failure_ms=failure_ms,
+            rules=SEMANTICS_VERSION,
+            code=self.main_code.code if self.main_code else None,
+        )
+
+    def _name(self, raw: RawDocument, default_name: str) -> str:
+        name = default_name if raw.name is UNSET else raw.name
+        if not WORKFLOW_NAME.fullmatch(name):
+            message = "expected a name that starts with a letter and has at most 63 lower-case letters, digits, "
+            self.faults.add(("name",), f"{message}`-` or `_`, got {quote(name)}")
+        return name
+
+    def _project(self, project: str) -> str:
+        if project.count("/") >= PROJECT_LEVELS or len(project) > PROJECT_CHARS or not PROJECT.fullmatch(project):
+            path = f"a project path with at most {PROJECT_LEVELS} levels, such as research/llm"
+            hint = "each path segment must start with a letter or digit and use only letters, digits, `.`, `_` and `-`"
+            self.faults.add(("project",), f"expected {path}, got {quote(project)}", hint=hint)
+        return project
+
+    def _check_header(self, raw: RawDocument, texts: TextReader) -> None:
+        if raw.description is not UNSET:
+            texts.check(raw.description, ("description",))
+        if raw.labels is not UNSET:
+            for key, value in raw.labels.items():
+                texts.check(value, ("labels", key))
+
+    def _labels(self, raw: RawDocument) -> dict[str, str]:
+        labels = {} if raw.labels is UNSET else raw.labels  # `_check_header` validates the values.
+        return {key: self.faults.text_of(value, ("labels", key)) for key, value in labels.items()}
+
+    def _ttl(self, raw: RawDocument) -> tuple[int, int]:
+        if raw.ttl is UNSET:
+            return 0, 0
+        if not isinstance(raw.ttl, RawTtl):
+            ttl_ms = self._duration(raw.ttl, ("ttl",))
+            return ttl_ms, ttl_ms
+        success, failure = raw.ttl.success, raw.ttl.failure
+        return (
+            0 if success is UNSET else self._duration(success, ("ttl", "success")),
+            0 if failure is UNSET else self._duration(failure, ("ttl", "failure")),
+        )
+
+    def _duration(self, value: str, path: Path) -> int:
+        try:
+            return duration_ms(value)
+        except InvalidScalar as error:
+            self.faults.add(path, error.message, hint=error.hint)
+            return 0

@@ -1,0 +1,60 @@
+"""Compile a `run` script by replacing each `${{ }}` expression with an environment variable reference.
+
+A reference such as `${FFD_EXPR_0}` works unquoted, in double quotes and in a here-document. Values are passed through
+the environment and never pasted into the script, so the shell does not parse them as code. Bash arithmetic is
+the exception, and `expressions.py` warns about it.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ffd.core._document.shell import Place, ShellReader
+from ffd.core._expr import parse_text
+from ffd.core.spec import Template
+
+VARIABLE = "FFD_EXPR_"
+
+
+class Use(NamedTuple):
+    """One `${{ }}` expression in a script, with its environment variable and shell quoting context."""
+
+    source: str
+    variable: str
+    place: Place
+    is_arithmetic: bool = False
+
+
+class Script(NamedTuple):
+    """A compiled shell script.
+
+    Attributes:
+        text: The script with variable references in place of expressions.
+        bindings: Maps each environment variable to its expression. Identical expressions share a variable.
+        uses: Every occurrence of an expression, in source order.
+    """
+
+    text: str
+    bindings: dict[str, str]
+    uses: tuple[Use, ...]
+
+
+def compile_script(source: str) -> Script:
+    """Replace a script's expressions with variable references. Raise `ExprError` for an empty or unclosed `${{`."""
+    parsed = parse_text(source)
+    if not isinstance(parsed, Template):
+        return Script(source, {}, ())
+    variables: dict[str, str] = {}
+    uses: list[Use] = []
+    pieces: list[str] = []
+    reader = ShellReader()
+    for index, part in enumerate(parsed.parts):
+        if index % 2 == 0:
+            pieces.append(part)
+            reader.feed(part)
+            continue
+        variable = variables.setdefault(part, f"{VARIABLE}{len(variables)}")
+        uses.append(Use(part, variable, reader.place, reader.is_arithmetic(parsed.parts[index + 1])))
+        pieces.append(f"${{{variable}}}")
+        reader.feed("x")  # A placeholder for the expression's value.
+    return Script("".join(pieces), {variable: part for part, variable in variables.items()}, tuple(uses))

@@ -1,0 +1,141 @@
+"""Compile a task's `inputs`, and check the URIs that ffd copies data from and to.
+
+    inputs:                                               entries of the compiled task's `env`
+      best.bin: ${{ tasks.train.artifacts.model.uri }}    FFD_INPUT:best.bin
+      parts: [s3://data/a, s3://data/b]                   FFD_INPUT:parts/0 and FFD_INPUT:parts/1
+
+Like artifacts, inputs are kept in `env`, so that dependencies, sub-workflows, cache keys and manual retries treat their
+expressions like any others. They are taken out again at launch (see `core._workflow.staging`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from msgspec import UNSET
+
+from ffd.core._document.diagnostics import Diagnostics, Path, quote
+from ffd.core._document.interpolation import TextReader
+from ffd.core._document.raw import RawTask
+from ffd.core._document.scalars import is_file_path
+from ffd.core._roles import role_tasks
+from ffd.core.spec import INPUT, S3_SCHEME, STORE, STORED_SCHEME, Task, Template, Text
+
+MAX_INPUTS: Final = 1_000
+PATH_CHARS: Final = 1_000
+STORED_URI: Final = re.compile(r"ffd://(\S+)/([0-9a-f]{64})")
+_S3_URI: Final = re.compile(r"s3://[A-Za-z0-9][\w.-]{1,254}(/[^\x00-\x1f]{0,1024})?", re.ASCII)
+_ARTIFACT_URI: Final = re.compile(r"\btasks\.(\w+)\.(?:succeeded\.)?artifacts\.(\w+)\.uri\b")
+
+
+def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[str, Text]:
+    """Validate the inputs of the task `name`, and return their entries for its `env`."""
+    assert raw.inputs is not UNSET
+    faults, entries = texts.faults, {}
+    taken = set(() if raw.files is UNSET else raw.files)
+    directories = {parent for file in taken for parent in _parents(file)}
+    for target, value in raw.inputs.items():
+        where = (*path, "inputs", target)
+        if "${{" in target or len(target) > PATH_CHARS or not is_file_path(target):
+            message = f"expected a relative path without expressions, such as data/train.csv, got {quote(target)}"
+            faults.add(where, message, key=True)
+        elif target in taken or target in directories or not taken.isdisjoint(_parents(target)):
+            faults.add(where, f"{quote(target)} overlaps another path in `inputs` or `files`", key=True)
+        taken.add(target)
+        directories.update(_parents(target))
+        if isinstance(value, str):
+            entries[f"{INPUT}{target}"] = read_uri(name, value, where, texts)
+        elif not value:
+            entries[f"{INPUT}{target}"] = "[]"
+        else:
+            for index, uri in enumerate(value):
+                entries[f"{INPUT}{target}/{index}"] = read_uri(name, uri, (*where, index), texts)
+    if len(entries) > MAX_INPUTS:
+        faults.add((*path, "inputs"), f"the task has more than {MAX_INPUTS} inputs (limit MAX_INPUTS)", code="limit")
+    if entries and raw.workdir is not UNSET and raw.workdir.startswith("/"):
+        hint = "remove `workdir`, or make it relative"
+        faults.add((*path, "workdir"), "inputs need a private working directory, so it cannot be absolute", hint=hint)
+    return entries
+
+
+def _parents(path: str) -> Iterator[str]:
+    while path := path.rpartition("/")[0]:
+        yield path
+
+
+def read_uri(name: str, value: str, path: Path, texts: TextReader, *, is_destination: bool = False) -> Text:
+    """Parse a URI of the task `name`. One with expressions is validated at launch instead."""
+    text = texts.text(name, value, path)
+    if "${{" not in value and (message := uri_error(value, is_destination=is_destination)):
+        texts.faults.add(path, message)
+    return text
+
+
+def uri_error(uri: str, *, is_destination: bool = False, project: str = "") -> str:
+    """Return why `uri` cannot be an input of a task in `project`, or the `to` of an artifact. Return "" if it can."""
+    if uri.startswith(S3_SCHEME) or is_destination:
+        match = _S3_URI.fullmatch(uri)
+        key = (match[1] or "")[1:].removesuffix("/") if match else ""
+        is_valid = match and (is_file_path(key) or not (key or is_destination))
+        return "" if is_valid else f"expected a URI such as s3://bucket/key, got {quote(uri)}"
+    match = STORED_URI.fullmatch(uri)
+    if match is None and uri.startswith(STORED_SCHEME):
+        return f"expected ffd://PROJECT/DIGEST, as `ffd artifact ls` shows it, got {quote(uri)}"
+    if match is None:
+        return f"expected an ffd:// or s3:// URI, got {quote(uri)}; an artifact has one if it sets `store: true`"
+    if project and match[1] != project:
+        return f"the artifact belongs to the project {match[1]}, so a task of the project {project} cannot read it"
+    return ""
+
+
+def uses_s3(env: Mapping[str, Text]) -> bool:
+    """Return whether a task's `env` has an input from S3 or an artifact with `to`. Expressions may hide an input."""
+    texts = ((name, text.parts[0] if isinstance(text, Template) else text) for name, text in env.items())
+    return any(
+        (name.startswith(INPUT) and S3_SCHEME in start) or (name.startswith(STORE) and env[name] != "")
+        for name, start in texts
+    )
+
+
+# ------------------------------------------------------------------------------------------------------------- checks
+
+
+def check_staging(main: Sequence[Task], final: Sequence[Task], final_path: Path, faults: Diagnostics) -> None:
+    """Report stored artifacts that are used as paths, inputs that are not stored, and caching that has no effect."""
+    if not any(task.is_staged for task in (*main, *final)):
+        return
+    known = {task.name: task for task in (*main, *final)}
+    for task, path in (*((task, ("tasks",)) for task in main), *((task, final_path) for task in final)):
+        if task.cache is not None and not task.cache.key and uses_s3(task.env):
+            message = "`cache` has no effect because the task copies from or to S3, where objects can change"
+            hint = "set `cache.key` to the values that determine the result, such as the version of the data"
+            faults.add((*path, task.name), message, hint=hint, key=True, warning=True)
+        inputs = {key.removeprefix(INPUT): text for key, text in task.env.items() if key.startswith(INPUT)}
+        for target, text in inputs.items():
+            source = text.parts[1] if isinstance(text, Template) and not text.parts[0] else ""
+            for producer, artifact in _artifacts_in(source, known) if source.startswith("tasks.") else ():
+                if producer.is_file_artifact(artifact):
+                    message = f"the input {quote(target)} needs a stored artifact, but {artifact} is only a path"
+                    hint = f"add `store: true` to the artifact {artifact} of `{producer.name}`"
+                    faults.add((*path, task.name, "inputs"), message, hint=hint, key=True)
+        places: list[Path] = [("roles", role.name) for role in task.gang.roles] or [()]
+        for each, place in zip(role_tasks(task), places, strict=True):
+            _check_arguments(each, known, (*path, task.name, *place), faults)
+
+
+def _check_arguments(task: Task, known: Mapping[str, Task], path: Path, faults: Diagnostics) -> None:
+    arguments = (source for text in task.argv if isinstance(text, Template) for source in text.expressions)
+    for source in (*task.bindings.values(), *arguments):
+        for producer, artifact in _artifacts_in(source, known):
+            if producer.is_stored_artifact(artifact):
+                message = f"the stored artifact {artifact} has an ffd:// URI, which a program cannot open as a file"
+                hint = f'fetch it with inputs: {{{artifact}: "${{{{ {source} }}}}"}}, and open {artifact}'
+                faults.add((*path, "run" if task.bindings else "command"), message, hint=hint, key=True, warning=True)
+
+
+def _artifacts_in(source: str, tasks: Mapping[str, Task]) -> list[tuple[Task, str]]:
+    """Return (producer, name) for each artifact whose `uri` the expression reads."""
+    found = _ARTIFACT_URI.findall(source)
+    return [(tasks[task], name) for task, name in found if task in tasks and tasks[task].is_artifact(name)]

@@ -1,0 +1,475 @@
+"""Compile each `RawTask` to a `Task`: expand shorthands, parse units and templates, and infer dependencies.
+
+This is a hot path, since a workflow can have 100,000 tasks. Equal structs are shared, and omitted fields are skipped.
+Expressions are only collected here (see `interpolation.py`). `expressions.py` checks them later.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from ffd.core._document.artifacts import read_artifacts, stored_on_failure, warn_of_shared_path
+from ffd.core._document.cache import read_cache
+from ffd.core._document.diagnostics import Diagnostics, Path, quote
+from ffd.core._document.interpolation import Site, TextReader
+from ffd.core._document.item_requests import split_request_fields
+from ffd.core._document.limits import DocumentLimits
+from ffd.core._document.metrics import read_metrics
+from ffd.core._document.python_envs import read_python
+from ffd.core._document.raw import RawCache, RawSecret, RawTask, Scalar
+from ffd.core._document.resources import ResourceReader
+from ffd.core._document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
+from ffd.core._document.staging import read_inputs
+from ffd.core._document.volumes import read_volumes
+from ffd.core._expr import nearest, references
+from ffd.core.spec import (
+    NOT_CONFIDENTIAL,
+    Cache,
+    Checkpoint,
+    Gang,
+    Need,
+    NeedOutcome,
+    Resources,
+    Retry,
+    Task,
+    TaskKind,
+    Template,
+    Text,
+    Timeouts,
+    Volume,
+)
+
+_EMPTY: dict[str, Any] = {}
+_SECRET_HINT = (
+    "a secret's name has only lowercase letters, digits, dots and dashes, and no underscores; "
+    "never put the secret's value in a workflow file"
+)
+_RESOURCES, _GANG, _RETRY, _TIMEOUTS = Resources(), Gang(), Retry(), Timeouts()
+SDK_DEADLINE = "FFD_SDK_DEADLINE_S"  # How long the SDK waits for the daemon. Users may set no other FFD_*.
+_VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)")  # A shell variable reference.
+_TEMPLATE = re.compile(r"[\w.-]{1,63}", re.ASCII)
+_SECRET = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?(/(?!\.)[\w.-]{1,253})?", re.ASCII)
+_APPROVER = re.compile(r"(user|group):[^\s:](.{0,198}\S)?")
+_CALL = re.compile(r"[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*(\.[A-Za-z_]\w*)*", re.ASCII)
+
+
+def is_secret_reference(text: str) -> bool:
+    """Return whether `text` is a valid NAME or NAME/KEY of a secret."""
+    return _SECRET.fullmatch(text) is not None
+
+
+def _with_not_confidential(env: dict[str, Text], secrets: dict[str, str | RawSecret]) -> dict[str, Text]:
+    """List the secrets that are not confidential in the task's `env`, which makes them part of its work."""
+    names = sorted(key for key, each in secrets.items() if not isinstance(each, str) and each.confidential is False)
+    return {**env, NOT_CONFIDENTIAL: ",".join(names)} if names else env
+
+
+class TaskReader:
+    """A compiler for the tasks of one workflow file.
+
+    Args:
+        known: Maps every task name to whether the task is under `finally`.
+        storage: The volume that every task mounts, if any.
+    """
+
+    def __init__(
+        self, faults: Diagnostics, limits: DocumentLimits, known: Mapping[str, bool], storage: Volume | None = None
+    ) -> None:
+        self.faults = faults
+        self.limits = limits
+        self.known = known
+        self.texts = TextReader(faults, limits)
+        self.edges_count = 0
+        self.has_code = False  # Whether the workflow file has `code`.
+        self.is_service = False  # Whether the task being read is a gang role with `service: true`.
+        self._storage = storage
+        self._volumes = () if storage is None else (storage,)  # Shared by tasks without `volumes`.
+        self._resources = ResourceReader(faults, limits)
+        self._needs: dict[tuple[str, NeedOutcome], Need] = {}  # One instance of each distinct dependency.
+
+    def read(self, name: str, raw: RawTask, path: Path, line: int) -> Task:
+        """Compile one task. An invalid field is reported and left at its default instead of raising an exception."""
+        first_site = len(self.texts.sites)
+        when = "" if raw.when is UNSET else self._when(name, raw.when, path)
+        foreach = None if raw.foreach is UNSET else self._foreach(name, raw.foreach, (*path, "foreach"))
+        matrix = _EMPTY if raw.matrix is UNSET else self._matrix(raw.matrix, (*path, "matrix"))
+        kind, script, bindings, argv, function, with_ = self._action(name, raw, path)
+        env = _EMPTY if raw.env is UNSET else self._env(name, raw.env, (*path, "env"))
+        outputs = _EMPTY if raw.outputs is UNSET else self._outputs(raw.outputs, (*path, "outputs"))
+        if raw.artifacts is not UNSET:
+            artifacts = read_artifacts(name, raw.artifacts, (*path, "artifacts"), self.texts)
+            env, outputs = {**env, **artifacts}, self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
+        env = env if raw.inputs is UNSET else {**env, **read_inputs(name, raw, path, self.texts)}
+        env = env if raw.python is UNSET else {**env, **read_python(raw.python, (*path, "python"), self.faults)}
+        env = env if raw.metrics is UNSET else {**env, **read_metrics(name, raw, path, self.texts, self.has_code)}
+        env = env if raw.secrets is UNSET else _with_not_confidential(env, raw.secrets)
+        files = _EMPTY if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
+        file_names = _EMPTY if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
+        workdir = "" if raw.workdir is UNSET else self.texts.text(name, raw.workdir, (*path, "workdir"))
+        checkpoint = None if raw.checkpoint is UNSET else self._checkpoint(name, raw.checkpoint, (*path, "checkpoint"))
+        cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
+        if foreach is not None or matrix:
+            self._check_fanout(foreach, matrix, path)
+            if raw.artifacts is not UNSET:
+                is_private = self.has_code or raw.inputs is not UNSET
+                warn_of_shared_path(artifacts, workdir, (*path, "artifacts"), self.texts, is_private)
+        elif raw.max_parallel is not UNSET:
+            self._warn_max_parallel((*path, "max_parallel"))
+        is_plain = raw.resources is UNSET and raw.gang is UNSET
+        resources, gang, request_fields = (_RESOURCES, _GANG, _EMPTY) if is_plain else self._request(name, raw, path)
+        return Task(
+            name,
+            kind,
+            self._edges(name, raw.needs, path, first_site),
+            when,
+            script,
+            bindings,
+            argv,
+            function,
+            with_,
+            "" if raw.image is UNSET else self._image(raw.image, (*path, "image")),
+            env,
+            files,
+            workdir,
+            resources,
+            gang,
+            matrix,
+            foreach,
+            0 if raw.max_parallel is UNSET else raw.max_parallel,
+            _RETRY if raw.retry is UNSET else self._resources.retry(raw.retry, (*path, "retry")),
+            _TIMEOUTS if raw.timeout is UNSET else self._resources.timeouts(raw.timeout, (*path, "timeout")),
+            outputs,
+            checkpoint,
+            line,
+            raw.allow_failure is True,
+            file_names,
+            self._volumes
+            if raw.volumes is UNSET
+            else read_volumes(self._storage, raw.volumes, (*path, "volumes"), self.faults),
+            "" if raw.template is UNSET else self._template(raw.template, (*path, "template")),
+            _EMPTY if raw.secrets is UNSET else self._secrets(raw.secrets, env, (*path, "secrets")),
+            cache,
+            () if raw.approve is UNSET else self._approve(name, raw.approve, (*path, "approve")),
+            raw.preemptible is not False,
+            request_fields=request_fields,
+            stored_on_failure=stored_on_failure(raw.artifacts),
+        )
+
+    def _request(self, name: str, raw: RawTask, path: Path) -> tuple[Resources, Gang, dict[str, Text]]:
+        """Compile `resources` and `gang`. Return their constant parts, and the fields that are evaluated per item."""
+        raw, fields = split_request_fields(name, raw, path, self.texts)
+        resources = (
+            _RESOURCES if raw.resources is UNSET else self._resources.resources(raw.resources, (*path, "resources"))
+        )
+        gang = _GANG if raw.gang is UNSET else self._resources.gang(name, raw.gang, (*path, "gang"), self.known)
+        if resources.has_gpus:
+            are_independent = self.is_service and gang.launcher == "none"
+            self._resources.warn_of_unusable_gpus(resources, _GANG if are_independent else gang, path)
+        if "gpus" in fields:
+            resources = replace(resources, gpu_count=0, is_cpu_only=True)
+        if "gpu_type" in fields:
+            resources = replace(resources, gpu_types=())
+        return resources, gang, fields or _EMPTY
+
+    # --------------------------------------------------------------------------------------- run, command, call and use
+
+    def _action(
+        self, name: str, raw: RawTask, path: Path
+    ) -> tuple[TaskKind, str, dict[str, str], tuple[Text, ...], str, dict[str, Any]]:
+        actions = [
+            field
+            for field, value in (("run", raw.run), ("command", raw.command), ("call", raw.call), ("use", raw.use))
+            if value is not UNSET
+        ]
+        if len(actions) != 1:
+            self._report_action_count(actions, path)
+        if raw.args is not UNSET and raw.command is UNSET:
+            self.faults.add((*path, "args"), "`args` can only be used with `command`", key=True)
+        if raw.with_ is not UNSET and raw.call is UNSET and raw.use is UNSET:
+            self.faults.add((*path, "with"), "`with` can only be used together with `call` or `use`", key=True)
+        if raw.share_run_dir is not UNSET and raw.use is UNSET:
+            self.faults.add((*path, "share_run_dir"), "`share_run_dir` can only be used with `use`", key=True)
+        if raw.command is not UNSET:
+            return "command", "", _EMPTY, self._argv(name, raw, path), "", _EMPTY
+        if raw.call is not UNSET:
+            if not _CALL.fullmatch(raw.call):
+                self.faults.add((*path, "call"), f"expected module:function, got {quote(raw.call)}")
+            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
+            return "call", "", _EMPTY, (), raw.call, with_
+        if raw.use is not UNSET:  # Return a placeholder until the sub-workflow is inlined.
+            with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
+            return "run", "", _EMPTY, (), "", with_
+        script, bindings = ("", _EMPTY) if raw.run is UNSET else self.texts.script(name, raw.run, (*path, "run"))
+        return "run", script, bindings, (), "", _EMPTY
+
+    def _report_action_count(self, actions: list[str], path: Path) -> None:
+        if actions:
+            field_names = " and ".join(f"`{field}`" for field in actions)
+            message = f"expected only one of `run`, `command`, `call` or `use`, got {field_names}"
+            self.faults.add((*path, actions[1]), message, key=True)
+        elif not self.faults.touches(path):
+            hint = "add `run:` with a shell script, or `command:` with a list of arguments"
+            self.faults.add(path, "the task has nothing to run", hint=hint, code="no_action", key=True)
+
+    def _argv(self, name: str, raw: RawTask, path: Path) -> tuple[Text, ...]:
+        command = raw.command if raw.command is not UNSET else []
+        if not command:
+            self.faults.add((*path, "command"), "expected a program and its arguments, got an empty list")
+        argv = [self.texts.text(name, word, (*path, "command", index)) for index, word in enumerate(command)]
+        if raw.args is not UNSET:
+            argv += [self.texts.text(name, word, (*path, "args", index)) for index, word in enumerate(raw.args)]
+        return tuple(argv)
+
+    # --- the other fields ---------------------------------------------------------------------------------------------
+
+    def _when(self, name: str, value: str | bool, path: Path) -> str:
+        if isinstance(value, bool):
+            return "true" if value else "false"
+        source = self.texts.expression(value, (*path, "when"))
+        if source:
+            self.texts.sites.append(Site(name, (*path, "when"), source, "bool", True))
+        return source
+
+    def _foreach(self, name: str, value: list[Any] | str, path: Path) -> tuple[Any, ...] | Template | None:
+        if isinstance(value, str):
+            source = self.texts.expression(value, path)
+            if source:
+                self.texts.sites.append(Site(name, path, source, "list", True))
+            return Template(("", source, ""))
+        return self._literal_list(value, path)
+
+    def _literal_list(self, values: list[Any], path: Path) -> tuple[Any, ...]:
+        self.faults.warn_of_numbers(values, path)
+        for index, value in enumerate(values):
+            try:
+                check_json(value, self.limits.depth_count)
+            except InvalidScalar as error:
+                self.faults.add((*path, index), error.message, hint=error.hint)
+            if isinstance(value, str) and "${{" in value:
+                hint = "write the whole list as one expression: foreach: ${{ [params.a, params.b] }}"
+                self.faults.add((*path, index), "expected a literal value, got an expression", hint=hint)
+        return tuple(values)
+
+    def _matrix(self, value: dict[str, list[Any]], path: Path) -> dict[str, tuple[Any, ...]]:
+        if not value:
+            self.faults.add(path, "expected at least one key, got an empty map")
+        for key in value:
+            self._check_name(key, "matrix key", (*path, key))
+        return {key: self._literal_list(values, (*path, key)) for key, values in value.items()}
+
+    def _check_fanout(self, foreach: Any, matrix: dict[str, tuple[Any, ...]], path: Path) -> None:
+        count = len(foreach) if isinstance(foreach, tuple) else 1
+        for values in matrix.values():
+            count *= len(values)
+        if count > self.limits.fanout_items_count:
+            limit = f"{self.limits.fanout_items_count} (limit fanout_items_count)"
+            self.faults.add(
+                path, f"the task fans out to {count} items, but the maximum is {limit}", code="limit", key=True
+            )
+
+    def _warn_max_parallel(self, path: Path) -> None:
+        if self.faults.origin(path) == path:  # A value inherited from `defaults` is meant for fan-out tasks.
+            message = "`max_parallel` has no effect: the task has neither `foreach` nor `matrix`"
+            self.faults.add(path, message, key=True, warning=True)
+
+    def _image(self, value: str, path: Path) -> str:
+        if "${{" in value or not value.strip() or value.split() != [value]:
+            self.faults.add(path, f"expected an image name without spaces or expressions, got {quote(value)}")
+        return value
+
+    def _template(self, value: str, path: Path) -> str:
+        if not _TEMPLATE.fullmatch(value):
+            self.faults.add(path, f"expected the name of a pod template in the daemon's settings, got {quote(value)}")
+        return value
+
+    def _secrets(self, value: dict[str, str | RawSecret], env: dict[str, Text], path: Path) -> dict[str, str]:
+        """Validate a task's `secrets` and return a map from environment variables to NAME/KEY secret references.
+
+        An omitted KEY defaults to the variable's name, so `TOKEN: wandb` means `wandb/TOKEN`.
+        """
+        secrets = {}
+        for key, entry in value.items():
+            secret = entry if isinstance(entry, str) else entry.name
+            self._check_variable(key, (*path, key))
+            if key in env:
+                self.faults.add((*path, key), f"{key} is set in both `env` and `secrets`: remove one of them", key=True)
+            if not is_secret_reference(secret):
+                message = f"expected the name of a secret, such as wandb or wandb/api-key, got {quote(secret)}"
+                self.faults.add((*path, key), message, hint=_SECRET_HINT)
+            secrets[key] = secret if "/" in secret else f"{secret}/{key}"
+        return secrets
+
+    def _cache(self, name: str, value: bool | RawCache, path: Path) -> Cache | None:
+        if not self.known.get(name):
+            return read_cache(name, value, path, self.texts)
+        if value is not False and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
+            self.faults.add(path, "`cache` is not allowed under `finally`, because those tasks always run", key=True)
+        return None
+
+    def _approve(self, name: str, value: list[str], path: Path) -> tuple[str, ...]:
+        if self.known.get(name):
+            if value and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
+                self.faults.add(
+                    path, "`approve` is not allowed under `finally`, because those tasks always run", key=True
+                )
+            return ()
+        for index, approver in enumerate(value):
+            if not _APPROVER.fullmatch(approver):
+                message = f"expected user:NAME or group:NAME, got {quote(approver)}"
+                self.faults.add((*path, index), message, hint="run `ffd whoami` to see your user name and groups")
+        return tuple(dict.fromkeys(value))
+
+    def _check_variable(self, key: str, path: Path) -> None:
+        if not ENV_NAME.fullmatch(key):
+            message = f"{quote(key)} is not a valid variable name: use letters, digits and `_`, with no leading digit"
+            self.faults.add(path, message, key=True)
+        elif key.startswith("FFD_") and key != SDK_DEADLINE:
+            self.faults.add(path, f"{quote(key)} is reserved: choose a name that does not start with FFD_", key=True)
+
+    def _env(self, name: str, value: dict[str, Scalar], path: Path) -> dict[str, Text]:
+        for key in value:
+            self._check_variable(key, (*path, key))
+            others = [variable for variable in _VARIABLE.findall(str(value[key])) if variable != key]
+            if others:
+                message = f"${others[0]} is not expanded in `env`: the only variable allowed in this value is `${key}`"
+                hint = "set the variable in the `run` script, or write out the full value"
+                self.faults.add((*path, key), message, hint=hint, warning=True)
+        return {key: self.texts.text(name, child, (*path, key)) for key, child in value.items()}
+
+    def _files(self, name: str, value: dict[str, str], path: Path) -> dict[str, Text]:
+        for key in value:
+            if "${{" not in key and not is_file_path(key):
+                message = f"expected a path inside the working directory, such as conf/train.yaml, got {quote(key)}"
+                self.faults.add((*path, key), message, key=True)
+        return {key: self.texts.text(name, child, (*path, key)) for key, child in value.items()}
+
+    def _file_names(self, name: str, files: dict[str, str], path: Path) -> dict[str, Template]:
+        """Parse the paths in `files` that contain expressions. The resulting paths are validated at launch."""
+        parsed = {key: self.texts.text(name, key, (*path, key)) for key in files if "${{" in key}
+        return {key: text for key, text in parsed.items() if isinstance(text, Template)}
+
+    def _checkpoint(self, name: str, value: Any, path: Path) -> Checkpoint | None:
+        if value is False:
+            return None
+        if value is True:
+            return Checkpoint()
+        grace_ms = Checkpoint().grace_ms
+        if value.grace is not UNSET:
+            try:
+                grace_ms = duration_ms(value.grace)
+            except InvalidScalar as error:
+                self.faults.add((*path, "grace"), error.message, hint=error.hint)
+        return Checkpoint("" if value.path is UNSET else self.texts.text(name, value.path, (*path, "path")), grace_ms)
+
+    def _outputs(self, value: dict[str, Any], path: Path, kind: str = "output") -> dict[str, Any]:
+        if len(value) > self.limits.outputs_count:
+            message = f"the task declares more than {self.limits.outputs_count} {kind}s (limit outputs_count)"
+            self.faults.add(path, message, code="limit")
+        for key in value:
+            self._check_name(key, kind, (*path, key))
+        return value
+
+    def _with_artifacts(self, outputs: dict[str, Any], artifacts: Mapping[str, Any], path: Path) -> dict[str, Any]:
+        """Return the task's outputs with an additional `json` output for each artifact."""
+        for key in artifacts:
+            if key in outputs:
+                message = f"`{key}` is declared as both an output and an artifact: rename one of them"
+                self.faults.add((*path, key), message, key=True)
+        return {**outputs, **self._outputs(dict.fromkeys(artifacts, "json"), path, "artifact")}
+
+    def _check_name(self, name: str, kind: str, path: Path) -> None:
+        try:
+            check_name(name, kind)
+        except InvalidScalar as error:
+            self.faults.add(path, error.message, hint=error.hint, key=True)
+
+    # ----------------------------------------------------------------------------------------------------- dependencies
+
+    def _edges(
+        self, name: str, raw: list[str] | dict[str, NeedOutcome] | UnsetType, path: Path, first_site: int
+    ) -> tuple[Need, ...]:
+        """Return the task's declared dependencies, followed by those inferred from expressions, without duplicates."""
+        if first_site == len(self.texts.sites):  # Fast path for a task without expressions.
+            if raw is UNSET:
+                return ()
+            if (
+                isinstance(raw, list)
+                and len(raw) == 1
+                and self.known.get(raw[0]) is self.known[name]
+                and raw[0] != name
+            ):
+                self.edges_count += 1
+                return (self._need(raw[0], "success"),)
+        outcomes: dict[str, NeedOutcome] = {}
+        if isinstance(raw, dict):
+            outcomes.update(raw)
+        elif raw is not UNSET:
+            outcomes = dict.fromkeys(raw, "success")
+        if outcomes:
+            self._check_needs(name, raw, path)
+        for site in self.texts.sites[first_site:]:
+            for reference in references(site.source):
+                root, _, rest = reference.partition(".")
+                if root == "tasks":
+                    self._infer_dependency(name, rest.partition(".")[0], site, outcomes)
+        self.edges_count += len(outcomes)
+        outcomes.pop(name, None)  # A dependency on the task itself has already been reported.
+        return tuple([self._need(parent, outcome) for parent, outcome in outcomes.items() if parent in self.known])
+
+    def _need(self, task: str, outcome: NeedOutcome) -> Need:
+        need = self._needs.get((task, outcome))
+        if need is None:
+            need = self._needs[(task, outcome)] = Need(task, outcome)
+        return need
+
+    def check_failures(self, raws: Mapping[str, RawTask], path: Path) -> None:
+        """Warn if a task's failure is handled by another task but would still fail the workflow.
+
+        A handler such as `needs: {train: failed}` does not make the workflow succeed unless `train` also sets
+        `allow_failure`. Users often expect that it does.
+        """
+        hint = "set `allow_failure: true` to let the workflow succeed, or `allow_failure: false` to hide this warning"
+        for name in dict.fromkeys(name for name, outcome in self._needs if outcome in ("failed", "done")):
+            if name in raws and raws[name].allow_failure is UNSET and raws[name].use is UNSET:
+                message = f"if `{name}` fails, the workflow fails even though another task handles the failure"
+                self.faults.add((*path, name), message, hint=hint, code="failure", key=True, warning=True)
+
+    def _check_needs(self, name: str, raw: Any, path: Path) -> None:
+        is_final = self.known[name]
+        for index, parent in enumerate(raw):
+            final_parent = self.known.get(parent)
+            if final_parent is is_final and parent != name:
+                continue
+            need_path = (*path, "needs", parent if isinstance(raw, dict) else index)
+            is_key = isinstance(raw, dict)
+            if final_parent is None:
+                message = f"unknown task {quote(parent)}"
+                self.faults.add(
+                    need_path, message, hint=partial(nearest, parent, self.known), code="unknown_task", key=is_key
+                )
+            elif parent == name:
+                self.faults.add(need_path, f"task `{name}` cannot depend on itself", code="cycle", key=is_key)
+            elif is_final:
+                message = f"remove `{parent}` from `needs`: tasks under `finally` already run after all main tasks"
+                self.faults.add(need_path, message, key=is_key)
+            else:
+                message = f"cannot depend on `{parent}`, because it is a `finally` task and starts after this task ends"
+                self.faults.add(need_path, message, key=is_key)
+
+    def _infer_dependency(self, name: str, parent: str, site: Site, outcomes: dict[str, NeedOutcome]) -> None:
+        """Add a dependency on a task that an expression refers to. The expression checker reports unknown tasks."""
+        is_final, final_parent = self.known[name], self.known.get(parent)
+        if parent == name:
+            message = "an expression cannot refer to its own task"
+            self.faults.add(site.path, message, text=site.source, template=site.template, code="cycle")
+        elif final_parent and not is_final:
+            message = f"cannot refer to `{parent}`, because it is a `finally` task and starts after this task ends"
+            self.faults.add(site.path, message, text=site.source, template=site.template, code="expression")
+        elif final_parent is is_final:
+            outcomes.setdefault(parent, "success")

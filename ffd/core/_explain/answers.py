@@ -1,0 +1,295 @@
+"""Build the answer of `ffd why` (see `pages.AnswerPage`) for everything except queued items.
+
+Queued items are in `queued_answer`. The last functions add what only the daemon knows, such as a storage outage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
+
+from ffd.core._event_text import any_of
+from ffd.core._explain.queued_answer import BASES, NEEDS_ACTION
+from ffd.core._explain.recovery import hold_of, own_hold_notes
+from ffd.core._explain.sentences import clauses, sentence, shell_ref
+from ffd.core._explain.shortfall import basis_of
+from ffd.core._scheduler.end_times import FOREVER_MS, end_at_ms
+from ffd.core._scheduler.pending_item import label, time_until_text
+from ffd.core._state.apply import State
+from ffd.core._text import counted, short_duration, some
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import RUNTIME_CAUSES, TERMINAL, AttemptId, Cause
+from ffd.core.pages import AnswerPage, Check, Explain
+
+MAX_NEEDS_SHOWN = 5
+SHELL_SIGNAL_CODES = range(129, 160)  # a shell exits with 128 + N when signal N kills its command
+# The short form of each cause, for messages that do not fit in the first sentence.
+CAUSE_TEXTS = {
+    "error": "a program reported an error",
+    "oom": "out of memory",
+    "timeout": "a timeout expired",
+    "input": "an input could not be read",
+    "output": "an output is invalid",
+    "node-lost": "a node was lost",
+    "preempted": "it was preempted",
+    "evicted": "it was evicted",
+    "gpu-error": "a GPU reported an error",
+    "image-pull": "an image could not be pulled",
+    "launch": "a program could not be started",
+    "cancelled": "a user requested it",
+    "fail-fast": "another task failed",
+    "leader-done": "the leading replica has ended",
+    "queue-timeout": "the queue timeout expired",
+    "expression": "an expression is false or invalid",
+    "need": "a dependency ended differently than required",
+    "workflow-timeout": "the workflow's timeout expired",
+    "rejected": "an approver rejected it",
+    "item-cancelled": "a user cancelled an item",
+}
+VERBS = {"cancelled": "was cancelled", "skipped": "was skipped"}
+
+
+def _answer(ref: str, predicates: Iterable[str], when: str, actions: Iterable[str], *details: str) -> AnswerPage:
+    summary, name = sentence(ref, *predicates)
+    lines = tuple(dict.fromkeys(filter(None, (*name, *details))))
+    return AnswerPage(summary=summary, when=when, actions=tuple(actions), details=lines)
+
+
+def _with_cause(
+    live: LiveWorkflow, task: str, item: int, verb: str, cause: Cause, when: str, actions: Iterable[str]
+) -> AnswerPage:
+    """Answer with a sentence such as `llm.42 failed: train: exit code 3`. `task` is "" for the whole workflow."""
+    message = cause.message or CAUSE_TEXTS[cause.kind]
+    source = ""
+    if cause.task not in ("", task) and not message.startswith((f"{cause.task} ", f"{cause.task}[")):
+        is_fanout = cause.task in live.dag.tasks and live.dag.tasks[cause.task].is_fanout and cause.item >= 0
+        source = f"{cause.task}[{cause.item}]: " if is_fanout else f"{cause.task}: "
+    is_restated = verb.endswith("cancelled") and message.startswith("cancelled")  # "cancelled by ann"
+    whole = verb + message.removeprefix("cancelled") if is_restated else f"{verb}: {source}{message}"
+    if verb == "is stopping" and message.startswith("stopped to "):
+        whole = verb + message.removeprefix("stopped")
+    short = CAUSE_TEXTS[cause.kind]
+    predicates = (whole, f"{verb}: {source}{short}", f"{verb}: {short}")
+    log = log_action(live, task, item, cause)
+    answer = _answer(_ref(live, task, item), predicates, when, (*log, *actions))
+    omitted = [] if whole.rstrip(".") in answer.summary else [source + message]
+    is_retryable = verb == "failed" and cause.kind in RUNTIME_CAUSES and cause.kind != "error"
+    kind = [f"in `retry.causes`, this failure is called {cause.kind}"] if is_retryable else []
+    return replace(with_details(answer, *omitted, *_cause_details(cause), *kind), tail=cause.tail)
+
+
+def _ref(live: LiveWorkflow, task: str, item: int) -> str:
+    return label(live, task, item) if item >= 0 else "/".join(filter(None, (live.row.handle, task)))
+
+
+def _cause_details(cause: Cause) -> Iterator[str]:
+    """Yield the facts about a failure that its message does not state."""
+    where = [f"in attempt {cause.attempt}"] if cause.attempt > 1 else []
+    where += [f"in rank {cause.rank}"] if cause.rank > 0 else []
+    where += [f"on {cause.node}"] if cause.node else []
+    if where:
+        yield f"it happened {', '.join(where)}"
+    if cause.signal and "signal" not in cause.message and "SIG" not in cause.message:
+        yield f"the process was killed by signal {cause.signal}"
+    elif cause.exit_code in SHELL_SIGNAL_CODES:
+        yield f"exit code {cause.exit_code} usually means that signal {cause.exit_code - 128} killed the program"
+    elif cause.exit_code > 1 and f"code {cause.exit_code}" not in cause.message:
+        yield f"the exit code was {cause.exit_code}"
+
+
+def log_action(live: LiveWorkflow, task: str, item: int, cause: Cause) -> list[str]:
+    """Return the command that shows the failed replica's log, or nothing if no replica ran."""
+    name = cause.task or task
+    if name not in live.dag.tasks or (cause.rank < 0 and cause.kind != "timeout"):
+        return []
+    ref = _ref(live, name, cause.item if cause.item >= 0 else item)
+    ref += f"#{cause.attempt}" if cause.attempt > 1 else ""
+    ref += f":{cause.rank}" if cause.rank >= 0 and live.dag.tasks[name].gang.replicas > 1 else ""
+    return [f"read the full log: ffd logs {shell_ref(ref)}"]
+
+
+def previous_attempt(cause: Cause | None) -> list[str]:
+    return [f"the previous attempt ended: {cause.message or CAUSE_TEXTS[cause.kind]}"] if cause else []
+
+
+# -------------------------------------------------------------------------------------------------------------- ended
+
+
+def ended_answer(
+    live: LiveWorkflow, task: str, item: int, now_ms: int, note: str = "", hints: Iterable[str] = ()
+) -> AnswerPage:
+    """Answer how a workflow (`task` is ""), a task (`item` is -1) or an item ended.
+
+    `note` continues the sentence if there is no cause, e.g. ` with the cached result of etl.1/load`.
+    """
+    row = live.tasks[task].row if task else live.row
+    state: str = row.state
+    cause, at_ms = row.cause, row.ended_at_ms
+    if item >= 0:
+        ended = live.tasks[task].items[item]
+        state, cause, at_ms = ended.state, ended.cause, ended.since_at_ms
+    when = f"It ended {short_duration(now_ms - at_ms)} ago." if at_ms else "It has ended."
+    verb, actions = VERBS.get(state, state), list(hints)
+    if state in ("failed", "cancelled"):
+        prefix = "" if live.row.state in TERMINAL else "when the workflow has ended, "
+        actions.append(f"{prefix}run the unfinished tasks again: ffd retry {live.row.handle}")
+    if cause is not None and state != "succeeded":
+        answer = _with_cause(live, task, item, verb, cause, when, actions)
+    else:
+        answer = _answer(_ref(live, task, item), (verb + note, verb), when, actions)
+    if note and note not in answer.summary:
+        answer = with_details(answer, note.lstrip(":;, "))
+    return replace(answer, task=task, item=item, state=state)
+
+
+def failed_inside_answer(live: LiveWorkflow, task: str, inner: str) -> AnswerPage:
+    """Answer for a sub-workflow whose task `inner` failed."""
+    predicates = (f"failed: its task {inner} failed", "failed: one of its tasks failed")
+    answer = _answer(_ref(live, task, -1), predicates, "It has ended.", (_ask(live, inner),))
+    return replace(answer, task=task, state="failed")
+
+
+def _ask(live: LiveWorkflow, task: str) -> str:
+    return f"look at {task}: ffd why {live.row.handle}/{task}"
+
+
+# --------------------------------------------------------------------------------------------------------- unfinished
+
+
+def workflow_answer(live: LiveWorkflow) -> AnswerPage | None:
+    """Answer for a workflow that is failing, being cancelled or suspended. Otherwise return None."""
+    row = live.row
+    if row.verdict:
+        verb = "is failing" if row.verdict == "failed" else "is being cancelled"
+        when = "It ends when its remaining tasks have ended."
+        action = f"see the remaining tasks: ffd describe {row.handle}"
+        if row.cause is None:
+            return replace(_answer(row.handle, (verb,), when, (action,)), state=row.state)
+        return replace(_with_cause(live, "", -1, verb, row.cause, when, (action,)), state=row.state)
+    if row.state != "suspended":
+        return None
+    when, action = "No new task starts until it is resumed.", f"resume it: ffd resume {row.handle}"
+    return replace(_answer(row.handle, ("is suspended",), when, (action,)), state=row.state)
+
+
+def idle_workflow_answer(live: LiveWorkflow) -> AnswerPage:
+    """Answer for a workflow that is between two steps."""
+    action = f"see its tasks: ffd describe {live.row.handle}"
+    answer = _answer(live.row.handle, (f"is {live.row.state}",), "It should continue in a moment.", (action,))
+    return replace(answer, state=live.row.state)
+
+
+def unapproved_answer(live: LiveWorkflow, task: str) -> AnswerPage:
+    ref, approvers = _ref(live, task, -1), any_of(live.dag.tasks[task].approve)
+    actions = (f"an approver or administrator can run: ffd approve {ref}", "add --reject to fail the task instead")
+    predicates = (f"is waiting for approval from {approvers}", "is waiting for approval")
+    answer = _answer(ref, predicates, NEEDS_ACTION, actions)
+    if approvers not in answer.summary:
+        answer = with_details(answer, f"{approvers} can approve it")
+    return replace(answer, task=task, state="unapproved")
+
+
+def waiting_answer(live: LiveWorkflow, task: str, checks: Iterable[Check]) -> AnswerPage:
+    """Answer for a task whose dependencies have not ended. `checks` has one entry for each dependency."""
+    names = [need.task for need in live.dag.tasks[task].needs if live.tasks[need.task].row.state not in TERMINAL]
+    when = "No start estimate: it is not in the queue yet."
+    if live.is_finally(task) and not live.row.finalizing:
+        names, predicates = [], ["is waiting for the main tasks to end"]
+    elif names:
+        predicates = [f"is waiting for {some(names)}", f"is waiting for {counted(len(names), 'other task')}"]
+    else:
+        predicates = ["is waiting for the workflow to continue"]
+    action = _ask(live, names[0]) if names else f"look at the workflow: ffd why {live.row.handle}"
+    details = [check.detail for check in checks if check.verdict != "pass"][:MAX_NEEDS_SHOWN]
+    return replace(_answer(_ref(live, task, -1), predicates, when, (action,), *details), task=task, state="waiting")
+
+
+def retried_answer(live: LiveWorkflow, task: str, item: int) -> AnswerPage:
+    when, action = "It enters the queue in a moment.", "nothing: it starts by itself"
+    answer = _answer(_ref(live, task, item), ("is being retried",), when, (action,))
+    return replace(answer, task=task, item=item, state="ready")
+
+
+def active_answer(state: State, live: LiveWorkflow, task: str, number: int, now_ms: int) -> AnswerPage:
+    """Answer for an item that holds resources or is waiting for its next attempt."""
+    item, ref = live.tasks[task].items[number], label(live, task, number)
+    cause = item.live.stop_cause if item.live else item.cause
+    attempt = AttemptId(live.row.id, task, number, item.number)
+    nodes = some(place.node for place in item.live.places) if item.live else ""
+    if item.state == "backoff":
+        when = f"It enters the queue again {time_until_text(item.retry_at_ms, now_ms)}."
+        cause = cause or Cause("error")
+        answer = _with_cause(live, task, number, "failed and will retry", cause, when, ())
+        answer = replace(answer, actions=answer.actions or ("nothing: it starts by itself",))
+        if (hold := hold_of(state, live, task, number)) is not None:
+            answer = with_details(answer, *own_hold_notes(hold, now_ms))
+    elif item.state == "stopping" and cause is not None:
+        when = f"It should have stopped {time_until_text(end_at_ms(state, attempt, now_ms), now_ms)} at the latest."
+        answer = _with_cause(live, task, number, "is stopping", cause, when, ())
+        answer = replace(answer, actions=answer.actions or ("nothing: it stops by itself",))
+    else:
+        word = {"admitted": "launching", "ended": "finishing"}.get(item.state, item.state)
+        predicates = (f"is {word} on {nodes}", f"is {word}") if nodes else (f"is {word}",)
+        when = "It should end in a moment."
+        if item.state == "running" and item.live is not None:
+            when = _running_time(state, attempt, now_ms - item.live.running_at_ms, now_ms)
+        elif word == "launching" and (awaited := state.path_claims._awaited(attempt)):
+            predicates = (f"is {awaited}", "is waiting for a path that a cancelled task still uses")
+            when = "It starts when that task has stopped."
+            answer = _answer(ref, predicates, when, ("nothing: it starts by itself",))
+            answer = answer if awaited in answer.summary else with_details(answer, f"it is {awaited}")
+            return replace(answer, task=task, item=number, state=item.state)
+        elif word == "launching":
+            when = "It starts as soon as the runtime has prepared it."
+        actions = (f"follow its log: ffd logs -f {shell_ref(ref)}",)
+        answer = _answer(ref, predicates, when, actions, f"this is attempt {item.number}" if item.number > 1 else "")
+        if nodes not in answer.summary:
+            answer = with_details(answer, f"it is on {nodes}")
+    return replace(answer, task=task, item=number, state=item.state)
+
+
+def _running_time(state: State, attempt: AttemptId, ran_ms: int, now_ms: int) -> str:
+    at_ms, started = end_at_ms(state, attempt, now_ms), f"It started {short_duration(ran_ms)} ago"
+    if at_ms >= FOREVER_MS:
+        return f"{started}; there is no estimate of when it ends."
+    return f"{started} and should end {time_until_text(at_ms, now_ms)} ({BASES[basis_of(state, attempt)]})."
+
+
+def with_details(answer: AnswerPage, *lines: str) -> AnswerPage:
+    return replace(answer, details=tuple(dict.fromkeys((*answer.details, *lines))))
+
+
+# --------------------------------------------------------------------------------------------- what the daemon knows
+
+
+def storage_answer(problem: str) -> AnswerPage:
+    return AnswerPage(
+        state="unknown",
+        summary="No task can start: the daemon cannot use its storage.",
+        when="No start estimate: the storage must work again first.",
+        actions=("tell an administrator, who can check it with: ffd doctor",),
+        details=tuple(clauses(problem)),
+    )
+
+
+def outage_page(subject: str, outage: str) -> Explain:
+    """Explain that the store is unreachable, so that the state of `subject` is unknown."""
+    return Explain(
+        subject=subject,
+        state="unknown",
+        headline=f"no tasks can start: {outage}",
+        reason="storage",
+        checks=(Check(name="storage", verdict="wait", detail=outage),),
+        answer=storage_answer(outage),
+    )
+
+
+def cannot_start_answer(ref: str, attempt: AttemptId, reason: str) -> AnswerPage:
+    """Answer for an attempt that holds its nodes, but that the runtime has not started because of `reason`."""
+    whole = f"is launching: {reason}"
+    when, action = "No start estimate: the runtime is not ready.", f"see the details: ffd describe {shell_ref(ref)}"
+    answer = _answer(ref, (whole, "is launching, but cannot start yet"), when, (action,))
+    if whole.rstrip(".") not in answer.summary:
+        answer = with_details(answer, *clauses(reason))
+    return replace(answer, task=attempt.task, item=attempt.item, state="launching")

@@ -1,0 +1,326 @@
+"""Turn the scheduling checks of a queued item into the answer of `ffd why` (see `pages.AnswerPage`).
+
+The blocking check selects the cause, and its `Findings` supply the details. Nothing here parses a check's text.
+
+    check    space: wait, with the facts replicas=2 and fit_count=1
+    summary  one.1/a is queued: only 1 of its 2 replicas fits now.
+    details  each replica needs 8 GPUs
+             closest fit: n1 has ...
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from ffd.core._explain import admission_checks
+from ffd.core._explain.checks import RECOVERY_GOES_FIRST, CheckResults
+from ffd.core._explain.findings import Findings
+from ffd.core._explain.recovery import hold_of
+from ffd.core._explain.sentences import sentence
+from ffd.core._explain.shortfall import gang_text
+from ffd.core._explain.what_if import HYPOTHETICAL_NODE_PREFIX
+from ffd.core._quota.admission import disabled_by, permanent_quota_block
+from ffd.core._scheduler.pending_item import PendingItem, Visibility, label, request_text, time_until_text
+from ffd.core._scheduler.queue_position import ahead_text
+from ffd.core._state.apply import State
+from ffd.core._text import counted, some
+from ffd.core.pages import AnswerPage, Check, HolderPage, WhatIfPage
+
+NEEDS_ACTION = "It will not start by itself."
+SEE_QUEUE = "see the other pending work: ffd queue"
+SCALE_UP_REASONS = ("cluster", "space", "reservation")  # reasons that more nodes can remove
+RESOURCE_NAMES = {"gpus": "GPU", "cpus": "CPU"}
+BASES = {"declared": "its timeout", "learnt": "from earlier runs", "stopping": "being stopped", "": "estimated"}
+# What the user does to apply a what-if change, by the change's key.
+CHANGE_TEXTS = {
+    "quota": "ask for more quota",
+    "gang": "submit a smaller gang",
+    "replicas": "submit a smaller gang",
+    "topology": "relax the topology",
+    "gpu_type": "use another GPU model",
+    "gpus": "request fewer GPUs",
+    "priority": "raise the priority",
+    "nodes": "add nodes",
+    "uncordon": "return a node to service",
+}
+PREEMPTION_TEXTS = {
+    "in-its-turn": "No start estimate: it will preempt other gangs when its turn comes.",
+    "after-min-runtime": "No start estimate: it can preempt others after their minimum run time.",
+}
+
+
+class Blocker(NamedTuple):
+    """A description of the check that blocks a queued item.
+
+    Attributes:
+        causes: Alternative wordings of the cause. The last is short and contains no names.
+        when: What to say about the start if there is no forecast.
+        action: What the user can do if no what-if change helps.
+        details: The facts that the cause leaves out.
+    """
+
+    causes: tuple[str, ...]
+    when: str
+    action: str
+    details: list[str]
+
+
+def _suspended(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    return Blocker(("its workflow is suspended",), NEEDS_ACTION, f"resume it: ffd resume {it.live.row.handle}", [])
+
+
+def _max_parallel(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    limit, holders = admission_checks.parallel_limit(it)
+    return Blocker(
+        (limit, "a max_parallel limit is reached"),
+        "No start estimate: it must wait for another item to end.",
+        "for later runs, raise max_parallel in the workflow file",
+        holders,
+    )
+
+
+def _tenant(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    name = (disabled_by(it.live.tenant) or it.live.tenant).label
+    action = f"ask an administrator to run: ffd tenant set {name} --enable"
+    return Blocker((f"tenant {name} is disabled", "its tenant is disabled"), NEEDS_ACTION, action, [])
+
+
+def _quota(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    action = "ask for more quota, or request less (see `ffd quota ls`)"
+    block = findings.quota_block
+    if block is None:
+        permanent = permanent_quota_block(state.tenancy, it.live.tenant, it.ask, it.sizes()[-1])
+        assert permanent is not None
+        details = [permanent.text(), *_sidecar_notes(it)]
+        return Blocker(("it requests more than its whole quota",), NEEDS_ACTION, action, details)
+    resource = RESOURCE_NAMES.get(block.resource, block.resource)
+    return Blocker(
+        (f"not enough {resource} quota is left", "not enough quota is left"),
+        "No start estimate: running tasks must release quota first.",
+        action,
+        admission_checks.quota_notes(block, it.live.tenant),
+    )
+
+
+def _order(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    return Blocker(("other work goes first",), "No start estimate: it depends on the work ahead.", SEE_QUEUE, [])
+
+
+def _cluster(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    details = findings.notes_of("cluster")
+    if check.verdict == "fail":
+        return Blocker(
+            ("it can never run on the current nodes",),
+            NEEDS_ACTION,
+            "submit it with a request that the nodes can hold (see `ffd nodes`)",
+            [f"it requests {gang_text(it, it.sizes()[-1])}", *_sidecar_notes(it), *details],
+        )
+    when = "No start estimate: more nodes must become available first."
+    return Blocker((f"it needs {findings.missing_nodes}",), when, "check the nodes: ffd nodes", details)
+
+
+def _sidecar_notes(it: PendingItem) -> list[str]:
+    """Explain why a request is larger than the one in the workflow file, if a sidecar is the reason."""
+    cpu_millis, memory_bytes = it.ask.sidecar_cpu_millis, it.ask.sidecar_memory_bytes
+    if not memory_bytes:
+        return []
+    share = f"{cpu_millis / 1000:g} cpus and {memory_bytes >> 20} MiB"
+    return [f"each replica's request includes {share} for ffd's sidecar (kubernetes.sidecar_image)"]
+
+
+def _space(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    size, fit, where = check.facts["replicas"], check.facts.get("fit_count", 0), check.facts.get("where")
+    part, details = findings.short_part, findings.notes_of("space")
+    request = request_text(part.ask) if part else gang_text(it, size)
+    if part is None:
+        cause = "no place was found for all its gang roles at once"
+        details.insert(0, f"it needs {request}")
+    elif part.roles:
+        cause = f"there is no room for its {part.title}"
+        count = f"{fit} of {size} replicas {'fit' if fit != 1 else 'fits'} {where or 'now'}; each needs"
+        details.insert(0, f"{part.title}: {count if size > 1 else 'it needs'} {request}")
+    elif size == 1:
+        cause = f"no usable node has {request} free"
+    else:
+        count = f"only {fit} of its {size} replicas" if fit else f"none of its {size} replicas"
+        cause = f"{count} {'fit' if fit > 1 else 'fits'} {where or 'now'}"
+        if fit >= size:
+            cause = "no placement meets its constraints"
+        details.insert(0, f"each replica needs {request}")
+    when = "No start estimate: it is not known when enough resources become free."
+    hold = hold_of(state, it.live, it.name, it.number)
+    if hold is not None and hold.missing_count:
+        waits = f"it is recovering and waits for {counted(hold.missing_count, 'node')}"
+        return Blocker((waits, "it is recovering"), when, SEE_QUEUE, [cause, *details])
+    return Blocker((cause, "not enough resources are free"), when, SEE_QUEUE, details)
+
+
+def _reservation(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    if findings.is_behind_recovery:
+        causes = ("what it needs is kept for a recovering gang", "what it needs is kept for another gang")
+        when = "No start estimate: the recovering gang goes first."
+        return Blocker(causes, when, SEE_QUEUE, findings.notes_of("reservation"))
+    action = "a short timeout.run may let it run before that gang" if findings.lacks_duration else SEE_QUEUE
+    return Blocker(
+        ("what it needs is reserved for another gang",),
+        "No start estimate: the gang with the reservation goes first.",
+        action,
+        findings.notes_of("reservation"),
+    )
+
+
+def _preemption(state: State, it: PendingItem, check: Check, findings: Findings) -> Blocker:
+    when = "It starts as soon as they have stopped."
+    return Blocker(("other gangs are being preempted for it",), when, "nothing: it starts by itself", [])
+
+
+BLOCKERS: dict[str, Callable[[State, PendingItem, Check, Findings], Blocker]] = {
+    "workflow": _suspended,
+    "max_parallel": _max_parallel,
+    "tenant": _tenant,
+    "quota": _quota,
+    "order": _order,
+    "cluster": _cluster,
+    "space": _space,
+    "reservation": _reservation,
+    "preemption": _preemption,
+}
+UNBLOCKED = Blocker(
+    ("nothing is blocking it",), "It should start in the next scheduling cycle.", "nothing: it starts by itself", []
+)
+
+
+def blocker_of(state: State, it: PendingItem, results: CheckResults) -> Blocker:
+    check = results.check(results.reason)
+    return BLOCKERS[check.name](state, it, check, results.findings) if check else UNBLOCKED
+
+
+def queued_answer(
+    state: State,
+    it: PendingItem,
+    results: CheckResults,
+    what_ifs: tuple[WhatIfPage, ...],
+    now_ms: int,
+    *,
+    is_suggested: bool,
+    notes: list[str],
+) -> AnswerPage:
+    """Answer why the item `it` is queued.
+
+    Args:
+        is_suggested: Whether ffd chose the `what_ifs`. Otherwise the user asked about them.
+        notes: More details to append.
+    """
+    blocker, ref = blocker_of(state, it, results), label(it.live, it.name, it.number)
+    summary, name = sentence(ref, *(f"is queued: {cause}" for cause in blocker.causes))
+    details = [*name, *results.findings.hold_notes, *blocker.details]
+    if results.reason == "space" and it.sizes()[-1] == 1 and blocker.causes[0] not in summary:
+        details.insert(0, f"it needs {request_text(it.ask)}")
+    if results.reason == "space" and results.findings.shrinks_at_ms:
+        fewest = f"as few as {counted(it.task.gang.min_replicas, 'replica')}"
+        time = time_until_text(results.findings.shrinks_at_ms, now_ms)
+        details.append(f"it accepts {fewest}" if _fits_smaller(it, results) else f"{time} it will accept {fewest}")
+    if not any(check.verdict == "fail" and check.name == results.reason for check in results.checks):
+        details += _other_checks(state, it, results)
+    actions = [_suggestion(page) if is_suggested else _outcome(page, results, now_ms) for page in what_ifs]
+    if not actions or (blocker.when == NEEDS_ACTION and results.reason in ("workflow", "tenant")):
+        actions.append(blocker.action)
+    return AnswerPage(
+        task=it.name,
+        item=it.number,
+        state="ready",
+        summary=summary,
+        when=_batch_when(state, results, now_ms) or _when(it, results, blocker, now_ms),
+        actions=tuple(actions),
+        details=tuple(dict.fromkeys((*details, *notes))),
+    )
+
+
+def _fits_smaller(it: PendingItem, results: CheckResults) -> bool:
+    """Return whether the item is an elastic gang that waits for its full size, although its minimum size fits now."""
+    space = results.check("space")
+    if space is None or results.reason != "space" or not results.findings.shrinks_at_ms:
+        return False
+    return bool(space.facts["fit_count"] >= it.task.gang.min_replicas)
+
+
+def _batch_when(state: State, results: CheckResults, now_ms: int) -> str:
+    """Say when the item starts if a new allocation of a batch system would end its wait, or else return ""."""
+    if not state.capacity.batch_pools or results.reason not in SCALE_UP_REASONS:
+        return ""
+    if results.start_at_ms and not results.is_lower_bound:
+        return f"It should start {time_until_text(results.start_at_ms, now_ms)}, or sooner in a new allocation."
+    return "No start estimate: it waits for an allocation with enough room."
+
+
+def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int) -> str:
+    if results.start_at_ms:
+        time = time_until_text(results.start_at_ms, now_ms)
+        if results.reason == "preemption":
+            return f"It should start {time} at the latest."
+        return f"It can start {time} at the earliest." if results.is_lower_bound else f"It should start {time}."
+    findings = results.findings
+    if _fits_smaller(it, results):
+        return f"It may start {time_until_text(findings.shrinks_at_ms, now_ms)} with fewer replicas."
+    if findings.preempts and results.reason != "preemption":
+        return PREEMPTION_TEXTS[findings.preempts]
+    if results.reason == "space" and findings.hold_notes:
+        return "It restarts as soon as it has replaced its missing nodes."
+    if results.reason == "space" and findings.start is not None:
+        return "No start estimate: a task in its way has no timeout and no earlier runs."
+    return blocker.when
+
+
+def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Iterator[str]:
+    """Yield the queue position, and one line for each further obstacle."""
+    findings = results.findings
+    for check in results.checks:
+        if check.name == "order" and findings.hold_notes:
+            yield RECOVERY_GOES_FIRST
+        elif check.name == "order" and results.ahead is not None:
+            yield ahead_text(results.ahead) if results.ahead.before_count else "it is next in line"
+        elif check.name == "reservation" and check.verdict == "pass" and results.reason != "preemption":
+            yield from findings.notes_of("reservation")
+            yield from findings.start.notes if findings.start else ()
+        elif check.name == "preemption" and check.verdict == "pass":
+            yield from findings.notes_of("preemption")
+        elif check.verdict != "pass" and results.reason not in (check.name, "preemption", "cluster"):
+            yield f"in addition, {BLOCKERS[check.name](state, it, check, results.findings).causes[0]}"
+
+
+def _suggestion(page: WhatIfPage) -> str:
+    words = page.changes[0].partition("=")[0].split(".")
+    key = words[-1] if words[0] == "roles" else words[0]
+    return f"{CHANGE_TEXTS[key]} ({' and '.join(page.changes)}): it would start now{nodes_text(page)}"
+
+
+def _outcome(page: WhatIfPage, results: CheckResults, now_ms: int) -> str:
+    changes = " and ".join(page.changes)
+    if page.outcome == "starts":
+        return f"with {changes} it would start now{nodes_text(page)}"
+    if page.outcome == "unknown":
+        return f"with {changes} the outcome is unknown: {page.detail}"
+    check = results.check(results.reason)
+    reason = " for the same reason" if check and check.detail == page.detail else f": {page.detail.partition('; ')[0]}"
+    when = f" (it could start {time_until_text(page.start_at_ms, now_ms)} at the earliest)" if page.start_at_ms else ""
+    return f"with {changes} it would still wait{reason}{when}"
+
+
+def nodes_text(page: WhatIfPage) -> str:
+    """Format the nodes on which the item would start, omitting hypothetical nodes."""
+    nodes = [name for name in page.nodes if not name.startswith(HYPOTHETICAL_NODE_PREFIX)]
+    return f", on {some(nodes)}" if nodes else ""
+
+
+def holder_line(holder: HolderPage, visibility: Visibility, now_ms: int) -> str:
+    """Describe a gang that uses the required resources, and when it should end."""
+    if not holder.workflow:
+        count = holder.gang_count
+        gangs = counted(count, "more gang") if visibility.is_full else f"{counted(count, 'gang')} of other tenants"
+        return f"in its way: {gangs}"
+    item = f"[{holder.item}]" if holder.item >= 0 else ""
+    name = f"{holder.workflow}/{holder.task}{item}{visibility.project_suffix(holder.project)}"
+    where = f" on {some(holder.nodes)}" if holder.nodes else ""
+    ends = f", ends {time_until_text(holder.ends_at_ms, now_ms)} ({BASES[holder.basis]})" if holder.ends_at_ms else ""
+    return f"in its way: {name}{where}{ends}"

@@ -1,0 +1,122 @@
+"""Parse and render string templates that contain `${{ }}` expressions.
+
+A substituted value is never interpreted again as an expression or as shell code. `ffd.core._document.script` handles
+expressions in shell scripts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from ffd.core._expr.lexer import TOKEN
+from ffd.core._expr.limits import LIMITS, ExprError, Problem
+from ffd.core.spec import Template, Text
+
+OPEN, CLOSE = "${{", "}}"
+
+
+def parse_text(source: str) -> Text:
+    """Parse a string into a `Template`, or return it unchanged if it contains no `${{`.
+
+    Whitespace around each expression is stripped. Expressions may contain quotes and braces, as in `${{ "}}" }}` and
+    `${{ {"a": {"b": 1}}.a.b }}`. To produce a literal `${{`, write `${{ "${{" }}`.
+
+    Raises:
+        ExprError: An expression is empty or unclosed. The error includes its offset.
+    """
+    offset = source.find(OPEN)
+    if offset < 0:
+        return source
+    parts: list[str] = []
+    consumed = 0
+    while offset >= 0:
+        end = _find_closing(source, offset + len(OPEN))
+        if end < 0 and len(source) - offset > LIMITS.source_bytes:
+            raise ExprError.of(
+                [Problem(f"the expression is never closed or is longer than {LIMITS.source_bytes} bytes", offset)]
+            )
+        if end < 0:
+            hint = f"add the closing {CLOSE}, and check for unclosed quotes or brackets in the expression"
+            raise ExprError.of([Problem(f"`{OPEN}` is never closed", offset, hint)])
+        expression = source[offset + len(OPEN) : end].strip()
+        if not expression:
+            raise ExprError.of([Problem(f"`{OPEN} {CLOSE}` must contain an expression", offset)])
+        parts += [source[consumed:offset], expression]
+        consumed = end + len(CLOSE)
+        offset = source.find(OPEN, consumed)
+    return Template((*parts, source[consumed:]))
+
+
+def _find_closing(source: str, start: int) -> int:
+    """Return the offset of the `}}` that closes an expression, or -1 if there is none within the length limit."""
+    depth = 0
+    offset = start
+    last = min(len(source), start + LIMITS.source_bytes + len(CLOSE))
+    while offset < last:
+        match = TOKEN.match(source, offset, last)
+        if match is None:
+            return -1
+        text = match.group()
+        if text.startswith("//"):
+            offset += 2  # Keep scanning, because the closing braces may be in a comment: `${{ a // why }}`.
+            continue
+        if text == "{":
+            depth += 1
+        elif text == "}":
+            if depth == 0:
+                return offset if source.startswith(CLOSE, offset) else -1
+            depth -= 1
+        offset = match.end()
+    return -1
+
+
+def render_text(text: Text, evaluate: Callable[[str], Any], *, limit_bytes: int = LIMITS.text_bytes) -> Any:
+    """Render a template, calling `evaluate(source)` for each expression.
+
+    A template that consists of a single expression keeps the value's type. Any other template produces a string of at
+    most `limit_bytes`.
+    """
+    if isinstance(text, str):
+        return text
+    if len(text.parts) == 3 and not text.parts[0] and not text.parts[2]:
+        return evaluate(text.parts[1])
+    pieces = [part if index % 2 == 0 else render_string(evaluate(part)) for index, part in enumerate(text.parts)]
+    return _check_string("".join(pieces), limit_bytes)
+
+
+def render_content(text: Text, evaluate: Callable[[str], Any]) -> str:
+    """Render a template as file contents, with no restrictions on length or characters."""
+    if isinstance(text, str):
+        return text
+    return "".join(part if index % 2 == 0 else stringify(evaluate(part)) for index, part in enumerate(text.parts))
+
+
+def render_string(value: Any, *, limit_bytes: int = LIMITS.text_bytes) -> str:
+    """Convert a value to a string for use as a command-line argument or environment variable.
+
+    Raise `ExprError` if the string is longer than `limit_bytes` or contains a NUL character.
+    """
+    return _check_string(stringify(value), limit_bytes)
+
+
+def stringify(value: Any) -> str:
+    """Return a string unchanged, and encode any other value as compact JSON."""
+    if isinstance(value, str):
+        return value
+    try:
+        return msgspec.json.encode(value).decode()
+    except UnicodeEncodeError:
+        raise ExprError("the value contains a string that is not valid Unicode") from None
+
+
+def _check_string(text: str, limit_bytes: int) -> str:
+    if "\0" in text:
+        raise ExprError("arguments and environment variables cannot contain a NUL character")
+    if len(text) > limit_bytes or len(text.encode("utf-8", "replace")) > limit_bytes:
+        raise ExprError(
+            f"the rendered string is longer than {limit_bytes} bytes (limit text_bytes)", field="text_bytes"
+        )
+    return text

@@ -1,0 +1,178 @@
+"""Look up and store cached results for tasks that enable `cache`.
+
+    ready ──► cache hit ───► the item succeeds immediately with the cached outputs
+          └─► cache miss ──► the item is queued, and its result is cached if it succeeds
+
+A hit with file or stored artifacts first waits for the daemon to verify them, and becomes a miss if one has changed.
+
+The lookup happens before an item enters the queue or waits for a `max_parallel` slot. Each step looks up a limited
+batch of items (see `core._queue.deferred_work`). The cache key and the cache itself are in `core._cache`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from ffd.core import events as ev
+from ffd.core._cache.cache_key import TaskFingerprint, item_cache_key, task_fingerprint, with_inputs
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._queue.deferred_work import DeferredWork
+from ffd.core._quota.teams import team_of
+from ffd.core._workflow.artifact_changes import is_reusable
+from ffd.core._workflow.input_artifacts import file_artifacts
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.same_work import EDITED_FILES_WARNING
+from ffd.core.effects import CheckArtifacts
+from ffd.core.model import AttemptId, Origin, Result
+from ffd.core.reports import ArtifactsChecked
+from ffd.core.spec import S3_SCHEME, SCHEME, STORE, STORED_SCHEME, Task
+
+BYTES_PER_WORK_UNIT: Final = 8 << 10  # copying this many output bytes costs one unit of the step's work budget
+OUTPUT_TYPES: Final[dict[str, tuple[type, ...]]] = {
+    "string": (str,),
+    "uri": (str,),
+    "int": (int,),
+    "float": (float,),
+    "bool": (bool,),
+    "json": (str, int, float, bool, list, dict, type(None)),
+}
+
+
+def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
+    """Look up the next batch of ready task instances in the result cache.
+
+    The batch comes from `left`, the workflow's postponed work. On a cache hit, the instance succeeds without running.
+    On a miss, it is queued for scheduling.
+    """
+    name, numbers = left.cache_lookups.popleft()
+    task = live.tasks[name]
+    misses, checks = [], []
+    for position, number in enumerate(numbers):
+        if work.budget <= 0:
+            left.cache_lookups.appendleft((name, numbers[position:]))
+            break
+        work.budget -= 1
+        if task.items[number].state != "ready":
+            continue  # the item was cancelled while it waited for the lookup
+        result = None if live.is_aborted(name) else _cached_result(work, live, task, number)
+        if result is None:
+            misses.append(number)
+        elif artifacts := file_artifacts(task.vertex.spec, result.outputs, with_stored=True):
+            live.artifact_checks[name, number] = result
+            checks.append((number, tuple(artifacts)))
+        else:
+            attempt = AttemptId(live.row.id, name, number, task.items[number].number)
+            work.emit(ev.ItemEnded(attempt, "succeeded", None, result))
+    if misses:
+        work.state.enter_queue(live, name, misses)
+    if checks:
+        work.effect(CheckArtifacts(live.row.id, live.row.round, name, tuple(checks)))
+
+
+def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
+    """Reuse the cached results whose artifacts are intact, and queue the other items."""
+    live, name = work.state.workflows.get(report.workflow), report.task
+    if live is None or live.row.round != report.round:
+        return
+    misses = []
+    for number, is_intact in report.items:
+        result = live.artifact_checks.pop((name, number), None)
+        if result is None or (item := live.tasks[name].items[number]).state != "ready":
+            continue  # the report is a duplicate, or the item was cancelled in the meantime
+        if is_intact and not live.is_aborted(name):
+            work.emit(ev.ItemEnded(AttemptId(live.row.id, name, number, item.number), "succeeded", None, result))
+        else:
+            misses.append(number)
+    if misses:
+        work.state.enter_queue(live, name, misses)
+
+
+def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number: int) -> Result | None:
+    """Return a task instance's cached result, or None if there is no usable result.
+
+    A result is unusable if it has expired, if it does not fit the declared outputs, or if one of its artifacts
+    was modified or deleted.
+    """
+    spec, results = task.vertex.spec, work.state.result_cache
+    if not len(results) or spec.cache is None:
+        return None
+    fingerprint = task_fingerprint(live, task)
+    entry = _find(work, live, fingerprint, spec.name, number)
+    if entry is None and fingerprint.legacy is not None:
+        entry = _find(work, live, fingerprint.legacy, spec.name, number)
+        if entry is not None and fingerprint.identity != "expressions" and entry[0].origin.item != number:
+            return None  # several items shared this key, and another one stored the result
+    if entry is not None and not _fits_locations(spec, entry[0], live.row.project):
+        return None
+    if entry is None or not _fits_outputs(spec, entry[0]):
+        return None
+    result, size_bytes = entry
+    if 0 < spec.cache.ttl_ms < work.now_ms - result.origin.ended_at_ms:
+        return None
+    work.budget -= size_bytes // BYTES_PER_WORK_UNIT
+    return result
+
+
+def _find(
+    work: StepContext, live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, number: int
+) -> tuple[Result, int] | None:
+    """Look up an item's result, which has a longer key if its program read its inputs through the SDK."""
+    results = work.state.result_cache
+    key = item_cache_key(live, fingerprint, name, number, work.contents.setdefault((live.row.id, name), {}))
+    return results.find(key) or results.find(with_inputs(live, fingerprint, name, number, key))
+
+
+def _fits_outputs(spec: Task, result: Result) -> bool:
+    """Return whether a result has the outputs that the task declares now. A custom `cache.key` does not cover them."""
+    outputs, warnings = result.outputs, result.warnings
+    return all(
+        name in outputs and type(outputs[name]) in ((dict,) if spec.is_artifact(name) else OUTPUT_TYPES[kind])
+        for name, kind in spec.outputs.items()
+    ) and (bool(warnings) or outputs.keys() <= spec.outputs.keys())  # an undeclared output comes with a warning
+
+
+def _fits_locations(spec: Task, result: Result, project: str) -> bool:
+    """Return whether a result's artifacts are where the task keeps them now: at a path, in the blob store or in S3."""
+    for name, value in result.outputs.items() if spec.env else ():
+        uri = str(value.get("uri")) if isinstance(value, dict) else ""
+        if spec.is_stored_artifact(name):
+            fits = uri.rpartition("/")[0] == f"{STORED_SCHEME}{project}"
+        elif f"{STORE}{name}" in spec.env:
+            fits = uri.startswith(S3_SCHEME)
+        else:  # only an artifact that was copied has both a scheme and a size
+            fits = not (spec.is_artifact(name) and SCHEME.match(uri) and "size" in value)
+        if not fits:
+            return False
+    return True
+
+
+def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt: AttemptId) -> None:
+    """Cache the result of a task instance that ran successfully.
+
+    A result that lacks a declared output is not cached, because another run might produce the output. Neither is
+    a result that its key does not describe, because `cache.files` were edited, the item resumed from a checkpoint of
+    other work, or an older code snapshot contributed to it. See `is_reusable` for the artifacts that prevent it.
+    """
+    spec, item, limits = task.vertex.spec, task.items[attempt.item], work.state.limits
+    outputs = item.outputs or {}
+    if any(name not in outputs for name in spec.outputs):
+        return
+    if not is_reusable(outputs, item.warnings, [name for name in spec.outputs if spec.is_artifact(name)]):
+        return
+    if EDITED_FILES_WARNING in (item.warnings or ()) or task.row.has_outdated_checkpoints or task.row.has_older_code:
+        return
+    fingerprint = task_fingerprint(live, task)
+    key = item_cache_key(
+        live, fingerprint, spec.name, attempt.item, work.contents.setdefault((live.row.id, spec.name), {})
+    )
+    if item.has_inputs:
+        key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
+    origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
+    project, team = live.row.project, team_of(live.row.project)
+    expires_at_ms = work.now_ms + spec.cache.ttl_ms if spec.cache and spec.cache.ttl_ms else 0
+    size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings), team, project, expires_at_ms)))
+    if key and size_bytes <= limits.results_bytes:
+        evicted = work.state.result_cache.keys_to_evict(size_bytes, limits, team)
+        work.emit(ev.ResultKept(attempt, key, evicted, team, project, expires_at_ms))

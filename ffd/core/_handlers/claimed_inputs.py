@@ -1,0 +1,67 @@
+"""Find the paths that the writers of a task's inputs claimed, where those differ from the registered paths.
+
+declared            claimed by the writer (see `path_claims`)    registered
+$HOME/m-${{ x }}    $HOME/m-3                                    /home/me/m-3
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from ffd.core._cache.cache_key import render_task_or_role
+from ffd.core._expr import ExprError
+from ffd.core._workflow.expr_context import ExprContext
+from ffd.core._workflow.input_artifacts import file_artifacts
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.path_claims import SAME_EVERYWHERE, artifact_path
+from ffd.core.effects import Artifact, Launch
+from ffd.core.model import AttemptId
+from ffd.core.spec import ARTIFACT, Task
+
+_RUNTIME_VARIABLE: Final = re.compile(rf"\$\{{?({'|'.join(SAME_EVERYWHERE)})\b")
+
+
+def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ...]:
+    """Return the inputs of `reader`, with `claimed_as` set where it is needed."""
+    paths, claimed = {artifact.path for artifact in reader.inputs}, dict[str, str]()
+    for name in dict.fromkeys(artifact.task for artifact in reader.inputs):
+        producer = live.tasks.get(name)
+        if producer is None or not _uses_runtime_variable(producer.vertex.spec):
+            continue
+        for number, item in enumerate(producer.items):
+            for artifact in file_artifacts(producer.vertex.spec, item.outputs or {}):
+                with suppress(ExprError):
+                    if artifact.path in paths:
+                        claimed[artifact.path] = artifact_path(_writer(live, producer, number, reader), artifact.name)
+    return tuple(
+        replace(artifact, claimed_as=claimed[artifact.path])
+        if _RUNTIME_VARIABLE.search(claimed.get(artifact.path, ""))
+        else artifact
+        for artifact in reader.inputs
+    )
+
+
+def _uses_runtime_variable(task: Task) -> bool:
+    locations = [text for name, text in task.env.items() if name.startswith(ARTIFACT)]
+    pieces = [piece for text in locations for piece in ((text,) if isinstance(text, str) else text.parts[::2])]
+    return any(_RUNTIME_VARIABLE.search(piece) for piece in pieces)
+
+
+def _writer(live: LiveWorkflow, producer: LiveTask, number: int, reader: Launch) -> Launch:
+    """Return a launch request with those fields of the producer's item that determine the paths of its artifacts."""
+    task, has_expressions = producer.vertex_of(number).spec, producer.vertex.has_expressions
+    _, _, env, _, workdir, checkpoint_path = render_task_or_role(
+        live, replace(task, files={}), has_expressions, number, {}
+    )
+    return replace(
+        reader,
+        attempt=AttemptId(reader.attempt.workflow, task.name, number, 0),
+        env=env,
+        env_pieces=ExprContext(live, task, number).env_pieces(env) if has_expressions else {},
+        workdir=workdir,
+        checkpoint_path=checkpoint_path,
+    )

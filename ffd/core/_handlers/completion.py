@@ -1,0 +1,453 @@
+"""Advance a workflow when its attempts, items and tasks end.
+
+These handlers implement automatic retries with backoff, dependency resolution, fail-fast, `finally` tasks and workflow
+completion. To "open" a task means to create its items and make them ready to run. The handlers react to events, never
+directly to commands or reports.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core._expr import ExprError, Meter
+from ffd.core._handlers.cache_lookup import store_result
+from ffd.core._handlers.item_requests import prepare_items
+from ffd.core._handlers.recovery import start_recovery
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._quota.teams import team_of
+from ffd.core._workflow.approval_gates import skipped_rejection
+from ffd.core._workflow.dag import is_met
+from ffd.core._workflow.expr_context import evaluate_when, fan_out
+from ffd.core._workflow.input_artifacts import duplicate_path_error
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.outcomes import BLOCKING_OUTCOMES
+from ffd.core._workflow.retry_rules import failures_in_a_row, has_made_progress, will_retry
+from ffd.core._workflow.subworkflows import failing_inner_task, unstarted_subworkflow
+from ffd.core.model import (
+    CANCELLATION_CAUSES,
+    INFRASTRUCTURE_CAUSES,
+    REQUEUED_CAUSES,
+    TERMINAL,
+    AttemptId,
+    Cause,
+    CauseKind,
+    Item,
+    Outcome,
+    Workflow,
+)
+from ffd.core.spec import Need, Retry
+
+ABORTABLE_STATES = frozenset(
+    {"ready", "backoff", "launching", "running"}
+)  # item states that an abort must cancel or stop
+REGISTRY_PAUSE_MS = 60_000  # minimum backoff after a failed image pull, unless `max_backoff` is lower
+ITEMS_PER_WORK_UNIT = 20  # creating or queueing this many new items costs one unit of the step's work budget
+
+
+def start_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
+    """Start the tasks of a new workflow that have no dependencies."""
+    live = work.state.workflows[event.workflow]
+    _evaluate_tasks(work, live, live.dag.roots(live.dag.main_names))
+    if not live.dag.main_names:  # It has only `finally` tasks, so no task's end would start them.
+        _end_if_complete(work, live)
+
+
+def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
+    """Restart a manually retried workflow: request approvals again and start the tasks whose dependencies are met."""
+    live = work.state.workflows[event.workflow]
+    for name in event.asks:
+        work.emit(ev.ApprovalAsked(event.workflow, name, live.dag.tasks[name].approve))
+    _evaluate_tasks(work, live, live.dag.main_names)
+    _end_if_complete(work, live)
+
+
+def resume_deferred_work(work: StepContext) -> None:
+    """Continue the work that earlier steps of the state machine postponed, until this step reaches its work limit.
+
+    Workflows are served in round-robin order, so that one large workflow cannot starve the others.
+    """
+    state = work.state
+    for workflow in tuple(state.deferred_work):
+        if work.budget <= 0:
+            break
+        live, deferred = state.workflows[workflow], state.deferred_work[workflow]
+        work.meter = Meter()
+        while deferred.retries and work.budget > 0:
+            _make_ready(work, live, *deferred.retries.popleft())
+        if deferred.finalize_from is not None:
+            position, deferred.finalize_from = deferred.finalize_from, None
+            _abort_remaining(work, live, *position)
+        while deferred.evaluations and work.budget > 0:
+            name = deferred.evaluations.popleft()
+            _evaluate_task(work, live, name, live.dag.tasks[name].needs)
+        while deferred.cache_lookups and work.budget > 0:
+            prepare_items(work, live, deferred)
+        while deferred.queue and work.budget > 0:
+            work.budget -= 1 + state.queue_more(live) // ITEMS_PER_WORK_UNIT
+        state.end_turn(workflow)
+
+
+def _make_ready(work: StepContext, live: LiveWorkflow, name: str, first: int) -> None:
+    """Requeue a task's failed and cancelled instances for a manual retry, starting at the index `first`."""
+    task = live.tasks[name]
+    for number in range(first, len(task.items)):
+        item = task.items[number]
+        if task.awaits_retry(item):
+            if work.budget <= 0:
+                work.state.deferred_work_for(live).retries.appendleft((name, number))
+                return
+            work.budget -= 1
+            work.emit(ev.ItemReady(AttemptId(live.row.id, name, number, item.number)))
+
+
+def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
+    """Create the instances (items) of a task whose dependencies are met, so that they can be scheduled.
+
+    The task's `when` condition and fan-out are evaluated here. The results are recorded in events, so replaying the
+    event log does not evaluate them again. If the task requires approval, approval is requested first, unless the
+    fan-out is empty.
+    """
+    workflow, spec = live.row.id, live.dag.tasks[name]
+    is_approved = live.tasks[name].row.approval is not None
+    if live.is_finally(name) and (unstarted := unstarted_subworkflow(live, name)):
+        work.emit(
+            ev.TaskEnded(workflow, name, "skipped", Cause("expression", f"the sub-workflow {unstarted} did not start"))
+        )
+        return
+    try:
+        if spec.when and not is_approved and not evaluate_when(live, spec, work.meter):
+            cause = Cause("expression", f"the `when` condition is false: {spec.when}")
+            work.emit(ev.TaskEnded(workflow, name, "skipped", cause, _is_blocked(live, name)))
+            return
+        foreach, item_count = None, 1
+        if spec.is_fanout:
+            foreach, item_count = fan_out(live, spec, _item_limits(work, live.row.project), work.meter)
+    except ExprError as error:
+        work.emit(ev.TaskEnded(workflow, name, "failed", Cause("expression", str(error))))
+        return
+    if spec.approve and item_count and not is_approved:
+        work.emit(ev.ApprovalAsked(workflow, name, spec.approve))
+        return
+    work.budget -= item_count // ITEMS_PER_WORK_UNIT
+    work.emit(ev.TaskOpened(workflow, name, item_count, foreach))
+    if item_count == 0:
+        work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
+
+
+def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
+    """Let an approved task start. After a manual retry, the task's successful instances do not run again."""
+    live = work.state.workflows[event.workflow]
+    items = live.tasks[event.task].items
+    if items:
+        work.emit(ev.TaskOpened(event.workflow, event.task, len(items), None))
+    else:
+        open_task(work, live, event.task)
+
+
+def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
+    """Return the maximum number of instances that each daemon limit allows a new fan-out, keyed by limit name."""
+    state, limits = work.state, work.state.limits
+    return {
+        "fanout_items_count": limits.fanout_items_count,
+        "live_tasks_count": state.team_items.room(team_of(project), limits.live_tasks_count)
+        + 1,  # 1 is the task itself
+    }
+
+
+# ---------------------------------------------------------------------------------------------------- items
+
+
+def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
+    """Decide whether a task instance is finished or must be retried, after its current attempt has ended."""
+    attempt, cause = event.attempt, event.cause
+    if event.outcome != "failed" or cause is None:
+        work.emit(ev.ItemEnded(attempt, event.outcome, cause))
+        return
+    located = work.state.find(attempt)
+    assert located is not None
+    live, _, item = located
+    spec = live.dag.tasks[attempt.task]
+    if live.is_aborted(attempt.task):
+        work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
+        return
+    has_progressed = has_made_progress(item, work.state.failed_attempts[attempt], work.now_ms)
+    is_requeued = cause.kind in REQUEUED_CAUSES
+    if not is_requeued and not will_retry(spec, item, cause, work.state.limits, has_progressed=has_progressed):
+        work.emit(ev.ItemEnded(attempt, "failed", cause))
+        return
+    if has_progressed and (item.user_failures or item.infra_failures or item.recoveries_count):
+        work.emit(ev.ProgressMade(attempt))
+    if is_requeued:
+        start_recovery(work, attempt, item, cause, 0)
+        work.emit(ev.ItemReady(attempt))
+    else:
+        delay_ms = backoff_ms(_retry_policy(spec.retry, cause), failures_in_a_row(item, cause) + 1, attempt)
+        start_recovery(work, attempt, item, cause, delay_ms)
+        work.emit(ev.ItemBackedOff(attempt, work.now_ms + delay_ms, cause.kind in INFRASTRUCTURE_CAUSES))
+
+
+def _aborted_outcome(row: Workflow, cause: Cause) -> tuple[Outcome, Cause]:
+    """Return the outcome and cause for a task instance whose attempt failed while its workflow was being aborted.
+
+    A preempted instance counts as cancelled rather than failed, because it would have run again without the abort.
+    """
+    if cause.kind in REQUEUED_CAUSES and row.cause is not None:
+        return "cancelled", _abort_cause(row.cause)
+    return "failed", cause
+
+
+def _retry_policy(retry: Retry, cause: Cause) -> Retry:
+    """Return the retry policy for a failure, with a longer backoff if a container image could not be pulled.
+
+    An unavailable registry rarely recovers within seconds. Quick retries would waste GPUs, because each attempt holds
+    them for minutes while it tries to pull the image.
+    """
+    if cause.kind != "image-pull":
+        return retry
+    return replace(retry, backoff_ms=max(retry.backoff_ms, REGISTRY_PAUSE_MS))
+
+
+def backoff_ms(retry: Retry, failures: int, attempt: AttemptId) -> int:
+    """Compute the retry delay, using exponential backoff with jitter.
+
+    The jitter comes from a hash of the attempt ID, so it is evenly distributed but the same in every replay.
+    """
+    delay = float(retry.backoff_ms)
+    for _ in range(failures - 1):  # bounded by DocumentLimits.retries_count; a power could overflow
+        delay = min(delay * retry.factor, retry.max_backoff_ms)
+    delay = min(delay, retry.max_backoff_ms)
+    digest = hashlib.blake2b(attempt.label().encode(), digest_size=4).digest()
+    fraction = int.from_bytes(digest, "big") / 0xFFFFFFFF  # 0..1
+    return max(0, round(delay * (1 + retry.jitter * (2 * fraction - 1))))
+
+
+def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
+    """Handle the end of a task instance (item).
+
+    A failure can abort a `fail_fast` workflow. A successful result is cached if the task enables `cache`. If this was
+    the task's last unfinished item, the task ends too.
+    """
+    attempt = event.attempt
+    live = work.state.workflows[attempt.workflow]
+    task = live.tasks[attempt.task]
+    if event.state == "failed" and not live.is_finally(attempt.task):
+        if event.cause is None or event.cause.kind != "item-cancelled":  # the other items outlive a cancelled one
+            _fail_fast(work, live, attempt.task)
+    elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
+        store_result(work, live, task, attempt)
+    if task.left == 0 and task.row.state == "open":
+        outcome, cause = _task_result(task)
+        if outcome == "succeeded" and (error := duplicate_path_error(live, task)):
+            outcome, cause = "failed", Cause("output", error)
+        work.emit(ev.TaskEnded(attempt.workflow, attempt.task, outcome, cause))
+
+
+def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
+    """Return the outcome and cause of a task whose instances have all ended.
+
+    If any instance failed, the task fails with the cause of the first failure. Otherwise, if any instance was
+    cancelled, the task is cancelled. In all other cases, the task succeeds.
+    """
+    if task.failed:
+        return "failed", task.row.cause
+    if task.cancelled:
+        return "cancelled", next(item.cause for item in task.items if item.state == "cancelled")
+    return "succeeded", None
+
+
+def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
+    """Abort a `fail_fast` workflow after a task fails.
+
+    Do nothing if the task is allowed to fail, or if only `finally` tasks remain.
+    """
+    cause = live.tasks[task].row.cause
+    if cause is None or live.row.verdict or not live.main_left:
+        return
+    if live.dag.spec.fail_fast and not live.dag.is_failure_allowed(task):
+        work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, replace(cause, task=task), ""))
+
+
+# ------------------------------------------------------------------------------------------ tasks and workflows
+
+
+def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
+    """Start or skip the tasks that depend on the finished task, and end the workflow if no tasks remain."""
+    live = work.state.workflows[event.workflow]
+    if event.state == "failed" and not live.is_finally(event.task):
+        _fail_fast(work, live, event.task)
+    ended, end = event.task, live.tasks[event.task].outcome
+    for child, ends in live.tasks[ended].vertex.children:
+        task = live.tasks[child]
+        if task.vertex.awaits_all_needs:
+            if not task.unfinished_needs:
+                _evaluate_task(work, live, child, task.vertex.spec.needs)
+        elif end not in ends:
+            _evaluate_task(work, live, child, [need for need in task.vertex.spec.needs if need.task == ended])
+        elif not task.unmet:  # otherwise the task still has unmet dependencies
+            _evaluate_task(work, live, child, ())
+    _end_if_complete(work, live)
+
+
+def _evaluate_tasks(work: StepContext, live: LiveWorkflow, names: Sequence[str]) -> None:
+    """Start each named task whose dependencies are met, and skip each one whose dependencies can no longer be met.
+
+    Other tasks keep waiting. Once this step reaches its work limit, the remaining tasks are postponed to a later step.
+    """
+    for position, name in enumerate(names):
+        if work.budget <= 0:
+            work.state.deferred_work_for(live).evaluations.extend(names[position:])
+            return
+        _evaluate_task(work, live, name, live.dag.tasks[name].needs)
+
+
+def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequence[Need]) -> None:
+    """Start a waiting task if all its dependencies are met, or skip it if one can no longer be met.
+
+    Only the dependencies in `needs` can cause a skip, so the caller must pass every dependency that may have ended
+    since the last call. If this step has reached its work limit, the decision is postponed to a later step.
+    """
+    task = live.tasks[name]
+    if task.row.state != "waiting" or live.is_aborted(name):
+        return
+    if live.is_finally(name) and not live.row.finalizing:
+        return
+    if task.vertex.awaits_all_needs and task.unfinished_needs:
+        return
+    if work.budget <= 0:
+        work.state.deferred_work_for(live).evaluations.append(name)
+        return
+    work.budget -= 1
+    for need in needs:
+        parent = live.tasks[need.task]
+        if parent.row.state in TERMINAL and not is_met(need, parent.outcome):
+            how = "skipped after a failure" if parent.outcome == "blocked" else parent.row.state
+            cause = Cause("need", f"{need.task} {how}, but the required outcome is {need.outcome}", task=need.task)
+            is_blocked = _is_blocked(live, name)
+            work.emit(ev.TaskEnded(live.row.id, name, "skipped", cause, is_blocked, failing_inner_task(live, name)))
+            return
+    if task.unmet == 0:
+        open_task(work, live, name)
+
+
+def _is_blocked(live: LiveWorkflow, name: str) -> bool:
+    """Return whether a task that is being skipped must pass an upstream failure on to its downstream tasks.
+
+    For example, in `a -> b -> c`, suppose that `c` has a `not-failed` dependency on `b`. If `b` is skipped because of
+    its `when` condition, `c` runs. If `b` is skipped because `a` failed, `c` must not run, and the result is True.
+
+    The result is False if no downstream task has such a dependency (see `Vertex.awaits_all_needs`).
+    """
+    vertex = live.tasks[name].vertex
+    return vertex.awaits_all_needs and any(
+        live.tasks[need.task].outcome in BLOCKING_OUTCOMES for need in vertex.spec.needs
+    )
+
+
+def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
+    """Cancel the pending tasks of an aborted workflow and stop its running tasks.
+
+    The `finally` tasks are spared unless `skip_finally` is set. A large workflow is aborted in batches, and its running
+    attempts are stopped first.
+    """
+    live = work.state.workflows[event.workflow]
+    _abort_remaining(work, live, 0, 0)
+    if event.workflow in work.state.deferred_work:
+        cause = _abort_cause(event.cause)
+        active = [attempt for _, attempt, holder in work.state.allocations.of(live.tenant.path) if holder is live]
+        for attempt in active[: work.state.limits.portion_count]:  # the deferred pass reaches the others soon
+            if live.is_aborted(attempt.task):
+                _stop_item(work, attempt, live.tasks[attempt.task].items[attempt.item], cause)
+    _end_if_complete(work, live)
+
+
+def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_item: int) -> None:
+    """Cancel or stop the next batch of an aborted workflow's task instances, and postpone the rest.
+
+    The batch starts at instance `first_item` of the task with index `first`.
+    """
+    row, names, deferred = live.row, live.dag.names, work.state.deferred_work.get(live.row.id)
+    if deferred is not None and deferred.retries:  # a manual retry must first finish making its items ready
+        deferred.finalize_from = first, first_item
+        return
+    assert row.cause is not None, row.handle
+    cause = _abort_cause(row.cause)
+    for order in range(first, len(names)):
+        name, task = names[order], live.tasks[names[order]]
+        if task.row.state in TERMINAL or not live.is_aborted(name):
+            continue
+        number = 0
+        for number in range(first_item if order == first else 0, len(task.items)):
+            item = task.items[number]
+            if item.state in ABORTABLE_STATES:
+                if work.budget <= 0:
+                    break
+                work.budget -= 1
+                _stop_item(work, AttemptId(row.id, name, number, item.number), item, cause)
+        if work.budget <= 0:
+            work.state.deferred_work_for(live).finalize_from = (order, number)
+            return
+        if task.row.state in ("waiting", "unapproved"):
+            work.budget -= 1
+            work.emit(ev.TaskEnded(row.id, name, "cancelled", cause, False, failing_inner_task(live, name)))
+
+
+def _abort_cause(cause: Cause) -> Cause:
+    """Convert the reason for a workflow's abort into the cause to record on each task that the abort stops.
+
+    For example, if the failure of `train` aborted the workflow, the message starts with `train failed: `.
+    """
+    kind: CauseKind = cause.kind if cause.kind in CANCELLATION_CAUSES else "fail-fast"
+    prefix = f"{cause.task} failed: " if cause.task else ""
+    return Cause(kind, prefix + cause.message, task=cause.task)
+
+
+def _stop_item(work: StepContext, attempt: AttemptId, item: Item, cause: Cause) -> None:
+    if item.state in ("ready", "backoff"):
+        work.emit(ev.ItemEnded(attempt, "cancelled", cause))
+    elif item.state in ("launching", "running"):
+        task = work.state.workflows[attempt.workflow].dag.tasks[attempt.task]
+        work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(task)))
+
+
+def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
+    row = live.row
+    if live.main_left or row.state in TERMINAL:
+        return
+    state, cause = _result(live)
+    if live.dag.finally_names and not row.finalizing:
+        work.emit(ev.WorkflowFinalizing(row.id, state, cause))
+    elif live.finally_left == 0:
+        work.emit(ev.WorkflowEnded(row.id, state, cause))
+
+
+def forget(work: StepContext, event: ev.WorkflowEnded) -> None:
+    """Remove a finished workflow from memory.
+
+    `WorkflowEnded` cannot remove the workflow itself, because handlers that are still queued need it. This function
+    therefore emits a separate event.
+    """
+    work.emit(ev.WorkflowForgotten(event.workflow))
+
+
+def finalize(work: StepContext, event: ev.WorkflowFinalizing) -> None:
+    """Start the `finally` tasks once the main tasks have ended. If no `finally` task has to run, end the workflow."""
+    live = work.state.workflows[event.workflow]
+    _evaluate_tasks(work, live, live.dag.finally_names)
+    _end_if_complete(work, live)
+
+
+def _result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
+    """Return the final state of a workflow and the cause of any failure or cancellation.
+
+    An aborted workflow ends as failed or cancelled, depending on why it was aborted. Any other workflow succeeds unless
+    a task without `allow_failure` failed, or was rejected and then skipped by a manual retry.
+    """
+    row = live.row
+    if row.verdict:
+        return row.verdict, row.cause
+    cause = row.cause or (skipped_rejection(live) if row.round else None)
+    return ("failed", cause) if cause else ("succeeded", None)

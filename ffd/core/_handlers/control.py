@@ -1,0 +1,279 @@
+"""Handle commands on an existing workflow: cancel, suspend, resume, approve, retry and set priority.
+
+Each handler responds with `Done` or with an error. A rejected command changes nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core._handlers.approval import check_weakened_gates, refuse, standing_rejections
+from ffd.core._handlers.preconditions import (
+    key_scope,
+    refuse_by_tenant,
+    refuse_if_full,
+    refuse_other_round,
+    refuse_reuse,
+)
+from ffd.core._handlers.project_limits import cap_priority
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._quota.tenant_rules import max_priority
+from ffd.core._scheduler.fit.feasibility import refuse_roles
+from ffd.core._state.apply import State
+from ffd.core._state.reload import load_ended
+from ffd.core._workflow.live import RETRYABLE_STATES, LiveWorkflow
+from ffd.core._workflow.retry_code import older_code_error, with_downstream
+from ffd.core._workflow.retry_plan import discarded_results_error, not_finished_error, remaining_failure
+from ffd.core._workflow.retry_review import RetryReview, review_retry
+from ffd.core._workflow.spec_rows import compact_row
+from ffd.core.commands import AnyCommand, Approve, Cancel, Done, Resume, Retry, SetPriority, Suspend
+from ffd.core.events import (
+    KeyRemembered,
+    PriorityChanged,
+    TaskApproved,
+    TaskEnded,
+    WorkflowDoomed,
+    WorkflowReopened,
+    WorkflowResumed,
+    WorkflowSuspended,
+)
+from ffd.core.model import Cause
+from ffd.core.spec import Spec
+from ffd.errors import Refusal, Unavailable
+
+
+def cancel(work: StepContext, command: Cancel) -> None:
+    """Cancel a workflow. The cancellation cannot be undone (invariant S16).
+
+    Cancelling again with `ffd cancel --now` also skips the remaining `finally` tasks. If the workflow was suspended
+    after it was cancelled, cancelling again lets its `finally` tasks continue.
+    """
+    live = target_workflow(work, command, command.workflow, command.if_round)
+    if live is None:
+        return
+    row = live.row
+    if row.verdict != "cancelled" or row.state == "suspended" or (command.now and not row.skip_finally):
+        cause = Cause("cancelled", f"cancelled by {command.by or 'an unnamed user'}")
+        skip_finally = command.now or row.skip_finally
+        work.emit(WorkflowDoomed(command.workflow, "cancelled", skip_finally, cause, command.by))
+    respond_done(work, command, live)
+
+
+def suspend(work: StepContext, command: Suspend) -> None:
+    live = target_workflow(work, command, command.workflow, command.if_round)
+    if live is None:
+        return
+    if live.row.state != "suspended":
+        work.emit(WorkflowSuspended(command.workflow, command.by, stops_clocks=True))
+    respond_done(work, command, live)
+
+
+def resume(work: StepContext, command: Resume) -> None:
+    live = target_workflow(work, command, command.workflow, command.if_round)
+    if live is None:
+        return
+    if live.row.state == "suspended":
+        clocks_paused = (
+            len(live.row.suspensions) % 2 == 1
+        )  # false if an older release suspended it without pausing timers
+        work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not clocks_paused))
+    respond_done(work, command, live)
+
+
+def set_priority(work: StepContext, command: SetPriority) -> None:
+    if not 0 <= command.priority <= 1000:
+        work.answer(Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority"))
+        return
+    live = target_workflow(work, command, command.workflow)
+    if live is None:
+        return
+    limit = max_priority(live.tenant)
+    if command.priority > limit:
+        message = f"the maximum priority in project {live.row.project} is {limit}, got {command.priority}"
+        work.answer(Refusal(message, code="limit", field="priority"))
+        return
+    if live.row.priority != command.priority:
+        work.emit(PriorityChanged(command.workflow, command.priority, command.by))
+    respond_done(work, command, live)
+
+
+def approve(work: StepContext, command: Approve) -> None:
+    """Approve or reject a task that is waiting for approval. Repeating a decision has no effect."""
+    live = target_workflow(work, command, command.workflow, command.if_round)
+    if live is None:
+        return
+    refusal = refuse(live, command)
+    if refusal is not None:
+        work.answer(refusal)
+        return
+    if live.tasks[command.task].row.state == "unapproved":
+        by = command.by or "an unnamed user"
+        if command.reject:
+            cause = Cause("rejected", f"rejected by {by}" + (f": {command.reason}" if command.reason else ""))
+            work.emit(TaskEnded(live.row.id, command.task, "failed", cause))
+        else:
+            work.emit(TaskApproved(live.row.id, command.task, by, command.reason))
+    respond_done(work, command, live)
+
+
+def retry(work: StepContext, command: Retry) -> None:
+    """Retry a finished workflow by running its unsuccessful tasks and their downstream tasks as new attempts.
+
+    `core._workflow.retry_review` selects the tasks.
+    """
+    state = work.state
+    if _answered_before(work, command, command.workflow):
+        return
+    if command.workflow in state.workflows:
+        row = state.workflows[command.workflow].row
+        work.answer(refuse_other_round(row, command.if_round) or not_finished_error(row))
+        return
+    loaded = _loaded(command, state)
+    if loaded is None:
+        work.answer(
+            Unavailable(f"workflow {command.workflow} ended while the retry was being prepared", hint="try again")
+        )
+        return
+    if command.workflow not in loaded.workflows:
+        work.answer(Refusal(f"workflow {command.workflow} not found", code="not_found"))
+        return
+    row = loaded.workflows[command.workflow].row
+    error = (
+        refuse_other_round(row, command.if_round)
+        or refuse_if_full(state, loaded.item_count, row.project)
+        or refuse_by_tenant(state, row.project)
+    )
+    if error is not None:
+        work.answer(error)
+        return
+    live = state.take_over(row.id, loaded)
+    try:
+        review = review_retry(live, command)
+        plan = review.plan
+        if command.mended is not None:
+            check_retry_fits(state, command.mended, plan.names())
+        check_weakened_gates(live, review.weakened_gates, command)
+        if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
+            raise discarded_results_error(row, plan.lost, plan.lost_checkpoints, review.resumable)
+        if review.older_code and command.mended is not None and not command.may_lose:
+            raise older_code_error(row, review.older_code)
+    except Refusal as refusal:
+        state.unload_workflow(row.id)
+        work.answer(refusal)
+        return
+    work.emit(_reopening(live, command, review, state.limits.portion_count))
+    cap_priority(work, live)
+    respond_done(work, command, live)
+
+
+def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None:
+    """Raise `Refusal` if one of the tasks `again` has gang roles in the updated workflow file that can never fit."""
+    if refusal := refuse_roles(state, updated, again):
+        raise refusal
+
+
+def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
+    """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself."""
+    row, diff, plan = live.row, review.diff, review.plan
+    waiting = tuple(name for name in plan.waiting if name in live.tasks)
+    tasks = diff.dag.tasks
+    need_approval = tuple(name for name, _ in plan.partly if tasks[name].approve)
+    partly = [entry for entry in plan.partly if entry[0] not in need_approval]
+    items, later = _first_items(live, partly, budget)
+    event = WorkflowReopened(
+        row.id,
+        row.round + 1,
+        waiting,
+        items,
+        command.by,
+        forgets=True,
+        later=later,
+        notes_round=True,
+        file_digests=command.file_digests,
+        asks=need_approval,
+        given=diff.given,
+        outdated_items=review.outdated_items,
+        outdated_checkpoints=review.outdated_checkpoints,
+        rejected=standing_rejections(live, (*waiting, *need_approval), command),
+        weakened_gates=review.weakened_gates,
+        cause=remaining_failure(live, diff.dag, plan) if command.task else None,
+        only=command.task,
+        code=command.code,
+        code_commit=command.code_commit,
+        older_code=with_downstream(diff.dag, review.older_code),
+    )
+    if command.mended is None:
+        return event
+    return replace(event, mended=compact_row(msgspec.msgpack.encode(diff.dag.spec)), params=diff.params)
+
+
+def _loaded(command: Retry, state: State) -> State | None:
+    """Return a temporary `State` that holds the finished workflow to retry, taken from `command.rows`.
+
+    Return None if the command carries no workflow data. This happens in two cases:
+
+    * The workflow was still running when the daemon prepared the command.
+    * The core already tried to process this command, consumed the data and then failed.
+    """
+    rows = command.rows
+    if isinstance(rows, State):
+        return rows if rows.workflows else None
+    return rows and load_ended(replace(rows, items=dict(rows.items)), state.limits)
+
+
+def _first_items(
+    live: LiveWorkflow, partly: Sequence[tuple[str, int]], budget: int
+) -> tuple[tuple[tuple[str, int], ...], tuple[str, ...]]:
+    """Choose which unsuccessful task instances (items) a manual retry requeues immediately.
+
+    `partly` lists the tasks that rerun only their unsuccessful items. At most `budget` items are examined, so that one
+    step of the state machine stays short. Return the (task, item) pairs to requeue now, and the names of the tasks that
+    are left for later steps.
+    """
+    items: list[tuple[str, int]] = []
+    later: list[str] = []
+    for name, _ in partly:
+        task_items = live.tasks[name].items
+        if len(task_items) > budget:
+            later.append(name)
+        else:
+            budget -= len(task_items)
+            items.extend((name, number) for number, item in enumerate(task_items) if item.state in RETRYABLE_STATES)
+    return tuple(items), tuple(later)
+
+
+def target_workflow(work: StepContext, command: AnyCommand, workflow: int, if_round: int = 0) -> LiveWorkflow | None:
+    """Return the unfinished workflow that a command applies to.
+
+    If the command is a duplicate, or the workflow is unknown, finished or in another round than `if_round`, respond to
+    the client and return None.
+    """
+    if _answered_before(work, command, workflow):
+        return None
+    live = work.state.workflows.get(workflow)
+    if live is None:
+        work.answer(Refusal("the workflow has already ended", code="conflict", hint="run `ffd get` to see the result"))
+    elif (refusal := refuse_other_round(live.row, if_round)) is not None:
+        work.answer(refusal)
+        return None
+    return live
+
+
+def _answered_before(work: StepContext, command: AnyCommand, workflow: int) -> bool:
+    scope = key_scope(command)
+    if scope not in work.state.keys:
+        return False
+    live = work.state.workflows.get(workflow)
+    duplicate = Done(workflow, live.row.handle if live else "", live.row.state if live else "", duplicate=True)
+    work.answer(refuse_reuse(work.state, command, scope) or duplicate)
+    return True
+
+
+def respond_done(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
+    scope = key_scope(command)
+    if scope:
+        work.emit(KeyRemembered(scope, command.payload_digest, live.row.id, work.state.key_slot_for(scope)))
+    work.answer(Done(live.row.id, live.row.handle, live.row.state))

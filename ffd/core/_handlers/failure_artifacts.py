@@ -1,0 +1,87 @@
+"""Record the artifacts with `store_on_failure` of unsuccessful attempts (see `ffd._runner.artifacts.failure_store`).
+
+An upload can take minutes, so the task wrapper reports the program's failure first:
+
+    rank 1's program exits with 3    `program_failed`: the attempt is stopping, with the cause "exit code 3"
+    the other ranks are stopped      `timeout.run` and `timeout.idle` no longer apply
+    each rank uploads its files      `artifacts_stored`: the item records them, apart from its outputs
+    rank 1 exits                     `completed_cause` adds the log's tail, but a kill does not change the cause
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core._handlers.role_exits import with_role_name
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._text import exit_status_text
+from ffd.core.model import Attempt, AttemptId, Cause, _FailureArtifact
+from ffd.core.spec import STORED_SCHEME
+
+MAX_RANKS_COUNT: Final = (
+    64  # the ranks whose copies are recorded; `ffd._runner.artifacts.failure_store` has the same limit
+)
+_DIGEST: Final = re.compile(r"[0-9a-f]{64}")
+
+
+def program_failed(work: StepContext, report: reports._ProgramFailed) -> None:
+    """Stop an attempt because one replica's program has failed, although the replica is still storing artifacts."""
+    work.answer(None)
+    current = work.state.current(report.attempt)
+    if current is None:
+        return
+    _, task, item, attempt = current
+    if item.state == "running" and task.vertex.spec.stored_on_failure and report.rank not in attempt.exited:
+        code, signal, node = report.exit_code, report.signal, attempt.places[report.rank].node
+        cause = Cause("error", exit_status_text(code, signal), report.rank, code, signal, node=node)
+        cause = with_role_name(task.vertex_of(report.attempt.item).spec.gang, cause)
+        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task.vertex.spec)))
+
+
+def completed_cause(attempt: Attempt, cause: Cause | None) -> Cause | None:
+    """Return the attempt's cause if `cause` is the exit of the replica that `program_failed` has blamed, else None.
+
+    The exit says more, such as that memory ran out. With another status, it only describes the end of the upload.
+    """
+    known = attempt.stop_cause
+    if known is None or cause is None or known.kind != "error" or known.rank != cause.rank:
+        return None
+    return cause if _shell_status(cause) == _shell_status(known) else replace(known, tail=cause.tail)
+
+
+def _shell_status(cause: Cause) -> int:
+    return 128 + cause.signal if cause.signal else cause.exit_code
+
+
+def artifacts_stored(work: StepContext, report: reports._FailureArtifactsStored) -> None:
+    work.answer(None)
+    record_artifacts(work, report.attempt, report.rank, report.values)
+
+
+def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
+    """Record those of `values` that have `store_on_failure` and are blobs of the project. Ignore repeated ones."""
+    current = work.state.current(attempt)
+    if current is None:
+        return
+    live, task, item, _ = current
+    if rank - task.vertex_of(attempt.item).spec.gang.lead_rank >= MAX_RANKS_COUNT:
+        return
+    prefix = f"{STORED_SCHEME}{live.row.project}/"
+    known = {each.name for each in item.failure_artifacts if (each.attempt, each.rank) == (attempt.attempt, rank)}
+    added = []
+    for name in task.vertex.spec.stored_on_failure:
+        value = values.get(name)
+        if name in known or not isinstance(value, dict):
+            continue
+        uri, size, sha256 = str(value.get("uri")), value.get("size"), str(value.get("sha256"))
+        is_blob = uri.startswith(prefix) and _DIGEST.fullmatch(uri[len(prefix) :]) and _DIGEST.fullmatch(sha256)
+        if is_blob and type(size) is int and 0 <= size < 1 << 63:
+            added.append(_FailureArtifact(name, attempt.attempt, rank, uri, size, sha256))
+    if added:
+        work.emit(ev.FailureArtifactsStored(attempt, tuple(added)))

@@ -1,0 +1,23 @@
+"""Stop an attempt whose GPUs the daemon has measured to be idle (see `_daemon.execution.idle_gpus`).
+
+The cause is a `timeout`, so the failure is the task's own and its `retry` rules apply. A gang gets no recovery hold,
+because the purpose of the stop is to free its GPUs.
+"""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._text import duration_text
+from ffd.core.model import _IDLE_GPUS, Cause
+
+
+def gpus_idle(work: StepContext, report: reports._GpusIdle) -> None:
+    current = work.state.current(report.attempt)
+    if current is None:
+        return
+    live, _, item, _ = current
+    if item.state == "running":
+        cause = Cause("timeout", f"{_IDLE_GPUS} for {duration_text(report.idle_ms)} (idle_gpus.stop_after_ms)")
+        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(live.dag.tasks[report.attempt.task])))

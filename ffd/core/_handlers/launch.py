@@ -1,0 +1,403 @@
+"""Turn events into effects: launch requests, stop requests and timers.
+
+When a task is scheduled, `begin` evaluates the task's expressions to build its launch request. After a restart or
+failover, `recovered` repeats the outstanding effects. The runtime's reports are handled in `report_handlers`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+
+from msgspec.structs import replace
+
+from ffd.core import effects
+from ffd.core import events as ev
+from ffd.core._cache.cache_key import render_task_or_role
+from ffd.core._cluster.node_health import longest_ms, quarantine_timer
+from ffd.core._expr import ExprError
+from ffd.core._handlers.claimed_inputs import with_claimed_paths
+from ffd.core._handlers.path_waits import claim_paths, launch_waiting
+from ffd.core._handlers.quarantine import set_node_timer
+from ffd.core._handlers.queue_timeouts import check_workflow_feasibility, queue_until_ms, recheck_feasibility, watch_all
+from ffd.core._handlers.role_launch import join_launches
+from ffd.core._handlers.role_start import start_timeout_ms
+from ffd.core._handlers.role_stop import spared_ranks
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._quota.tenant_rules import max_run_ms, run_timeout_ms
+from ffd.core._roles import role_tasks
+from ffd.core._workflow.artifact_changes import note_changes, sharing_group, upstream_changes, with_changes
+from ffd.core._workflow.dag import has_queue_timer
+from ffd.core._workflow.expr_context import ExprContext
+from ffd.core._workflow.input_artifacts import input_artifacts, upstream_artifact_names
+from ffd.core._workflow.literal_inputs import literal_inputs
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.path_claims import claims_of, secret_path_error
+from ffd.core._workflow.skipped_attempts import checkpoint_generation
+from ffd.core._workflow.staging import needs_staging, stage
+from ffd.core._workflow.subworkflows import run_subdir
+from ffd.core._workflow.upstream_run_dirs import upstream_run_dirs
+from ffd.core.model import _HANGS, Attempt, AttemptId, Cause, Item, Timer
+from ffd.core.reports import Recovered
+from ffd.core.spec import Retry, Task
+
+MAX_REWRITTEN_COUNT = 100  # they are passed in one environment variable, whose size is limited
+SKIPPED_IDS_COUNT = 1_000_000_000  # workflow IDs to skip after data loss; more than the lost commits can have used
+SKIPPED_HANDLES_COUNT = 1_000  # after data loss, run numbers continue after the next multiple of this value
+_RECONNECT_MS = 90_000  # the SDK may wait a minute for a leader that hangs, and pauses before it tries the next one
+
+
+def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
+    """Build the launch request for an attempt that has just been allocated resources.
+
+    If one of the task's expressions cannot be evaluated, or another attempt is using one of its paths, the attempt
+    fails without starting.
+    """
+    try:
+        request = build_launch_request(work, event.attempt)
+    except ExprError as error:
+        cause = Cause("input", str(error))
+        work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
+        return
+    has_paths = bool(request.env or request.files or request.inputs or request.roles)
+    if has_paths and (message := secret_path_error(request) or claim_paths(work, request)):
+        work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
+        return
+    work.orders[event.attempt] = request
+    work.emit(ev.AttemptLaunching(event.attempt))
+
+
+def start(work: StepContext, event: ev.AttemptLaunching) -> None:
+    """Send the attempt's launch request, cancel the timers that limited its wait, and set its start timeout."""
+    request = work.orders.pop(event.attempt)
+    if event.attempt not in work.state.path_claims.waiting:
+        work.effect(request)
+    task = _timed_task(work, event.attempt)
+    if task is None:
+        return
+    if has_queue_timer(task):
+        work.effect(effects.ClearTimers(_queue_timer_id(event.attempt)))
+    current = work.state.current(event.attempt)
+    if current is not None and (timeout_ms := start_timeout_ms(task, current[3])):
+        work.effect(effects.SetTimer(Timer("start", event.attempt), work.now_ms + timeout_ms))
+
+
+def watch_run(work: StepContext, event: ev.AttemptRunning) -> None:
+    """Set the run and idle timeouts of an attempt that has started running."""
+    current = work.state.current(event.attempt)
+    if current is not None:
+        _, task, _, running = current
+        if task.vertex.is_timed or running.max_run_ms:
+            _run_timers(work, event.attempt, task.vertex.spec, running)
+
+
+def _timed_task(work: StepContext, attempt: AttemptId) -> Task | None:
+    """Return the attempt's task if it uses any timers, or None otherwise. Most tasks use none."""
+    current = work.state.find(attempt)
+    assert current is not None, attempt.label()
+    _, task, _ = current
+    vertex = task.vertex
+    return vertex.spec if vertex.is_timed else None
+
+
+def stop(work: StepContext, event: ev.AttemptStopping) -> None:
+    current = work.state.current(event.attempt)
+    if current is not None:
+        live, task, _, running = current
+        cause, project, ranks = event.cause, live.row.project, len(running.places)
+        is_idle = cause.kind == "timeout" and cause.message.startswith(_HANGS)
+        spared = spared_ranks(task.vertex_of(event.attempt.item).spec, running)
+        work.effect(effects.Stop(event.attempt, ranks, event.grace_ms, cause.kind, project, is_idle, spared))
+
+
+def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
+    """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded."""
+    task = _timed_task(work, event.attempt)
+    has_limit = (
+        work.state.tenancy.rules_count > 0 and max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
+    )
+    if has_limit or (task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts.idle_ms)):
+        work.effect(effects.ClearTimers(event.attempt))
+    work.state.path_claims.release(event.attempt)
+    work.effect(effects.Settled(event.attempt))
+    if work.state.path_claims.waiting:
+        launch_waiting(work)
+    if event.warnings:
+        note_changes(work.state.workflows[event.attempt.workflow], event.attempt, event.warnings)
+
+
+def wait_backoff(work: StepContext, event: ev.ItemBackedOff) -> None:
+    work.effect(effects.SetTimer(Timer("backoff", event.attempt), event.retry_at_ms))
+
+
+def watch_workflow(work: StepContext, event: ev.WorkflowStarted) -> None:
+    _workflow_timer(work, work.state.workflows[event.workflow])
+
+
+def watch_reopened(work: StepContext, event: ev.WorkflowReopened) -> None:
+    """Restart the timeouts after a manual retry: the workflow's own, and those that limit its tasks' queue waits."""
+    live = work.state.workflows[event.workflow]
+    _workflow_timer(work, live)
+    check_workflow_feasibility(work, live)
+    watch_all(work, live)
+
+
+def forget(work: StepContext, event: ev.WorkflowForgotten) -> None:
+    work.effect(effects.Forget(event.workflow))
+
+
+# ---------------------------------------------------------------------------------------------- launch requests
+
+
+def build_launch_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
+    """Build the launch request, which holds everything that a runtime needs to start the attempt.
+
+    The same stored state always produces the same request. Raise `ExprError` if an expression cannot be evaluated.
+    """
+    current = work.state.current(attempt)
+    assert current is not None
+    live, live_task, _, running = current
+    task = live_task.vertex_of(attempt.item).spec
+    if task.role_programs:
+        parts = [_request_for(work, attempt, live, live_task, each, running) for each in role_tasks(task)]
+        return join_launches(task, parts)
+    return _request_for(work, attempt, live, live_task, task, running)
+
+
+def _request_for(
+    work: StepContext, attempt: AttemptId, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt
+) -> effects.Launch:
+    """Build the launch request for `task`, which is the item's whole task or one of its gang roles."""
+    has_expressions = live_task.vertex.has_expressions
+    shared = work.contents.setdefault((attempt.workflow, attempt.task), {}) if has_expressions else {}
+    argv, with_, env, files, workdir, checkpoint_path = render_task_or_role(
+        live, task, has_expressions, attempt.item, shared
+    )
+    texts = [argv, with_, env, files, workdir, checkpoint_path]
+    request = effects.Launch(
+        attempt,
+        live.handle,
+        live.row.project,
+        running.places,
+        script=task.script,
+        argv=argv,
+        function=task.function,
+        outputs=tuple(name for name in task.outputs if not task.is_artifact(name)) if task.function else (),
+        with_=with_,
+        env=env,
+        files=files,
+        workdir=workdir,
+        base_dir=live.row.base_dir,
+        image=task.image,
+        resources=task.resources,
+        launcher=task.gang.launcher,
+        idle_ms=task.timeouts.idle_ms,
+        keeps_checkpoint=task.checkpoint is not None,
+        checkpoint_path=checkpoint_path,
+        restored=running.restored,
+        forgotten_count=checkpoint_generation(live_task, attempt.item),
+        volumes=task.volumes,
+        template=task.template,
+        secrets=task.secrets,
+        grace_ms=work._program_grace_ms(task),
+        run_subdir=run_subdir(live.dag, attempt.task),
+        gang=task.gang if task.gang.replicas > 1 or task.gang.is_single else None,
+        inputs=input_artifacts(live, live_task, texts) if has_expressions else (),
+        upstream_artifacts=upstream_artifact_names(live, task) if task.needs else (),
+        env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
+        queue_until_ms=queue_until_ms(task, running),
+        sharing_group=sharing_group(live, live_task) if task.outputs and env else "",
+    )
+    if files and task.volumes:
+        templates = zip(files, task.files.values(), strict=True)
+        pieces = {path: text.parts[::2] for path, text in templates if not isinstance(text, str)}
+        request = replace(request, file_pieces=pieces)
+    if live.dag.spec.subworkflows:
+        request = replace(request, upstream_run_dirs=upstream_run_dirs(live.dag, request))
+    if needs_staging(live, live_task):
+        request = stage(live, live_task, request)
+        if request.staging is not None and request.staging.stored:
+            run_ms, upload_ms = run_timeout_ms(task, running), work.stop_grace_ms(task) - request.grace_ms
+            request = replace(request, staging=replace(request.staging, run_ms=run_ms, upload_ms=upload_ms))
+    if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):
+        request = replace(request, inputs=(*request.inputs, *literal))
+    return _with_changed_inputs(live, live_task, request) if request.inputs or request.upstream_artifacts else request
+
+
+def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.Launch) -> effects.Launch:
+    """Make a request expect the changes that upstream tasks made to its inputs, and report its own."""
+    changes = upstream_changes(live, task)
+    return replace(
+        request,
+        inputs=tuple([with_changes(live, artifact, changes) for artifact in with_claimed_paths(live, request)]),
+        rewritten_artifacts=tuple(changes.values())[:MAX_REWRITTEN_COUNT] if request.upstream_artifacts else (),
+        watches_inputs=bool(task.vertex.children or (live.dag.finally_names and not task.vertex.is_final)),
+    )
+
+
+def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
+    """Build a request that asks the runtime for the status of an attempt's replicas after a daemon restart.
+
+    The request is a `Launch` with `report_only` set, so it starts nothing. No expressions are evaluated, because the
+    attempt has already been launched.
+    """
+    current = work.state.current(attempt)
+    assert current is not None
+    live, _, _, running = current
+    task = live.spec_of(attempt.task, attempt.item)
+    parts = [
+        effects.Launch(
+            attempt,
+            live.handle,
+            live.row.project,
+            running.places,
+            script=each.script,
+            function=each.function,
+            base_dir=live.row.base_dir,
+            resources=each.resources,
+            launcher=each.gang.launcher,
+            idle_ms=each.timeouts.idle_ms,
+            report_only=True,
+        )
+        for each in role_tasks(task)
+    ]
+    return join_launches(task, parts) if task.role_programs else parts[0]
+
+
+# ----------------------------------------------------------------------------------------------------- restart
+
+
+def recovered(work: StepContext, report: Recovered) -> None:
+    """Re-send all outstanding launch requests, stop requests and timers after a restart or failover.
+
+    These effects are idempotent, so repeating them is safe. If the runtime found a replica that belongs to no active
+    attempt, that replica is stopped (invariant S4). Data in an older storage format is also migrated here (see
+    `core._storage_format`).
+    """
+    if not work.state.has_node_rows:
+        work.emit(ev.NodesChanged(work.state.nodes))
+    # The attempts that may be waiting for a path come last, so that they find the claims of the others.
+    active = list(work.state.active_attempts())
+    for attempt, running, live in sorted(active, key=lambda each: _may_be_waiting(each[2], each[0])):
+        item = live.tasks[attempt.task].items[attempt.item]
+        vertex = live.tasks[attempt.task].vertex
+        spec = vertex.spec
+        if vertex.has_expressions or spec.env or spec.files or spec.needs or spec.role_programs:
+            with contextlib.suppress(ExprError):
+                request = build_launch_request(work, attempt)
+                if not _may_be_waiting(live, attempt) or claim_paths(work, request):
+                    work.state.path_claims.hold(attempt, claims_of(request))
+        _resend_effects(work, attempt, item, running, live)
+    recheck_feasibility(work, report)
+    for live in work.state.workflows.values():
+        _workflow_timer(work, live)
+        _wait_backoffs(work, live)
+        watch_all(work, live)
+    for node in work.state.health.quarantined():
+        until_at_ms = work.state.health.mark(node).until_at_ms
+        latest_at_ms = work.now_ms + longest_ms(work.state.policy)
+        work.effect(effects.SetTimer(quarantine_timer(node), min(until_at_ms, latest_at_ms)))
+    for node in {**work.state.health.marks, **work.state.failures.nodes}:
+        set_node_timer(work, node)
+    for attempt, rank in report.living:
+        if not work.state.is_live(attempt):
+            work.effect(effects.Stop(attempt, rank + 1, 0, "cancelled"))
+    if report.store_id and work.state.store_identity is None:
+        work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
+    if report.is_after_loss:
+        # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
+        next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
+        highest = max(work.state.first_number - 1, *work.state.numbers.values(), 0)
+        first_number = (
+            (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1 if highest else 0
+        )  # etl.7 -> etl.1001
+        work.emit(ev.NumbersSkipped(next_workflow, first_number))
+
+
+def _may_be_waiting(live: LiveWorkflow, attempt: AttemptId) -> bool:
+    return live.tasks[attempt.task].items[attempt.item].state == "launching" and not live.is_aborted(attempt.task)
+
+
+def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
+    for name, task in live.tasks.items():
+        for number, item in enumerate(task.items):
+            if item.state == "backoff":
+                attempt = AttemptId(live.row.id, name, number, item.number)
+                latest_at_ms = work.now_ms + longest_backoff_ms(live.dag.tasks[name].retry)
+                work.effect(effects.SetTimer(Timer("backoff", attempt), min(item.retry_at_ms, latest_at_ms)))
+
+
+def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
+    task = live.dag.tasks[attempt.task]
+    if item.state == "launching":
+        _launch_again(work, attempt, item, running, task)
+        return
+    work.effect(_status_request(work, attempt))
+    if item.state == "running":
+        _run_timers(work, attempt, task, running, is_recovered=True)
+    elif running.stop_cause is not None:
+        cause, project = running.stop_cause.kind, live.row.project
+        spared = spared_ranks(live.tasks[attempt.task].vertex_of(attempt.item).spec, running)
+        work.effect(effects.Stop(attempt, len(running.places), running.stop_grace_ms, cause, project, spared=spared))
+
+
+def _launch_again(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, task: Task) -> None:
+    """Re-send a launch request that may not have reached the runtime.
+
+    If the request can no longer be built, e.g. because an upgrade made an expression invalid, stop the attempt instead.
+    One invalid task must not prevent the daemon from starting.
+    """
+    try:
+        if attempt not in work.state.path_claims.waiting:
+            work.effect(build_launch_request(work, attempt))
+    except ExprError as error:
+        work.emit(ev.AttemptStopping(attempt, Cause("input", str(error)), work.stop_grace_ms(task)))
+        return
+    if timeout_ms := start_timeout_ms(task, running):
+        _set_timer(work, Timer("start", attempt), item.since_at_ms, timeout_ms)
+
+
+def _workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
+    if live.dag.spec.timeout_ms:
+        timer = Timer("workflow", AttemptId(live.row.id, "", -1, 0))
+        _set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)
+
+
+def _run_timers(
+    work: StepContext, attempt: AttemptId, task: Task, running: Attempt, *, is_recovered: bool = False
+) -> None:
+    """Set an attempt's run and idle timers.
+
+    A new leader knows nothing of earlier heartbeats and progress reports, so the idle period starts again.
+    """
+    since_at_ms, run_ms, idle_ms = running.running_at_ms, run_timeout_ms(task, running), task.timeouts.idle_ms
+    if run_ms:
+        _set_timer(work, Timer("run", attempt), since_at_ms, run_ms)
+    if idle_ms and is_recovered:
+        _set_timer(work, Timer("idle", attempt), work.now_ms, max(idle_ms, _RECONNECT_MS))
+    elif idle_ms:
+        _set_timer(work, Timer("idle", attempt), since_at_ms, idle_ms)
+
+
+def _set_timer(work: StepContext, timer: Timer, since_at_ms: int, after_ms: int) -> None:
+    """Set a timer that fires `after_ms` after `since_at_ms`.
+
+    If `since_at_ms` is in the future because the clock was set back, count from now instead.
+    """
+    work.effect(effects.SetTimer(timer, min(since_at_ms, work.now_ms) + after_ms))
+
+
+def longest_backoff_ms(retry: Retry) -> int:
+    """Return the longest delay that the retry policy can produce, including jitter.
+
+    After a restart, no retry waits longer than this, even if the clock was set back.
+    """
+    return round(retry.max_backoff_ms * (1 + retry.jitter))
+
+
+def _queue_timer_id(attempt: AttemptId) -> AttemptId:
+    """Return the ID under which the `timeout.queue` and `gang.wait` timers were set before this attempt started.
+
+    An attempt is created only when its item leaves the queue, so those timers use the previous attempt number. For
+    example, the timers before attempt 1 use number 0.
+    """
+    return AttemptId(attempt.workflow, attempt.task, attempt.item, attempt.attempt - 1)

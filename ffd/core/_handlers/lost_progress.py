@@ -1,0 +1,34 @@
+"""Record the task wrapper's warning that a restart loses the program's progress (`ffd._runner.progress_watch`).
+
+The warning is one of the attempt's warnings while that runs. If the attempt fails or is preempted, it stays with the
+item, so that users still see it after the restart. It is dropped if the attempt succeeds or is cancelled.
+"""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core._handlers.nvlink_warning import nvlink_warning
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._text import LOST_PROGRESS
+from ffd.core.model import CANCELLATION_CAUSES, Attempt, Item
+
+
+def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> None:
+    work.answer(None)  # The wrapper waits for this before it exits.
+    current = work.state.current(report.attempt)
+    if current is None:
+        return
+    _, _, item, attempt = current
+    if attempt.stop_cause is not None and attempt.stop_cause.kind in (*CANCELLATION_CAUSES, "item-cancelled"):
+        return
+    if item.checkpoint is None and LOST_PROGRESS not in (attempt.warnings or ()):  # The SDK can save progress too.
+        work.emit(ev.OutputsSet(report.attempt, {}, {LOST_PROGRESS: f"{LOST_PROGRESS}: {report.text}"}))
+
+
+def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, outcome: str) -> dict[str, str] | None:
+    """Return the warnings of an attempt that has ended, given those about its outputs."""
+    kept = {name: text for name, text in warnings.items() if name != LOST_PROGRESS} | nvlink_warning(attempt)
+    own = None if outcome in ("succeeded", "cancelled") or item.checkpoint is not None else attempt.warnings
+    text = (own or {}).get(LOST_PROGRESS) or (item.warnings or {}).get(LOST_PROGRESS)
+    return {**kept, LOST_PROGRESS: text} if text else kept or None

@@ -1,0 +1,146 @@
+"""Handle the cordon, uncordon and drain commands, and the events about a node's health.
+
+`_handlers.drain` stops the work on drained nodes, and `_handlers.quarantine` decides on quarantines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from ffd.core import effects
+from ffd.core import events as ev
+from ffd.core._cluster.node_capacity import condition_text
+from ffd.core._cluster.node_health import UNMARKED, PlannedDrain, quarantine_timer
+from ffd.core._handlers.drain import drain_now
+from ffd.core._handlers.preconditions import key_scope, refuse_reuse
+from ffd.core._handlers.quarantine import review_node, set_node_timer
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._state.apply import State
+from ffd.core._text import did_you_mean
+from ffd.core.commands import Cordon, Drain, NodesMarked, OfNodes, Uncordon
+from ffd.errors import Refusal
+
+MAX_REASON_CHARS = 500
+CLOCK_SKEW_MS = 60_000  # a drain time this far in the past means now; an earlier one is probably a typo
+MAX_NOTICE_MS = 3_650 * 86_400_000
+
+
+def cordon(work: StepContext, command: Cordon) -> None:
+    names = _target_nodes(work, command, command.why)
+    for name in names:
+        mark = work.state.health.mark(name)
+        if not mark.cordoned or (mark.by, mark.why) != (command.by, command.why):
+            work.emit(ev.NodeCordoned(name, command.by, command.why, False))
+    _done(work, command, names)
+
+
+def uncordon(work: StepContext, command: Uncordon) -> None:
+    names = _target_nodes(work, command)
+    for name in names:
+        if work.state.health.mark(name) != UNMARKED or name in work.state.failures.nodes:
+            work.emit(ev.NodeUncordoned(name, command.by))
+    _done(work, command, names)
+
+
+def drain(work: StepContext, command: Drain) -> None:
+    names = _target_nodes(work, command, command.why)
+    if names and command.at_ms and not -CLOCK_SKEW_MS <= command.at_ms - work.now_ms <= MAX_NOTICE_MS:
+        problem = "is in the past" if command.at_ms < work.now_ms else "is more than 10 years away"
+        work.answer(Refusal(f"the time of the drain {problem}", field="at_ms", hint="omit the time to drain now"))
+        return
+    if command.at_ms > work.now_ms:
+        plan = PlannedDrain(command.at_ms, command.grace_ms, command.by, command.why)
+        for name in names:
+            if work.state.health.mark(name).planned_drain != plan:
+                work.emit(ev.NodeDrainScheduled(name, plan.at_ms, plan.grace_ms, plan.by, plan.why))
+                set_node_timer(work, name)
+    else:
+        drain_now(work, names, command)
+    _done(work, command, names)
+
+
+def select(state: State, nodes: Iterable[str], labels: Mapping[str, str]) -> tuple[str, ...] | Refusal:
+    """Return the sorted names of the nodes that are listed in `nodes` or have all of `labels`.
+
+    Return a `Refusal` if a name is unknown, the labels match no node, or the selection is empty.
+    """
+    selected: dict[str, None] = {}
+    for name in nodes:
+        if name not in state.capacity.nodes and name not in state.health.marks:
+            hint = did_you_mean(name, list(state.capacity.nodes)[:10_000]) or "run `ffd nodes` to list all nodes"
+            return Refusal(f"node {name[:80]!r} not found", code="not_found", field="nodes", hint=hint)
+        selected[name] = None
+    if labels:
+        with_labels = [node.name for node in state.nodes if labels.items() <= node.labels.items()]
+        if not with_labels:
+            selector = ", ".join(f"{key}={value}" for key, value in sorted(labels.items()))
+            return Refusal(f"no node matches the labels {selector[:200]}", code="not_found", field="labels")
+        selected.update(dict.fromkeys(with_labels))
+    if not selected:
+        return Refusal("no nodes selected", field="nodes", hint="specify node names or a label such as rack=r7")
+    return tuple(sorted(selected))
+
+
+def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[str, ...]:
+    """Validate a cordon, uncordon or drain command, and return the names of the nodes that it selects.
+
+    If the command is invalid or a duplicate, respond to the client and return an empty tuple.
+    """
+    if len(why) > MAX_REASON_CHARS:
+        work.answer(
+            Refusal(
+                f"the reason has {len(why)} characters, but the limit is {MAX_REASON_CHARS}", code="limit", field="why"
+            )
+        )
+        return ()
+    names = select(work.state, command.nodes, command.labels)
+    scope = key_scope(command)
+    if scope in work.state.keys:
+        duplicate = names if isinstance(names, Refusal) else _response(work, command, names, is_again=True)
+        work.answer(refuse_reuse(work.state, command, scope) or duplicate)
+        return ()
+    if isinstance(names, Refusal):
+        work.answer(names)
+        return ()
+    return names
+
+
+def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
+    if not names:
+        return
+    scope = key_scope(command)
+    if scope:
+        work.emit(ev.KeyRemembered(scope, command.payload_digest, 0, work.state.key_slot_for(scope)))
+    work.answer(_response(work, command, names))
+
+
+def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
+    nodes = frozenset(names)
+    stopping = sum(
+        running.stop_cause is not None and any(place.node in nodes for place in running.places)
+        for _, running, _ in work.state.active_attempts()
+    )
+    closed = {
+        node_capacity.node.name: condition_text(node_capacity.node)
+        for node_capacity in work.state.capacity.unhealthy
+        if node_capacity.node.name in nodes
+    }
+    return NodesMarked(names, stopping, is_again, closed if isinstance(command, Uncordon) else {})
+
+
+# -------------------------------------------------------------------------------------------------------- quarantine
+
+
+def node_failed(work: StepContext, event: ev.NodeFailed) -> None:
+    review_node(work, event.node)
+
+
+def watch_quarantine(work: StepContext, event: ev.NodeQuarantined) -> None:
+    if event.gpus:
+        set_node_timer(work, event.node)
+        return
+    work.effect(effects.SetTimer(quarantine_timer(event.node), event.until_at_ms))
+
+
+def forget_quarantine(work: StepContext, event: ev.NodeUncordoned) -> None:
+    work.effect(effects.ClearTimers(quarantine_timer(event.node).attempt))

@@ -1,0 +1,24 @@
+"""Record the runtime's warning that a gang cannot use NVLink between its nodes.
+
+The warning is one of the attempt's warnings, and stays with the item however the attempt ends, because it can explain
+both a slow run and a failure.
+"""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._text import NO_NVLINK
+from ffd.core.model import Attempt
+
+
+def nvlink_unavailable(work: StepContext, report: reports._NvlinkUnavailable) -> None:
+    current = work.state.current(report.attempt)
+    if current is not None and not nvlink_warning(current[3]):
+        work.emit(ev.OutputsSet(report.attempt, {}, {NO_NVLINK: f"{NO_NVLINK}: {report.text}"}))
+
+
+def nvlink_warning(attempt: Attempt) -> dict[str, str]:
+    """Return the attempt's warning as an entry of `Item.warnings`, or nothing."""
+    return {NO_NVLINK: attempt.warnings[NO_NVLINK]} if attempt.warnings and NO_NVLINK in attempt.warnings else {}

@@ -1,0 +1,50 @@
+"""Launch an attempt once its paths are free (see `core._workflow.path_claims`).
+
+An attempt fails if another one uses its paths, unless that one is being cancelled and will not run again. The attempt
+then stays `launching`, and its launch request is held back until the other has ended. This is what happens when a
+schedule replaces a run whose task saves its state before it exits.
+"""
+
+from __future__ import annotations
+
+from ffd.core import effects
+from ffd.core import events as ev
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._workflow.path_claims import claims_of
+from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Cause
+
+
+def claim_paths(work: StepContext, request: effects.Launch) -> str:
+    """Give an attempt its paths, or make it wait for them. Return an error message if it can do neither."""
+    paths, claims = work.state.path_claims, claims_of(request)
+    if not paths.conflict(claims):
+        paths.hold(request.attempt, claims)
+        return ""
+    leaving = {holder for holder in paths.holders() if _is_leaving(work, holder)}
+    if message := paths.conflict(claims, leaving):
+        return message
+    paths.waiting[request.attempt] = request
+    return ""
+
+
+def launch_waiting(work: StepContext) -> None:
+    """Check again each attempt that waits for its paths."""
+    waiting = work.state.path_claims.waiting
+    for attempt, request in list(waiting.items()):
+        del waiting[attempt]
+        current = work.state.current(attempt)
+        if current is None or current[2].state != "launching":
+            continue
+        if message := claim_paths(work, request):
+            work.emit(ev.AttemptStopping(attempt, Cause("error", message), 0))
+        elif attempt not in waiting:
+            work.effect(request)
+
+
+def _is_leaving(work: StepContext, attempt: AttemptId) -> bool:
+    current = work.state.current(attempt)
+    if current is None:
+        return True  # It has ended in this step, and is about to release its paths.
+    live, _, _, running = current
+    cause = running.stop_cause.kind if running.stop_cause else ""
+    return live.is_aborted(attempt.task) or cause in CANCELLATION_CAUSES or cause == "item-cancelled"

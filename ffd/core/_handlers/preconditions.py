@@ -1,0 +1,138 @@
+"""Checks shared by the command handlers: idempotency keys, daemon limits and tenant limits."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ffd.core._quota.admission import QuotaBlock, check_quota, disabled_by
+from ffd.core._quota.teams import TeamUsage, team_of
+from ffd.core._quota.tenant_rules import forbidding_tenant, nearest
+from ffd.core._quota.tenant_tree import ONE_WORKFLOW
+from ffd.core._state.apply import State
+from ffd.core._text import did_you_mean
+from ffd.core.commands import Command
+from ffd.core.model import Workflow
+from ffd.errors import Refusal
+
+
+def key_scope(command: Command) -> str:
+    """Return the command's idempotency key as "project/CommandName/key", or "" if the command has no key."""
+    return f"{command.project}/{type(command).__name__}/{command.key}" if command.key else ""
+
+
+def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
+    """Return a conflict error if the idempotency key was first used with a different payload.
+
+    `scope` is the result of `key_scope`, and it must already be recorded in `state`.
+    """
+    if state.keys[scope][0] == command.payload_digest:
+        return None
+    return Refusal(
+        "this idempotency key was already used for a different request",
+        code="conflict",
+        field="key",
+        hint="use a new idempotency key",
+    )
+
+
+def refuse_other_round(row: Workflow, if_round: int) -> Refusal | None:
+    """Return a conflict error if a command is meant for another round than the workflow's. 0 stands for any round."""
+    if if_round in (0, row.round):
+        return None
+    return Refusal(
+        f"{row.handle} was retried in the meantime, and is now in round {row.round}"
+        if if_round < row.round
+        else f"{row.handle} is in round {row.round}, not {if_round}",
+        code="conflict",
+        field="if_round",
+        hint="nothing was changed, so review the workflow and try again",
+    )
+
+
+def no_task(handle: str, name: str, known: Sequence[str]) -> Refusal:
+    """Return the error for an unknown task `name` in the workflow `handle` (e.g. `etl.3`).
+
+    The hint suggests a similar name from `known`, the workflow's tasks, or else lists those tasks.
+    """
+    listed = ", ".join(known[:10]) + (", ..." if len(known) > 10 else "")
+    hint = did_you_mean(name, known[:1_000]) or f"available tasks: {listed}"
+    return Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)
+
+
+def refuse_if_full(state: State, task_count: int, project: str = "default") -> Refusal | None:
+    """Return an error if the project's team has no room for one more workflow with `task_count` tasks."""
+    team = team_of(project)
+    for name, usage, added in (
+        ("live_workflows_count", state.team_workflows, 1),
+        ("live_tasks_count", state.team_items, task_count),
+    ):
+        bound = getattr(state.limits, name)
+        if added > usage.room(team, bound):
+            return Refusal(
+                f"this workflow would exceed the daemon's {name} limit ({usage.total} of {bound} in use, "
+                f"{usage.amounts.get(team, 0)} by {team})",
+                code="limit",
+                field=f"limits.{name}",
+                hint=f"wait until other workflows end, or raise limits.{name} in the daemon's settings",
+            )
+    return None
+
+
+def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
+    """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`."""
+    tenancy, bound = state.tenancy, state.limits.tenants_count
+    new = tenancy.new_count(*paths)
+    if not new or len(tenancy.nodes) + new <= bound:
+        return None
+    usage = TeamUsage()
+    for path in tenancy.paths_in_use():
+        usage.add(team_of(path), 1)
+    if tenancy.count_without_idle(*paths) - 1 - usage.total <= usage.room(
+        team_of(paths[0]), bound - 1
+    ):  # 1 is the root
+        return None
+    return Refusal(
+        f"adding this tenant would exceed the tenants_count limit ({usage.total + 1} of {bound} in use)",
+        code="limit",
+        field="limits.tenants_count",
+        hint="use an existing project, or raise limits.tenants_count in the daemon's settings",
+    )
+
+
+def refuse_by_tenant(state: State, project: str) -> Refusal | None:
+    """Return an error if `project` cannot accept another workflow, for one of these reasons:
+
+    * The project's tenant or one of its ancestors is disabled (invariant S17).
+    * No operator has configured the project, and an ancestor forbids implicit sub-projects.
+    * The tenant or one of its ancestors has used up its `workflows` quota.
+    * The tenant does not exist yet, and creating it would exceed `limits.tenants_count`.
+    """
+    tenant = nearest(state.tenancy, project)
+    disabled = disabled_by(tenant)
+    if disabled is not None:
+        return Refusal(
+            f"tenant {disabled.label} is disabled",
+            code="conflict",
+            field="project",
+            hint=f"enable it with `ffd tenant set {disabled.label} --enable`",
+        )
+    forbidding = forbidding_tenant(state.tenancy, project)
+    if forbidding is not None:
+        return Refusal(
+            f"project {project} does not exist, and tenant {forbidding.label} allows only configured sub-projects",
+            code="conflict",
+            field="project",
+            hint=f"use a project from `ffd tenant ls`, or ask an administrator to run `ffd tenant set {project}`",
+        )
+    block = check_quota(tenant, ONE_WORKFLOW)
+    return refuse_if_too_many_tenants(state, project) if block is None else _over_quota(block)
+
+
+def _over_quota(block: QuotaBlock) -> Refusal:
+    level = block.tenant or "/"
+    return Refusal(
+        f"tenant {level} has reached its quota of active workflows ({block.used} of {block.bound} in use)",
+        code="limit",
+        field="quota.workflows",
+        hint=f"wait for a workflow to end, or run `ffd quota set {level} workflows={block.bound + 1}`",
+    )

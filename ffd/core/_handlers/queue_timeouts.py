@@ -1,0 +1,185 @@
+"""Set the timers that limit how long a task waits in the queue (`timeout.queue` and `gang.wait`).
+
+    ready ──► held back by max_parallel ──► waiting for resources ──► scheduled
+              (timers do not run)           (timers run, unless the workflow is suspended)
+
+A task that can never run with the current nodes and quotas is exempt from `max_parallel`, so that it does not block
+other tasks. The limit applies again if the task becomes able to run. `report_handlers` handles expired timers.
+
+A scheduled task can still wait for a quota of the runtime. That wait gets what is left of `timeout.queue`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ffd.core import effects
+from ffd.core import events as ev
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._scheduler.fit.feasibility import unschedulable_reason
+from ffd.core._text import duration_text
+from ffd.core._workflow.dag import has_queue_timer
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import Attempt, AttemptId, Cause, Timer
+from ffd.core.reports import NodePoolsReported, QuotaAwaited, _BatchPoolsReported
+from ffd.core.spec import Task
+
+
+def watch_opened(work: StepContext, event: ev.TaskOpened) -> None:
+    live = work.state.workflows[event.workflow]
+    task = live.tasks[event.task]
+    if task.vertex.is_timed and not task.row.again_round:  # retried items get their timers in `watch_ready`
+        watch(work, live, event.task, range(event.item_count))
+
+
+def watch_ready(work: StepContext, event: ev.ItemReady | ev.ItemQueued) -> None:
+    attempt = event.attempt
+    watch(work, work.state.workflows[attempt.workflow], attempt.task, (attempt.item,))
+
+
+def watch_again(work: StepContext, event: ev.WorkflowResumed | ev.WorkflowDoomed) -> None:
+    """Restart the `timeout.queue` and `gang.wait` timers, which do not run while the workflow is suspended."""
+    watch_all(work, work.state.workflows[event.workflow])
+
+
+def watch_all(work: StepContext, live: LiveWorkflow) -> None:
+    """Set the `timeout.queue` and `gang.wait` timers of all pending tasks in the workflow, except aborted tasks."""
+    for name, task in live.tasks.items():
+        if task.vertex.is_timed and task.row.state == "open" and not live.is_aborted(name):
+            watch(work, live, name, (number for number, item in enumerate(task.items) if item.state == "ready"))
+
+
+def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[int]) -> None:
+    """Set the `timeout.queue` and `gang.wait` timers of the task instances with the indices in `numbers`.
+
+    Skip an instance if the workflow is suspended or `max_parallel` holds the instance back. Its timers are set when
+    that condition ends.
+
+    If the clock was set back, a wait can appear to start in the future. Such a wait is measured from now.
+    """
+    task, items = live.dag.tasks[name], live.tasks[name].items
+    if not has_queue_timer(task):
+        return
+    for number in numbers:
+        since_ms = live.waits_since_ms(name, number)
+        if since_ms is None:
+            continue
+        since_ms = min(since_ms, work.now_ms)
+        attempt = AttemptId(live.row.id, name, number, items[number].number)  # timers use the previous attempt's ID
+        if task.timeouts.queue_ms:
+            work.effect(effects.SetTimer(Timer("queue", attempt), since_ms + task.timeouts.queue_ms))
+        if task.gang.min_replicas:
+            work.effect(effects.SetTimer(Timer("wait", attempt), since_ms + task.gang.wait_ms))
+
+
+def mark_queued_items(work: StepContext) -> None:
+    """Emit `ItemQueued` for each task instance that `max_parallel` just let into the queue and that is still waiting.
+
+    The event starts the instance's `timeout.queue` and `gang.wait` timers. This function runs after the scheduler, so
+    instances that started immediately need no event.
+    """
+    state = work.state
+    turns, state.slot_grants = state.slot_grants, []
+    for workflow, name, numbers in turns:
+        live = state.workflows.get(workflow)
+        items = live.tasks[name].items if live is not None else ()
+        for number in numbers:
+            item = items[number] if number < len(items) else None
+            if live is None or item is None or item.state != "ready" or not live.holds_slot(name, number):
+                continue
+            if item.queued_at_ms != work.now_ms:  # skip duplicates
+                work.emit(ev.ItemQueued(AttemptId(workflow, name, number, item.number)))
+
+
+# ------------------------------------------------------------------------------------------------ quotas of the runtime
+
+
+def queued_ms(work: StepContext, attempt: AttemptId) -> int:
+    """Return how much of its `timeout.queue` an item has used. Call this before the item is admitted."""
+    has_timeout = work.state.workflows[attempt.workflow].dag.tasks[attempt.task].timeouts.queue_ms
+    return waited_ms(work, attempt) if has_timeout else 0
+
+
+def waited_ms(work: StepContext, attempt: AttemptId) -> int:
+    """Return how long a pending item has waited for resources, without suspensions and waits for `max_parallel`."""
+    since_ms = work.state.workflows[attempt.workflow].waits_since_ms(attempt.task, attempt.item)
+    return 0 if since_ms is None else max(0, work.now_ms - since_ms)
+
+
+def queue_until_ms(task: Task, attempt: Attempt) -> int:
+    """Return when `timeout.queue` expires for an admitted attempt, ignoring later suspensions, or 0 if never."""
+    queue_ms = task.timeouts.queue_ms
+    return attempt.admitted_at_ms + queue_ms - attempt.queued_ms if queue_ms else 0
+
+
+def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
+    """Stop an attempt that waits for a quota of the runtime, if its `timeout.queue` has expired."""
+    current = work.state.current(report.attempt)
+    if current is None:
+        return
+    live, _, item, attempt = current
+    task = live.dag.tasks[report.attempt.task]
+    is_waiting = item.state == "launching" and live.row.state != "suspended"
+    suspended_ms = live.skip_suspensions(attempt.admitted_at_ms) - attempt.admitted_at_ms
+    if is_waiting and 0 < queue_until_ms(task, attempt) <= work.now_ms - suspended_ms:
+        reason = report.message[: work.state.limits.tail_bytes]
+        cause = Cause("queue-timeout", f"not scheduled within {duration_text(task.timeouts.queue_ms)}: {reason}")
+        work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task)))
+
+
+# ------------------------------------------------------------------------------------------------- infeasible tasks
+
+
+def check_task_feasibility(work: StepContext, event: ev.TaskOpened) -> None:
+    live = work.state.workflows[event.workflow]
+    if live.dag.has_bounds:
+        update_feasibility(work, live, event.task)
+
+
+def recheck_feasibility(work: StepContext, cause: object) -> None:
+    """Recheck which tasks can never be scheduled, after a change to the nodes, quotas or tenants.
+
+    Such tasks are exempt from `max_parallel`, so that they do not block other tasks. `cause`, the triggering event or
+    report, is not used.
+    """
+    for live in work.state.workflows.values():
+        check_workflow_feasibility(work, live)
+
+
+def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
+    capacity = work.state.capacity
+    capacity.runtime_quotas = report.quotas
+    if (capacity.pools, capacity.spare_nodes) != (report.pools, report.spare_nodes):
+        capacity.pools, capacity.spare_nodes = report.pools, report.spare_nodes
+        capacity.feasibility_cache, capacity.layout_cache = {}, {}
+        recheck_feasibility(work, report)
+
+
+def batch_pools_reported(work: StepContext, report: _BatchPoolsReported) -> None:
+    capacity = work.state.capacity
+    capacity.batch_note = report.note
+    if capacity.batch_pools != report.pools:
+        capacity.batch_pools = report.pools
+        capacity.feasibility_cache, capacity.layout_cache = {}, {}
+        recheck_feasibility(work, report)
+
+
+def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
+    for name in live.dag.names if live.dag.has_bounds else ():
+        update_feasibility(work, live, name)
+
+
+def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
+    """Exempt a task, or those of its items that have infeasible requests of their own, from `max_parallel`."""
+    task, vertex = live.tasks[name], live.dag.vertices[name]
+    if task.row.state != "open" or not (vertex.spec.max_parallel or live.dag.spec.max_parallel):
+        return
+    if vertex.spec.request_fields:
+        specs = enumerate((vertex.variant(request).spec for request in task.row.requests), 1)
+        numbers = frozenset(number for number, spec in specs if unschedulable_reason(work.state, live.tenant, spec))
+        if numbers != live.infeasible_requests.get(name, frozenset()):
+            work.state.set_infeasible_requests(live, name, numbers)
+        return
+    is_infeasible = bool(unschedulable_reason(work.state, live.tenant, vertex.spec))
+    if is_infeasible != (vertex.order in live.infeasible):
+        work.state.set_infeasible(live, name, is_infeasible=is_infeasible)

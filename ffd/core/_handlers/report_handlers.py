@@ -1,0 +1,574 @@
+"""Turn reports from runtimes, timers and tasks into events.
+
+A report is an observation, such as a process exit or an expired timer. `completion` handles the resulting events.
+
+A report is stale if it is about any attempt other than the item's current one. Stale reports are counted and discarded,
+and only this module detects them (invariant S11).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import islice
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from ffd.core import effects, reports
+from ffd.core import events as ev
+from ffd.core._cluster.gpu_assignment import place_on
+from ffd.core._cluster.node_health import blamed_node, end_at_ms, gpu_error_line, proven_nodes
+from ffd.core._handlers.drain import drain_timer_fired
+from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
+from ffd.core._handlers.lost_progress import with_lost_progress
+from ffd.core._handlers.quarantine import node_timer_fired, review_hardware
+from ffd.core._handlers.role_exits import failure_of, has_succeeded, ignored_outputs_warning
+from ffd.core._handlers.role_start import start_timeout_cause, unstarted_cause, with_unready_log
+from ffd.core._handlers.role_stop import stop_spared_services
+from ffd.core._handlers.root_cause import is_root_cause
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._queue.groups import NEVER
+from ffd.core._quota.tenant_rules import run_timeout_ms
+from ffd.core._roles import role_task
+from ffd.core._state.indexes import AttemptLookup
+from ffd.core._text import duration_text, exit_status_text, some
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.metric_outputs import MetricValues, outputs_from_metrics, split_metric_values
+from ffd.core._workflow.outputs import OutputError, missing_output_warnings, read_outputs, size_bytes
+from ffd.core._workflow.same_work import EDITED_FILES_WARNING
+from ffd.core._workflow.staging import needs_staging
+from ffd.core.model import (
+    CANCELLATION_CAUSES,
+    IDLE_TIMEOUT,
+    RUNTIME_CAUSES,
+    Attempt,
+    AttemptId,
+    Cause,
+    CauseKind,
+    Item,
+    Node,
+    Outcome,
+    Place,
+    Timer,
+)
+from ffd.core.spec import Task
+from ffd.errors import Refusal
+
+FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
+WARNINGS_COUNT, WARNING_CHARS = 10, 300  # limits on the output warnings kept per attempt
+
+
+def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
+    """Record that a replica has started, and mark the attempt as running once all its replicas have started.
+
+    If the attempt has already ended, stop the replica, because its resources may now belong to another attempt
+    (invariant S3). This can happen when a lost node comes back.
+    """
+    current = work.state.current(report.attempt)
+    if current is None:
+        work.state.stale_count += 1
+        work.effect(effects.Stop(report.attempt, report.rank + 1, 0, "cancelled"))
+        return
+    live, task, item, attempt = current
+    if not _is_active_rank(attempt, report.rank):
+        return
+    _correct_place(work, report.attempt, current, report.rank, report.place)
+    if not (report.precedes_setup and needs_staging(live, task)):
+        _count_start(work, report.attempt, item, attempt, report.rank)
+
+
+def replica_set_up(work: StepContext, report: reports.ReplicaSetUp) -> None:
+    current = work.state.current(report.attempt)
+    if current is None:
+        _refuse_stale(work)
+        return
+    _, _, item, attempt = current
+    if _is_active_rank(attempt, report.rank):
+        _count_start(work, report.attempt, item, attempt, report.rank)
+    work.answer(None)
+
+
+def _count_start(work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int) -> None:
+    if item.state != "launching" or rank in attempt.started:
+        return
+    if len(attempt.places) > 1 and len(_started_ranks(attempt) | {rank}) < len(attempt.places):
+        work.emit(ev.ReplicaStarted(attempt_id, rank))
+    else:
+        work.emit(ev.AttemptRunning(attempt_id))
+
+
+def _is_active_rank(attempt: Attempt, rank: int) -> bool:
+    """Return whether `rank` is a valid replica of the attempt and has not exited yet."""
+    return 0 <= rank < len(attempt.places) and rank not in attempt.exited
+
+
+def _correct_place(
+    work: StepContext, attempt_id: AttemptId, current: AttemptLookup, rank: int, reported: Place | None
+) -> None:
+    """Update a replica's placement if the runtime chose a different node or different GPUs.
+
+    Resource usage and failures are then attributed to the node where the replica actually runs.
+    """
+    _, task, _, attempt = current
+    recorded = attempt.places[rank]
+    if reported is None or (
+        reported.node == recorded.node and (reported.gpus, reported.mig) in (((), ()), (recorded.gpus, recorded.mig))
+    ):
+        return
+    spec = task.vertex_of(attempt_id.item).spec
+    resources = role_task(spec, spec.gang.role_of(rank)).resources
+    place = place_on(work.state.capacity.nodes.get(reported.node), reported, resources)
+    if place != recorded:
+        work.emit(ev.ReplicaMoved(attempt_id, rank, place))
+
+
+def _started_ranks(attempt: Attempt) -> frozenset[int]:
+    """Return the ranks that have started, including those that have since exited."""
+    return frozenset((*attempt.started, *attempt.exited))
+
+
+def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
+    current = work.state.current(report.attempt)
+    if current is None:
+        _stale(work, report.attempt)
+        return
+    _, task, _, attempt = current
+    if not _is_active_rank(attempt, report.rank):
+        return
+    _correct_place(work, report.attempt, current, report.rank, report.place)
+    outputs: dict[str, Any] = {}
+    warnings: dict[str, str] = {}
+    values: MetricValues = {}
+    spec, limits = task.vertex_of(report.attempt.item).spec, work.state.limits
+    gang, cause = spec.gang, _cause_of(report, attempt, limits.tail_bytes)
+    if gang.roles:
+        late = unstarted_cause(spec, attempt, report.rank) if cause is None and report.exit_code < 0 else None
+        spec, tail = role_task(spec, gang.role_of(report.rank)), _truncate_tail(report.tail, limits.tail_bytes)
+        cause = late or failure_of(gang, attempt, report.rank, cause, report.at_ms, tail)
+        cause = with_unready_log(attempt, report.rank, cause, tail)
+    may_leak = bool(spec.secrets) and not report.masks_secrets
+    if cause is not None and cause.kind == "error" and spec.resources.gpu_count:
+        line = gpu_error_line(cause.tail, work.state.policy)
+        message = cause.message if may_leak else f"{cause.message}: {line}"
+        cause = replace(cause, kind="gpu-error", message=message) if line else cause
+    if cause is not None and may_leak:
+        cause = replace(cause, tail="")
+    if report.outputs and gang.roles and (ignored := ignored_outputs_warning(gang, report.rank)):
+        if report.exit_code == 0:  # Otherwise, Kubernetes may have reported the end of the log as outputs.
+            warnings = {"roles.outputs": ignored}
+    elif cause is None and report.outputs:
+        is_text = not report.outputs_are_json
+        pairs, values = split_metric_values(spec, report.outputs, report.rank, attempt.metric_values)
+        outputs, errors = read_outputs(spec, pairs, attempt.outputs, limits, is_text=is_text)
+        warnings = _warnings(errors)
+        if may_leak:
+            warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
+    if cause is None:
+        warnings.update(report.artifact_warnings)
+    if report.output_fault:
+        warnings[""] = report.output_fault[:WARNING_CHARS]
+    if report.edited_files:
+        edited = some(report.edited_files)
+        warnings[EDITED_FILES_WARNING] = f"{edited} changed after the workflow started, so this result is not cached"
+    code = 128 + report.signal if report.signal else report.exit_code
+    _replica_ended(work, report, current, code, cause, outputs, warnings, report.metrics, values)
+
+
+def _warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
+    """Convert output errors to warnings. Keep only the first few, because a task can cause any number of errors."""
+    return {name[:WARNING_CHARS]: str(error)[:WARNING_CHARS] for name, error in islice(errors.items(), WARNINGS_COUNT)}
+
+
+def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
+    current = work.state.current(report.attempt)
+    if current is None:
+        _stale(work, report.attempt)
+        return
+    _, task, _, running = current
+    if not _is_active_rank(running, report.rank):
+        return
+    _correct_place(work, report.attempt, current, report.rank, report.place)
+    message, node = report.message[: work.state.limits.tail_bytes], running.places[report.rank].node
+    cause: Cause | None = Cause(_kind(report.kind), message, rank=report.rank, node=node)
+    if (gang := task.vertex_of(report.attempt.item).spec.gang).roles:
+        cause = failure_of(gang, running, report.rank, cause, 0, "")
+    _replica_ended(work, report, current, -1, cause, {}, {}, {}, {})
+
+
+def _replica_ended(
+    work: StepContext,
+    report: reports.ReplicaExited | reports.LaunchFailed,
+    current: AttemptLookup,
+    code: int,
+    cause: Cause | None,
+    outputs: dict[str, Any],
+    warnings: dict[str, str],
+    metrics: dict[str, Any],
+    values: MetricValues,
+) -> None:
+    """Record that a replica has exited or failed to launch.
+
+    The first failure stops the rest of the gang, a later one may turn out to be the root cause (see `root_cause`), and
+    the last exit ends the attempt. `outputs`, `warnings` and `values` come from the replica's output file.
+    """
+    _, task, item, attempt = current
+    attempt_id, rank = report.attempt, report.rank
+    spec = task.vertex_of(attempt_id.item).spec
+    root = cause if cause is not None and is_root_cause(cause, report.at_ms, attempt) else None
+    at_ms = report.at_ms
+    if spec.stored_on_failure and (completed := completed_cause(attempt, cause)):
+        root, at_ms = completed, 0  # the program failed before the upload, and so before the other replicas
+    if len(attempt.places) > 1:
+        if outputs or warnings or values:
+            work.emit(ev.OutputsSet(attempt_id, outputs, warnings or None, values or None))
+            outputs, warnings = {}, {}
+        is_first_failure = cause is not None and attempt.stop_cause is None
+        work.emit(ev.ReplicaEnded(attempt_id, rank, code, root, at_ms if root or is_first_failure else 0))
+        if len(attempt.exited) < len(attempt.places):
+            _stop_rest(work, attempt_id, item, attempt, rank, cause, spec)
+            if item.state == "launching" and len(_started_ranks(attempt)) == len(attempt.places):
+                work.emit(ev.AttemptRunning(attempt_id))  # the last replica exited before its start was reported
+            return
+    outcome, cause = _outcome(root or attempt.stop_cause, cause, len(attempt.places))
+    use = report.use if isinstance(report, reports.ReplicaExited) else None
+    if outcome == "succeeded":
+        if values := attempt.metric_values or values:
+            given, rejected = {**attempt.outputs, **outputs}, {*warnings, *(attempt.warnings or ())}
+            taken, problems = outputs_from_metrics(spec, values, given, rejected, work.state.limits)
+            outputs, warnings = {**outputs, **taken}, {**warnings, **problems}
+        all_warnings = with_lost_progress(_all_warnings(attempt, spec, outputs, warnings), item, attempt, outcome)
+        is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
+        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, all_warnings, is_full_run, metrics, use))
+    else:
+        if spec.stored_on_failure:  # the stop may have come too late to keep the artifacts from being stored
+            record_artifacts(work, attempt_id, spec.gang.lead_rank, {**attempt.outputs, **outputs})
+        kept = with_lost_progress({}, item, attempt, outcome)
+        work.emit(ev.AttemptEnded(attempt_id, outcome, cause, {}, kept, metrics=metrics, use=use))
+    _update_node_health(work, attempt_id, attempt, outcome, cause)
+
+
+def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warnings: dict[str, str]) -> dict[str, str]:
+    """Collect all warnings about a successful attempt's outputs, including declared outputs that were never set.
+
+    `outputs` and `warnings` come from the last replica's exit report. They are merged with those reported earlier.
+    """
+    if attempt.warnings:
+        warnings = {**{name: text for name, text in attempt.warnings.items() if name not in outputs}, **warnings}
+    return {**missing_output_warnings(task, {**attempt.outputs, **outputs}), **warnings} if task.outputs else warnings
+
+
+def _update_node_health(
+    work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
+) -> None:
+    """Record what an attempt's outcome says about the health of its nodes.
+
+    A success ends the probation of previously quarantined nodes. An infrastructure failure can count against a node.
+    """
+    health = work.state.health
+    if outcome == "succeeded" and health.marks:
+        for node in proven_nodes(health, attempt):
+            work.emit(ev.NodeProven(node, attempt_id))
+    elif cause is not None:
+        node = blamed_node(health, attempt, cause)
+        if node:
+            work.emit(ev.NodeFailed(node, cause.kind, attempt_id))
+    if work.state.failures.nodes or health.marks:
+        review_hardware(work, attempt_id, attempt, outcome, cause)
+
+
+def _stop_rest(
+    work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int, cause: Cause | None, spec: Task
+) -> None:
+    """Stop a gang's remaining replicas if the exit of one replica decides the attempt's outcome.
+
+    A failure always decides the outcome. With `gang.success: leader`, so does the success of rank 0. For gang
+    roles, see `role_exits` and `role_stop`.
+    """
+    if attempt.stop_cause is not None and spec.gang.roles:
+        stop_spared_services(work, attempt_id, spec, item, attempt, rank)
+    if attempt.stop_cause is not None or item.state not in ("launching", "running"):
+        return
+    if cause is not None:
+        work.emit(ev.AttemptStopping(attempt_id, cause, work.stop_grace_ms(spec)))
+    elif rank == 0 and spec.gang.success == "leader":
+        done = Cause("leader-done", "rank 0 succeeded", rank=0, exit_code=0)
+        work.emit(ev.AttemptStopping(attempt_id, done, work.stop_grace_ms(spec)))
+    elif spec.gang.roles and has_succeeded(spec.gang, attempt):
+        done = Cause("leader-done", "the gang roles that are not services succeeded", rank=rank, exit_code=0)
+        work.emit(ev.AttemptStopping(attempt_id, done, work.stop_grace_ms(spec)))
+
+
+def _outcome(stopped: Cause | None, cause: Cause | None, replicas: int) -> tuple[Outcome, Cause | None]:
+    """Return the outcome and cause of an attempt whose replicas have all exited.
+
+    `stopped` is the reason why the attempt was stopped, and `cause` is the last replica's failure. The reason for a
+    stop takes precedence, even if a replica succeeded before the stop request reached it.
+    """
+    if stopped is None:
+        return ("failed", cause) if cause else ("succeeded", None)
+    if stopped.kind == "leader-done":
+        return "succeeded", None
+    if stopped.kind == "timeout" and cause is not None and replicas == 1:
+        stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # the log tail shows where it hung
+    return ("cancelled" if stopped.kind in CANCELLATION_CAUSES else "failed"), stopped
+
+
+def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) -> Cause | None:
+    """Return the failure cause for a replica's exit, or None if the replica did not fail."""
+    if report.exit_code == 0 and not report.signal and not report.kind:
+        return None
+    if attempt.stop_cause is not None and report.exit_code < 0 and not report.signal and not report.kind:
+        return None  # the stop kept the replica from starting
+    tail, node = _truncate_tail(report.tail, tail_bytes), attempt.places[report.rank].node
+    message = report.message[:tail_bytes] or exit_status_text(report.exit_code, report.signal)
+    return Cause(_kind(report.kind), message, report.rank, report.exit_code, report.signal, tail, node=node)
+
+
+def _kind(kind: str) -> CauseKind:
+    return cast(CauseKind, kind) if kind in RUNTIME_CAUSES or kind == "output" else "error"
+
+
+def _truncate_tail(tail: str, limit_bytes: int) -> str:
+    """Return at most the last `limit_bytes` bytes of `tail`, without splitting a UTF-8 character."""
+    data = tail.encode(errors="replace")
+    return tail if len(data) <= limit_bytes else data[-limit_bytes:].decode(errors="ignore")
+
+
+# ---------------------------------------------------------------------------------------------- SDK reports
+
+
+def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None:
+    """Record the outputs that a running attempt set through the SDK. Respond with an error, or None on success."""
+    current = work.state.current(report.attempt)
+    if current is None:
+        _refuse_stale(work)
+        return
+    live, _, _, attempt = current
+    spec, pairs = live.dag.tasks[report.attempt.task], report.outputs.items()
+    outputs, errors = read_outputs(spec, pairs, attempt.outputs, work.state.limits, is_text=report.is_text)
+    fatal = next((error for error in errors.values() if not error.is_warning), None)
+    if fatal is not None:
+        work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
+        return
+    warnings, known = _warnings(errors), attempt.warnings or {}
+    is_new = any(name not in attempt.outputs or attempt.outputs[name] != value for name, value in outputs.items())
+    if is_new or any(known.get(name) != text for name, text in warnings.items()):
+        work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None))  # a repeated call emits no event
+    work.answer(None)
+
+
+def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -> None:
+    """Save a checkpoint. The next attempt receives the last acknowledged checkpoint (invariant S25)."""
+    if not work.state.is_live(report.attempt):
+        _refuse_stale(work)
+        return
+    try:
+        size = size_bytes(report.value)
+    except ValueError as error:
+        work.answer(Refusal(f"the checkpoint {error}", field="checkpoint"))
+        return
+    if size > (limit := work.state.limits.checkpoint_bytes):
+        message = f"the checkpoint is {size} bytes of JSON, which exceeds limits.checkpoint_bytes ({limit})"
+        hint = "write large data to FFD_CHECKPOINT_DIR, and save its path"
+        work.answer(Refusal(message, code="limit", field="limits.checkpoint_bytes", hint=hint))
+        return
+    work.emit(ev.CheckpointSaved(report.attempt, report.value))
+    work.answer(None)
+
+
+def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
+    current = work.state.current(report.attempt)
+    if current is None:
+        _refuse_stale(work)
+        return
+    _, _, item, _ = current
+    if not item.has_inputs:
+        work.emit(ev.InputsRead(report.attempt))
+    work.answer(None)
+
+
+def _refuse_stale(work: StepContext) -> None:
+    work.state.stale_count += 1
+    work.answer(Refusal("this attempt has ended or was replaced by a newer attempt", code="superseded"))
+
+
+# --------------------------------------------------------------------------------------- timers, nodes, restart
+
+
+def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
+    TIMERS[report.timer.kind](work, report)
+
+
+def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
+    attempt = report.timer.attempt
+    current = work.state.find(attempt)
+    if current is None:
+        return
+    live, _, item = current
+    if item.state != "ready" or item.number != attempt.attempt:
+        return
+    queue_ms, since_ms = live.dag.tasks[attempt.task].timeouts.queue_ms, live.waits_since_ms(attempt.task, attempt.item)
+    if since_ms is not None and _is_due(work, report.timer, since_ms + queue_ms):
+        cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
+        work.emit(ev.ItemEnded(attempt, "failed", cause))
+
+
+def _is_due(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
+    """Return whether a fired timer's deadline has really passed. If it has not, set the timer again.
+
+    The deadline can move after a timer is set. For example, a manual retry restarts the workflow's timeout, but the old
+    timer may still fire.
+    """
+    if due_at_ms > work.now_ms:
+        work.effect(effects.SetTimer(timer, due_at_ms))
+    return due_at_ms <= work.now_ms
+
+
+def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Let an elastic gang start with fewer replicas once its `gang.wait` period has elapsed."""
+    attempt = report.timer.attempt
+    current = work.state.find(attempt)
+    if current is None:
+        return
+    live, _, item = current
+    if item.state != "ready" or item.number != attempt.attempt:
+        return
+    wait_ms, since_ms = live.dag.tasks[attempt.task].gang.wait_ms, live.waits_since_ms(attempt.task, attempt.item)
+    if since_ms is not None and _is_due(work, report.timer, since_ms + wait_ms):
+        work.state.allow_smaller_gang(live, attempt.task, attempt.item)
+
+
+def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
+    current = work.state.current(report.timer.attempt)
+    if current is None:
+        return
+    live, task, item, running = current
+    if item.state == "running":
+        timeout_ms = run_timeout_ms(task.vertex.spec, running)
+        whose = "" if timeout_ms == task.vertex.spec.timeouts.run_ms else ", the project's maximum run time"
+        cause = Cause("timeout", f"ran longer than {duration_text(timeout_ms)}{whose}")
+        _time_out(work, report.timer.attempt, live, cause)
+
+
+def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
+    current = work.state.current(report.timer.attempt)
+    if current is None:
+        return
+    live, task, item, attempt = current
+    spec = task.vertex_of(report.timer.attempt.item).spec
+    if item.state == "launching" and spec.gang.roles:
+        _time_out(work, report.timer.attempt, live, start_timeout_cause(spec, attempt))
+    elif item.state == "launching":
+        verb = "were set up" if needs_staging(live, task) else "started"
+        _time_out(work, report.timer.attempt, live, Cause("launch", f"not all replicas {verb} in time"))
+
+
+def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
+    current = work.state.current(report.timer.attempt)
+    if current is None:
+        return
+    live, _, item, running = current
+    if item.state != "running":
+        return
+    idle_ms = live.dag.tasks[report.timer.attempt.task].timeouts.idle_ms
+    if _is_due(work, report.timer, max(report.active_at_ms, running.running_at_ms) + idle_ms):
+        cause = Cause("timeout", f"{IDLE_TIMEOUT} for {duration_text(idle_ms)}")
+        _time_out(work, report.timer.attempt, live, cause)
+
+
+def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: Cause) -> None:
+    work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(live.dag.tasks[attempt.task])))
+
+
+def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
+    live = work.state.workflows.get(report.timer.attempt.workflow)
+    if live is None or live.row.finalizing or (live.row.verdict and not live.failure_handlers):
+        return
+    if _is_due(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
+        before = f", after {live.row.cause.task} had failed" if live.row.cause else ""
+        text = f"the workflow ran longer than {duration_text(live.dag.spec.timeout_ms)}{before}"
+        cause = Cause("workflow-timeout", text)
+        work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, cause, ""))
+
+
+def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
+    current = work.state.find(report.timer.attempt)
+    if current is None:
+        return
+    _, _, item = current
+    if item.state == "backoff" and item.number == report.timer.attempt.attempt:
+        work.emit(ev.ItemReady(report.timer.attempt))
+
+
+def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
+    node = report.timer.attempt.task
+    mark = work.state.health.mark(node)
+    if mark.quarantine == "closed" and _is_due(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
+        work.emit(ev.NodeOnProbation(node))
+
+
+def _schedule_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Note that the scheduler's timer has fired. The scheduler runs at the end of the step and sets it again."""
+    work.state.ready_queue.timer_at_ms = NEVER
+
+
+TIMERS = {
+    "schedule": _schedule_timer,
+    "run": _run_timer,
+    "queue": _queue_timer,
+    "wait": _wait_timer,
+    "start": _start_timer,
+    "idle": _idle_timer,
+    "backoff": _backoff_timer,
+    "workflow": _workflow_timer,
+    "quarantine": _quarantine_timer,
+    "node": node_timer_fired,
+    "drain": drain_timer_fired,
+}
+
+
+def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
+    """Record changes to the list of cluster nodes.
+
+    Usually, the emitted event contains only the changed nodes. From time to time it contains the full list instead, so
+    that the event log can be trimmed without losing track of any node. For a small cluster, the full list is always
+    recorded.
+    """
+    state, nodes = work.state, report.nodes
+    if nodes == state.nodes:
+        return
+    changed, removed = _difference(state.nodes, nodes)
+    count = state.updated_count + len(changed) + len(removed)
+    if count >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or not state.has_node_rows:
+        work.emit(ev.NodesChanged(nodes))
+    else:
+        work.emit(ev.NodesUpdated(changed, removed))
+
+
+def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[Node, ...], tuple[str, ...]]:
+    """Compare the old node list (`before`) with the new one (`now`). Return (new or changed nodes, removed names).
+
+    Both lists are sorted and share most of their `Node` objects. For speed, identical objects at the start and the end
+    of the lists are skipped.
+    """
+    shorter = min(len(before), len(now))
+    first = next((index for index, (old, new) in enumerate(zip(before, now, strict=False)) if old is not new), shorter)
+    backwards = zip(reversed(before), reversed(now), strict=False)
+    last = next((index for index, (old, new) in enumerate(backwards) if old is not new), shorter)
+    last = min(last, shorter - first)
+    known = {node.name: node for node in before[first : len(before) - last]}
+    pairs = [(known.pop(node.name, None), node) for node in now[first : len(now) - last]]
+    return tuple([node for old, node in pairs if old is not node and old != node]), tuple(known)
+
+
+def poked(work: StepContext, report: reports.Poke) -> None:
+    """Do nothing. A `Poke` is an empty input that only makes the state machine run and continue postponed work."""
+
+
+def records_queued(work: StepContext, report: reports.RecordsQueued) -> None:
+    work.answer(None)
+
+
+def _stale(work: StepContext, attempt: AttemptId) -> None:
+    work.state.stale_count += 1
+    work.effect(effects.Settled(attempt))

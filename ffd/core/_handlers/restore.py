@@ -1,0 +1,75 @@
+"""Continue on a database that has lost its latest commits, without using any identity twice.
+
+Files, pods and logs of the lost history still exist under their IDs, so every counter jumps past the values that it may
+have reached. For example:
+
+                  in the backup    lost       after the restore
+    workflow ID   7                8 to 12    the current time in milliseconds
+    run number    etl.7            etl.8      etl.1001
+    attempt       1                2 and 3    1001, in the workflows of the backup only
+
+The daemon finds the loss and skips the commit numbers (`_daemon.write_path.restores`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ffd.core import events as ev
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._state.apply import State
+from ffd.core._state.apply_numbers import skips_of
+from ffd.core.model import AttemptId, Cause
+from ffd.core.reports import _CommitsLost
+
+BLOCK_COUNT = 1_000  # run numbers and attempt numbers continue after a multiple of this value
+MARGIN_COUNT = 500  # covers what happened after the last mark was written
+MIN_WORKFLOW = 1_000_000_001
+RESTORED = Cause("preempted", "the database was restored from a backup")  # this kind uses no retry
+
+
+def commits_lost(work: StepContext, report: _CommitsLost) -> None:
+    """Skip the counters, and run again those active attempts whose outcome is unknown."""
+    state = work.state
+    if report.store_id and state.store_identity is None:
+        work.emit(ev.StoreIdentified(report.store_id, state.next_workflow))
+    active = list(state.active_attempts())
+    held = set(report.held)
+    next_workflow = max(state.next_workflow, report.next_workflow)
+    run_number = max(report.run_number, state.first_number - 1, *state.numbers.values())
+    attempt_number = max(report.attempt_number, state.attempt_floor, *[each.attempt for each, _, _ in active], 0)
+    survivors = [attempt for attempt, _, _ in active if attempt in held]
+    survivors += [attempt for workflow in report.intact for attempt in _with_checkpoints(state, workflow)]
+    work.emit(
+        ev.NumbersSkipped(
+            max(next_workflow + MARGIN_COUNT, MIN_WORKFLOW, work.now_ms),
+            _next_block(run_number) + 1,
+            _next_block(attempt_number),
+            tuple(dict.fromkeys(survivors)),
+            report.description,
+        )
+    )
+    for attempt, running, live in active:
+        if running.stop_cause is not None:
+            continue
+        if attempt not in held:
+            work.emit(ev.AttemptEnded(attempt, "failed", RESTORED, {}))
+        elif running.outputs:  # a lost commit may have had newer values
+            work.emit(ev.AttemptStopping(attempt, RESTORED, work.stop_grace_ms(live.dag.tasks[attempt.task])))
+
+
+def _with_checkpoints(state: State, workflow: int) -> Iterator[AttemptId]:
+    """Yield the last attempt of each unfinished item that may have a checkpoint directory to continue in."""
+    live = state.workflows.get(workflow)
+    for name, task in live.tasks.items() if live else ():
+        if task.vertex.spec.checkpoint is None:
+            continue
+        # A task that has not run since an earlier restore has yet to leave the directory that it lost then.
+        unrecorded = skips_of(state, workflow, task)[len(task.row.skips) :]
+        for index, item in enumerate(task.items):
+            if item.number and item.state != "succeeded" and all(index in skip.survivors for skip in unrecorded):
+                yield AttemptId(workflow, name, index, item.number)
+
+
+def _next_block(highest: int) -> int:
+    return ((highest + MARGIN_COUNT) // BLOCK_COUNT + 1) * BLOCK_COUNT

@@ -1,0 +1,70 @@
+"""The start timeout of a gang with roles: how long it is, and which replica caused it to expire."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ffd.core._text import duration_text
+from ffd.core.model import Attempt, Cause
+from ffd.core.spec import Task
+
+
+def start_timeout_ms(task: Task, attempt: Attempt) -> int:
+    """Return how long an attempt may be launching, or 0 for no limit.
+
+    Services already run during that time, so their project's maximum run time limits it too.
+    """
+    own_ms = task.timeouts.start_ms
+    if attempt.max_run_ms and any(role.is_service for role in task.gang.roles):
+        return min(own_ms or attempt.max_run_ms, attempt.max_run_ms)
+    return own_ms
+
+
+def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
+    """Return the cause for an attempt in which some replicas have not reported that they are ready.
+
+    A service that never passes its probe is usually the task's own fault. Its cause is therefore `timeout`, which is
+    not retried as an infrastructure failure, unless a replica without a probe is late too.
+    """
+    known = {*attempt.started, *attempt.exited}
+    late = [
+        (role.name, index, rank, task.role_programs[role.name].ready)
+        for role in task.gang.roles
+        for index, rank in enumerate(task.gang.ranks_of(role.name))
+        if rank not in known
+    ]
+    name, index, rank, probe = min(late, key=lambda each: each[-1] is not None)
+    replica = f"replica {index} of gang role {name}" + (f" (and {len(late) - 1} more)" if len(late) > 1 else "")
+    within = _within_text(task, attempt)
+    if probe is None:
+        return Cause("launch", f"{replica} did not start {within}")
+    return Cause("timeout", f"{replica} was not ready on port {probe.port} {within}", rank)
+
+
+def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str) -> Cause | None:
+    """Add the end of a stopped replica's log to the `start_timeout_cause` that names it.
+
+    `cause` is the replica's own failure. It is kept for any other replica, and if the stop does not explain it.
+    """
+    stop = attempt.stop_cause
+    if stop is None or stop.kind != "timeout" or stop.rank != rank or attempt.running_at_ms:
+        return cause
+    return replace(stop, tail=tail) if cause is None or cause.kind == "error" else cause
+
+
+def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
+    """Return the cause for a replica that was stopped before it started, if `start_timeout_cause` blamed a probe.
+
+    Only the stop reveals that nothing was probed, for example because the node was still pulling the service's image.
+    """
+    role, stop = task.gang.role_of(rank), attempt.stop_cause
+    if role is None or stop is None or stop.kind != "timeout" or attempt.running_at_ms:
+        return None
+    replica = f"replica {rank - task.gang.ranks_of(role.name).start} of gang role {role.name}"
+    return Cause("launch", f"{replica} did not start {_within_text(task, attempt)}")
+
+
+def _within_text(task: Task, attempt: Attempt) -> str:
+    timeout_ms = start_timeout_ms(task, attempt)
+    whose = "`timeout.start`" if timeout_ms == task.timeouts.start_ms else "the project's maximum run time"
+    return f"within {duration_text(timeout_ms)} ({whose})"

@@ -1,0 +1,47 @@
+"""Stop the services of a task with `checkpoint` last, because the other roles may need them to save their state.
+
+    0 s    the task is preempted, with a grace period of 60 s    stop the trainers, and spare the services
+    20 s   the last trainer has saved its checkpoint and exits   stop the services, with the remaining 40 s
+
+The runtime kills the trainers when the grace period ends, so the second stop always follows.
+"""
+
+from __future__ import annotations
+
+from ffd.core import effects
+from ffd.core._handlers.step_context import StepContext
+from ffd.core.model import Attempt, AttemptId, Item
+from ffd.core.spec import Task
+
+
+def spared_ranks(task: Task, attempt: Attempt) -> tuple[int, ...]:
+    """Return the ranks of the services that must keep running although their attempt is stopping."""
+    if not _stops_services_last(task, attempt):
+        return ()
+    gang = task.gang
+    clients = [rank for role in gang.roles if not role.is_service for rank in gang.ranks_of(role.name)]
+    if all(rank in attempt.exited for rank in clients):
+        return ()
+    return tuple(rank for role in gang.roles if role.is_service for rank in gang.ranks_of(role.name))
+
+
+def stop_spared_services(
+    work: StepContext, attempt_id: AttemptId, task: Task, item: Item, attempt: Attempt, exited_rank: int
+) -> None:
+    """Stop the services of a stopping attempt if `exited_rank` was the last replica that could need them."""
+    role, cause = task.gang.role_of(exited_rank), attempt.stop_cause
+    if role is None or role.is_service or cause is None:
+        return
+    if _stops_services_last(task, attempt) and not spared_ranks(task, attempt):
+        grace_ms = max(0, attempt.stop_grace_ms - max(0, work.now_ms - item.since_at_ms))
+        project = work.state.workflows[attempt_id.workflow].row.project
+        work.effect(effects.Stop(attempt_id, len(attempt.places), grace_ms, cause.kind, project))
+
+
+def _stops_services_last(task: Task, attempt: Attempt) -> bool:
+    """Return whether the attempt has services, and other programs that are getting time to save a checkpoint."""
+    cause = attempt.stop_cause
+    if cause is None or cause.kind == "leader-done" or task.checkpoint is None:
+        return False
+    has_services = any(role.is_service for role in task.gang.roles)
+    return has_services and attempt.running_at_ms > 0 and attempt.stop_grace_ms > 0

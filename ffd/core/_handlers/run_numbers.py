@@ -1,0 +1,54 @@
+"""Assign run numbers, and move the numbers of rarely used workflow names out of memory.
+
+An unloaded name keeps its last run number in a record, which the core cannot read. The daemon reads it and passes it
+with the next `Submit` of that name. That value can become outdated while the command waits:
+
+    the daemon reads 7  ->  another submission gets 8  ->  the name is unloaded again  ->  the command would get 8 too
+
+The command therefore also says how many unloads the daemon had seen, and is rejected if there has been another one.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._state.apply import State
+from ffd.core.commands import Submit
+from ffd.core.events import NamesUnloaded, RunNumbersFound
+from ffd.core.reports import _NamesFound, _TooManyNames
+from ffd.errors import Refusal
+
+OUTDATED_FIELD = "unload_count"  # marks the refusal after which the daemon reads the number again
+
+
+def next_number(state: State, command: Submit) -> int | Refusal:
+    last = state.numbers.get(f"{command.project}/{command.spec.name}")
+    if last is None and command.unload_count != state.unload_count:
+        return Refusal("the workflow's last run number must be read again", code="conflict", field=OUTDATED_FIELD)
+    return max((command.last_number if last is None else last) + 1, state.first_number)
+
+
+def names_found(work: StepContext, report: _NamesFound) -> None:
+    state = work.state
+    if report.unload_count != state.unload_count:
+        work.answer(Refusal("the last run numbers must be read again", code="conflict", field=OUTDATED_FIELD))
+        return
+    if higher := {label: number for label, number in report.numbers.items() if number > state.numbers.get(label, 0)}:
+        work.emit(RunNumbersFound(higher))
+    work.answer(None)
+
+
+def unload_names(work: StepContext, report: _TooManyNames) -> None:
+    """Unload the least recently used names, except the one with the highest run number of each project.
+
+    Memory then still knows every project, and the highest run number, which numbering skips after a data loss.
+    """
+    numbers = work.state.numbers
+    oldest = list(islice(numbers, report.count))
+    kept = {label.rpartition("/")[0]: label for label in sorted(oldest, key=lambda label: numbers[label])}
+    for label in kept.values():
+        numbers[label] = numbers.pop(label)  # the order is not stored; this gives other names the next turn
+    if labels := tuple(label for label in oldest if kept[label.rpartition("/")[0]] != label):
+        work.emit(NamesUnloaded(labels, work.state.unload_count + 1))
+    work.answer(None)

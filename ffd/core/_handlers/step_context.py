@@ -1,0 +1,74 @@
+"""The context in which handlers collect the events, effects and responses of one step of the state machine.
+
+`emit` applies an event to the state immediately, but only queues the event for its handlers. `core._step` runs those
+handlers later, in order. The queue avoids deep recursion when one skipped task causes a long chain of skips.
+"""
+
+from __future__ import annotations
+
+from ffd.core._expr import Meter
+from ffd.core._state.apply import State, TimestampMs
+from ffd.core.commands import Answer
+from ffd.core.effects import AnyEffect, Launch
+from ffd.core.events import AnyEvent
+from ffd.core.model import AttemptId
+from ffd.core.spec import Task
+from ffd.errors import FfdError
+
+
+class StepContext:
+    """The working data of one step of the state machine. All decisions in the step share the timestamp `now_ms`."""
+
+    __slots__ = (
+        "_at_ms",
+        "answers",
+        "budget",
+        "contents",
+        "done_count",
+        "effects",
+        "events",
+        "input_index",
+        "meter",
+        "now_ms",
+        "orders",
+        "state",
+    )
+
+    def __init__(self, state: State, now_ms: int) -> None:
+        self.state = state
+        self.now_ms = now_ms
+        self._at_ms: TimestampMs = now_ms
+        self.events: list[AnyEvent] = []
+        self.effects: list[AnyEffect] = []
+        self.answers: list[tuple[int, Answer | FfdError | None]] = []
+        self.done_count = 0  # number of events whose handlers have run
+        self.orders: dict[AttemptId, Launch] = {}  # launch requests that are built but not yet emitted as effects
+        self.contents: dict[tuple[int, str], dict[str, str]] = {}  # file contents shared by all items of a task
+        self.input_index = -1  # index of the input being handled
+        self.meter = Meter()  # tracks the cost of the expressions evaluated for that input
+        self.budget = state.limits.portion_count  # remaining work budget, in tasks and items; the excess is deferred
+
+    def emit(self, event: AnyEvent) -> None:
+        self.state.apply(event, self._at_ms)
+        self.events.append(event)
+
+    def effect(self, effect: AnyEffect) -> None:
+        self.effects.append(effect)
+
+    def stop_grace_ms(self, task: Task) -> int:
+        """Return the grace period of a stop other than a preemption. It includes the time for `store_on_failure`."""
+        upload_ms = self.state.policy.failure_upload_ms if task.stored_on_failure else 0
+        return min(self._program_grace_ms(task) + upload_ms, self.state.policy.max_grace_ms)
+
+    def _program_grace_ms(self, task: Task) -> int:
+        """Return how long the task's program may take to exit after SIGTERM before it is killed.
+
+        A task with `checkpoint` settings has its own grace period. Other tasks use `limits.stop_grace_ms`.
+        `max_grace_ms` applies to every kind of stop, because a task that is already stopping cannot be preempted.
+        """
+        grace_ms = task.checkpoint.grace_ms if task.checkpoint else self.state.limits.stop_grace_ms
+        return min(grace_ms, self.state.policy.max_grace_ms)
+
+    def answer(self, answer: Answer | FfdError | None) -> None:
+        """Record the response to the current command or report. The daemon sends it after committing the changes."""
+        self.answers.append((self.input_index, answer))

@@ -1,0 +1,128 @@
+"""Handle the `Submit` command: check the idempotency key and limits, then assign a workflow ID and run number.
+
+`completion.start_workflow` then starts the first tasks.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from ffd.core._handlers.preconditions import (
+    key_scope,
+    refuse_by_tenant,
+    refuse_if_full,
+    refuse_if_too_many_tenants,
+    refuse_reuse,
+)
+from ffd.core._handlers.project_limits import rule_warnings
+from ffd.core._handlers.run_numbers import next_number
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._quota.admission import permanent_quota_block
+from ffd.core._quota.tenant_rules import max_priority, nearest, user_tenant
+from ffd.core._role_request import gang_ask
+from ffd.core._scheduler.fit.feasibility import infeasible_reason, refuse_roles
+from ffd.core._state.apply import State
+from ffd.core._text import some
+from ffd.core._workflow.dag import Dag
+from ffd.core.commands import Accepted, Submit
+from ffd.core.events import KeyRemembered, SpecAdded, WorkflowAccepted, WorkflowStarted
+from ffd.core.spec import Resources
+from ffd.errors import Refusal
+
+NOTHING = Resources()
+WARNINGS_COUNT = 20  # maximum number of distinct resource requests checked for feasibility
+
+
+def submit(work: StepContext, command: Submit) -> None:
+    """Create a workflow and respond with `Accepted`, or respond with a `Refusal` and change nothing."""
+    state, spec = work.state, command.spec
+    scope = key_scope(command)
+    if scope in state.keys:
+        work.answer(_duplicate_response(state, command, scope))
+        return
+    refusal = _refuse(state, command)
+    if refusal is not None:
+        work.answer(refusal)
+        return
+    number = next_number(state, command)
+    if isinstance(number, Refusal):
+        work.answer(number)
+        return
+    state.prebuilt = command.draft
+    if command.spec_digest not in state.dags:
+        work.emit(SpecAdded(command.spec_digest, spec))
+    dag = state.dags[command.spec_digest]
+    workflow = state.next_workflow
+    requested = spec.priority if command.priority is None else command.priority
+    tenant = nearest(state.tenancy, command.project)
+    priority = min(requested, max_priority(tenant))
+    work.emit(
+        WorkflowAccepted(
+            workflow,
+            spec.name,
+            number,
+            command.project,
+            command.spec_digest,
+            command.params,
+            priority,
+            command.by,
+            command.base_dir,
+            {**spec.labels, **command.labels},
+            command.no_cache,
+            command.file_digests,
+            command.given,
+            user_tenant(state.tenancy, command.project, command.by),
+            command.code,
+            command.code_commit,
+            command.scheduled_at,
+        )
+    )
+    state.prebuilt = None
+    if scope:
+        work.emit(KeyRemembered(scope, command.payload_digest, workflow, state.key_slot_for(scope)))
+    work.emit(WorkflowStarted(workflow))
+    warnings = (*rule_warnings(tenant, dag, requested), *_warnings(state, dag, command.project))
+    work.answer(Accepted(workflow, f"{spec.name}.{number}", command.project, warnings=warnings))
+
+
+def check_fit(state: State, command: Submit) -> None:
+    """Raise the `Refusal` that `submit` would give for gang roles that can never fit. A repeated key gets none."""
+    if key_scope(command) not in state.keys and (refusal := refuse_roles(state, command.spec)):
+        raise refusal
+
+
+def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
+    """Return warnings about tasks that can never run with the current nodes and quotas.
+
+    Tasks with the same resource request share one warning. At most `WARNINGS_COUNT` distinct resource requests are
+    checked.
+    """
+    tenant, warnings = state.tenancy.tenant(project), []
+    for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT):
+        if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
+            continue
+        block = permanent_quota_block(state.tenancy, tenant, gang_ask(ask, gang), gang.min_replicas or gang.replicas)
+        reason = block.text() if block else infeasible_reason(state, tasks[0]) if state.nodes else ""
+        if reason:
+            names = some([task.name for task in tasks])
+            warnings.append(f"task{'s' if len(tasks) > 1 else ''} {names} will never run here: {reason}")
+    return tuple(warnings)
+
+
+def _duplicate_response(state: State, command: Submit, scope: str) -> Accepted | Refusal:
+    conflict = refuse_reuse(state, command, scope)
+    if conflict is not None:
+        return conflict
+    _, workflow = state.keys[scope]
+    live = state.workflows.get(workflow)
+    handle = live.row.handle if live else ""  # if the workflow has ended, the daemon looks up the handle by ID
+    return Accepted(workflow, handle, command.project, duplicate=True)
+
+
+def _refuse(state: State, command: Submit) -> Refusal | None:
+    if command.priority is not None and not 0 <= command.priority <= 1000:
+        return Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority")
+    full = refuse_if_full(state, len(command.spec.tasks) + len(command.spec.finally_tasks), command.project)
+    charged = user_tenant(state.tenancy, command.project, command.by)
+    refusal = full or refuse_by_tenant(state, command.project) or refuse_if_too_many_tenants(state, charged)
+    return refusal or refuse_roles(state, command.spec)

@@ -1,0 +1,231 @@
+"""Handle the commands that configure tenants: `SetTenant`, `SetQuota` and `RemoveTenant`.
+
+Each handler responds with `TenantSet`, or with a `Refusal` and no change. These commands never stop running work. If a
+tenant's usage exceeds its new quota, no new work starts until the usage falls.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from ffd.core._document.scalars import PROJECT, PROJECT_CHARS
+from ffd.core._handlers.preconditions import key_scope, refuse_if_too_many_tenants, refuse_reuse
+from ffd.core._handlers.project_limits import cap_priority
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._quota.tenant_rules import TENANT_RULES
+from ffd.core._quota.tenant_tree import UNDECLARED
+from ffd.core._resources import RESOURCES
+from ffd.core.commands import AnyTenantCommand, RemoveTenant, SetQuota, SetTenant, TenantSet
+from ffd.core.events import (
+    KeyRemembered,
+    QuotaChanged,
+    TenantChanged,
+    TenantMoved,
+    TenantRemoved,
+    TenantRulesChanged,
+    UsageNoted,
+)
+from ffd.core.model import Quota
+from ffd.errors import Refusal
+
+MODEL_RESOURCE = re.compile(r"gpus/[\w.+-]{1,64}", re.ASCII)
+WEIGHT_MILLIS_MAX = 1_000_000_000
+RUN_MS_MAX = 3_650 * 86_400_000
+AMOUNT_MAX = 1 << 62
+QUOTAS_COUNT = 64  # maximum number of quotas per tenant
+FIELDS = ("nominal", "borrow_max", "lend_max")
+
+
+def set_tenant(work: StepContext, command: SetTenant) -> None:
+    if _answered_before(work, command):
+        return
+    refusal = _refuse_tenant(work, command)
+    if refusal is not None:
+        work.answer(refusal)
+        return
+    path, tenant = command.tenant, work.state.tenancy.nodes.get(command.tenant)
+    row = tenant.row if tenant else UNDECLARED
+    weight_millis = row.weight_millis if command.weight_millis is None else command.weight_millis
+    enabled = row.enabled if command.enabled is None else command.enabled
+    declared = tenant is not None and tenant.declared
+    if not declared or (weight_millis, enabled) != (row.weight_millis, row.enabled):
+        work.emit(TenantChanged(path, weight_millis, enabled, command.by))
+    if command.parent is not None and _parent(work, path) != command.parent:
+        work.emit(TenantMoved(path, command.parent, command.by))
+    rules = {name: getattr(row if getattr(command, name) is None else command, name) for name in TENANT_RULES}
+    if any(getattr(row, name) != value for name, value in rules.items()):
+        work.emit(TenantRulesChanged(tenant=path, by=command.by, **rules))
+    if command.max_priority is not None or command.parent is not None:
+        for live in work.state.workflows.values():
+            cap_priority(work, live, command.by)
+    _done(work, command)
+
+
+def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
+    weight, parent = command.weight_millis, command.parent
+    refusal = refuse_path(command.tenant)
+    if refusal is None and parent is not None:
+        refusal = refuse_path(parent, "parent") or _refuse_loop(work, command.tenant, parent)
+    if refusal is None and weight is not None and not 1 <= weight <= WEIGHT_MILLIS_MAX:
+        refusal = Refusal(
+            f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight / 1000:g}", field="weight"
+        )
+    for name, most in (("max_priority", UNDECLARED.max_priority), ("max_run_ms", RUN_MS_MAX)):
+        value = getattr(command, name)
+        if refusal is None and value is not None and not 0 <= value <= most:
+            refusal = Refusal(f"{name} must be from 0 to {most}, got {value}", field=name)
+    return refusal or refuse_if_too_many_tenants(work.state, command.tenant, *([] if parent is None else [parent]))
+
+
+def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
+    if path == "":
+        return Refusal("the root tenant / cannot have a parent", field="parent")
+    if work.state.tenancy.is_below(parent, path):
+        return Refusal(f"cannot move {path} under {parent}: a tenant cannot be its own ancestor", field="parent")
+    return None
+
+
+def _parent(work: StepContext, path: str) -> str | None:
+    node = work.state.tenancy.nodes.get(path)
+    return node.parent.path if node is not None and node.parent is not None else None
+
+
+def set_quota(work: StepContext, command: SetQuota) -> None:
+    if _answered_before(work, command):
+        return
+    state, path = work.state, command.tenant
+    refusal = refuse_path(path) or refuse_if_too_many_tenants(state, path)
+    node = state.tenancy.nodes.get(path)
+    before = node.row.quotas if node else {}
+    try:
+        after = quotas_after(before, command) if refusal is None else before
+    except Refusal as error:
+        refusal = error
+    if refusal is not None:
+        work.answer(refusal)
+        return
+    for resource in sorted({**before, **after}):
+        if before.get(resource) != after.get(resource):
+            work.emit(QuotaChanged(path, resource, after.get(resource), command.by))
+    _done(work, command)
+
+
+def quotas_after(before: dict[str, Quota], command: SetQuota) -> dict[str, Quota]:
+    """Return the quotas that result from applying the command to `before`. Raise `Refusal` if they are invalid."""
+    after = {} if command.replace else dict(before)
+    for resource, fields in command.changes.items():
+        if resource not in RESOURCES and not MODEL_RESOURCE.fullmatch(resource):
+            raise _unknown(resource)
+        if fields is None:
+            after.pop(resource, None)
+        else:
+            old = after.get(resource)
+            known: dict[str, Any] = {name: getattr(old, name) for name in FIELDS} if old else {}
+            after[resource] = _quota(resource, {**known, **fields})
+    if len(after) > QUOTAS_COUNT:
+        raise Refusal(f"a tenant can have quotas for at most {QUOTAS_COUNT} resources", code="limit", field="quotas")
+    return after
+
+
+def _unknown(resource: str) -> Refusal:
+    return Refusal(
+        f"unknown resource {resource[:80]!r}",
+        field=f"quotas.{resource[:80]}",
+        hint=f"use one of {', '.join(RESOURCES)}, or gpus/MODEL",
+    )
+
+
+def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
+    for name, value in fields.items():
+        if name not in FIELDS:
+            hint = f"use one of {', '.join(FIELDS)}"
+            raise Refusal(f"unknown quota field {resource}.{name[:40]}", field=f"quotas.{resource}", hint=hint)
+        if value is not None and not 0 <= value <= AMOUNT_MAX:
+            raise Refusal(
+                f"{resource}.{name} must be from 0 to {AMOUNT_MAX}, got {value}", field=f"quotas.{resource}.{name}"
+            )
+    nominal, borrow_max, lend_max = (fields.get(name) for name in FIELDS)
+    if nominal is None:
+        raise Refusal(f"the {resource} quota needs a nominal amount", field=f"quotas.{resource}.nominal")
+    if lend_max is not None and lend_max > nominal:
+        raise Refusal(
+            f"the lending limit for {resource} cannot exceed the nominal quota",
+            field=f"quotas.{resource}.lend_max",
+            hint="lower lend_max, or unset it to lend all idle quota",
+        )
+    return Quota(nominal, borrow_max, lend_max)
+
+
+def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
+    """Remove a tenant and its settings. A later tenant with the same path starts without quotas."""
+    if _answered_before(work, command):
+        return
+    refusal = refuse_path(command.tenant) or _refuse_removal(work, command.tenant)
+    if refusal is not None:
+        work.answer(refusal)
+        return
+    work.emit(TenantRemoved(command.tenant, command.by))
+    _done(work, command)
+
+
+def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
+    nodes = work.state.tenancy.nodes
+    node = nodes.get(path)
+    if path == "":
+        return Refusal("the root tenant / cannot be removed", field="tenant")
+    if node is None:
+        return Refusal(f"tenant {path!r} not found", code="not_found", field="tenant")
+    if node.usage:
+        count = node.usage.get("workflows", 0)
+        return Refusal(
+            f"cannot remove tenant {path}: it has {count} active workflow{'' if count == 1 else 's'}",
+            code="conflict",
+            field="tenant",
+            hint=f"block new workflows with `ffd tenant set {path} --disable`, and try again when none are active",
+        )
+    descendants = sorted(other.path for other in nodes.values() if other.declared and node in other.chain()[1:])
+    if descendants:
+        return Refusal(
+            f"cannot remove tenant {path}: it contains the tenant {descendants[0]}",
+            code="conflict",
+            field="tenant",
+            hint=f"remove or move {descendants[0]} first",
+        )
+    return None
+
+
+def note_usage(work: StepContext) -> None:
+    """Periodically store the tenants' past resource usage, so that fair-share history survives a restart.
+
+    Do nothing if fair share ignores past usage, or if the last snapshot is recent enough.
+    """
+    usage = work.state.tenancy.decay_snapshot()
+    if usage:
+        work.emit(UsageNoted(work.state.now_ms, usage))
+
+
+def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
+    """Return an error if `path` is not a valid tenant path. The empty string stands for the root."""
+    if path == "" or (len(path) <= PROJECT_CHARS and PROJECT.fullmatch(path)):
+        return None
+    return Refusal(
+        f"invalid tenant path {path[:80]!r}",
+        field=field,
+        hint="use a path such as team/group/project, or / for the root tenant",
+    )
+
+
+def _answered_before(work: StepContext, command: AnyTenantCommand) -> bool:
+    scope = key_scope(command)
+    if scope not in work.state.keys:
+        return False
+    work.answer(refuse_reuse(work.state, command, scope) or TenantSet(command.tenant, duplicate=True))
+    return True
+
+
+def _done(work: StepContext, command: AnyTenantCommand) -> None:
+    scope = key_scope(command)
+    if scope:
+        work.emit(KeyRemembered(scope, command.payload_digest, 0, work.state.key_slot_for(scope)))
+    work.answer(TenantSet(command.tenant))

@@ -1,0 +1,221 @@
+"""Usage accounting: the GPU time that each project, user and GPU model has used, lost and waited for.
+
+An attempt is charged when it ends, for the time from its admission to its end. The time is split between the hours in
+which it was used. For example, an attempt holds 8 GPUs from 09:30 until it is preempted at 11:00:
+
+    hour     used            lost to preemption
+    09:00    4 GPU-hours     4 GPU-hours
+    10:00    8 GPU-hours     8 GPU-hours
+
+There is one stored row per account and day, independent of any workflow, so retention does not affect the totals. To
+bound their size, old days are merged into periods of 30 days, and the oldest periods are eventually dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import zip_longest
+
+import msgspec
+
+from ffd.core._resources import add_amounts, amounts
+from ffd.core._role_request import ask_of, groups_of
+from ffd.core.model import _HANGS, REMOVED, Attempt, Cause
+from ffd.core.spec import Task
+
+HOUR_MS = 3_600_000
+DAY_MS = 24 * HOUR_MS
+MONTH_MS = 30 * DAY_MS
+HOURLY_FOR_MS = 92 * DAY_MS  # how long usage is kept by the hour
+MAX_ROWS = 50_000  # checked once a day
+MAX_ACCOUNTS = 5_000  # per period; further accounts are combined in `OVERFLOW`
+
+Account = tuple[str, str, str]  # (project, user, GPU model)
+Period = tuple[int, int]  # (start time, length), where the length is a day or a month
+# Six amounts in thousandths of a GPU times milliseconds, and then the number of failed attempts for each of `CAUSES`.
+# Trailing zeros may be missing. The positions are stored, so add new ones only at the end.
+Totals = list[int]
+USED, PREEMPTED, FAILED, _STARTING, _WAITING, _UNCONFIRMED, FIRST_CAUSE = range(7)
+CAUSES = (
+    "error", "preempted", "node-lost", "oom", "timeout", "gpu-error", "evicted", "launch", "image-pull", "input",
+    "output", "item-cancelled", "queue-timeout", "other",
+)  # fmt: skip
+_MIN_UNCONFIRMED_MS = 600_000  # a shorter attempt is assumed to have saved nothing, unless it reported a checkpoint
+OVERFLOW: Account = ("(other)", "", "")
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(dict[int, Totals]).decode
+_decode_key = msgspec.json.Decoder(tuple[Period, Account]).decode
+
+
+def gpu_millis_by_model(task: Task, attempt: Attempt) -> dict[str, int]:
+    """Return the thousandths of a GPU that an attempt holds of each model. A MIG profile counts as a model."""
+    totals: dict[str, int] = {}
+    for request, ranks in groups_of(ask_of(task), len(attempt.places)):
+        if request.gpu_count and len(attempt.models) > 1:
+            for rank in ranks:
+                add_amounts(totals, {attempt.models[rank]: request.held_gpu_millis}, 1)
+        elif request.has_gpus:
+            model = "".join(attempt.models) if request.gpu_count else request.mig_profile
+            add_amounts(totals, {model: amounts(request, len(ranks))["gpus"]}, 1)
+    return totals
+
+
+def lost_since_ms(task: Task, attempt: Attempt, stopped_at_ms: int, ended_at_ms: int = 0) -> int:
+    """Return the time from which the work of a failed attempt is lost. The first matching row applies.
+
+    the item has ever reported a checkpoint     the attempt's last report, or else its start
+    the task has no `checkpoint`                the attempt's start
+    ffd asked a working attempt to stop         that request, because the program had time to save
+    the attempt ran for under 10 minutes        the attempt's start
+    otherwise                                   the attempt's end; see `is_unconfirmed`
+    """
+    ended_at_ms = ended_at_ms or max(stopped_at_ms, attempt.saved_at_ms)
+    started_at_ms, stop = all_running_at_ms(attempt, ended_at_ms), attempt.stop_cause
+    if not is_unconfirmed(task, attempt):
+        since_ms = attempt.saved_at_ms
+    elif stop is not None and stop.rank < 0 and not stop.message.startswith(_HANGS):
+        since_ms = stopped_at_ms
+    else:
+        since_ms = ended_at_ms if ended_at_ms - started_at_ms >= _MIN_UNCONFIRMED_MS else started_at_ms
+    return min(ended_at_ms, max(started_at_ms, since_ms))
+
+
+def is_unconfirmed(task: Task, attempt: Attempt) -> bool:
+    """Return whether the program may save checkpoints without reporting them, so that its losses are unknown."""
+    return task.checkpoint is not None and attempt.restored is None and not attempt.saved_at_ms
+
+
+def all_running_at_ms(attempt: Attempt, until_ms: int) -> int:
+    """Return when all replicas were running, or `until_ms` if that had not happened by then."""
+    return min(attempt.running_at_ms or until_ms, until_ms)
+
+
+def sum_of(*parts: Totals) -> Totals:
+    return list(map(sum, zip_longest(*parts, fillvalue=0)))
+
+
+def _add(totals: Totals, column: int, amount: int) -> None:
+    if column >= len(totals):
+        totals += [0] * (column + 1 - len(totals))
+    totals[column] += amount
+
+
+class UsageLedger:
+    """The GPU time of all ended attempts. Only `State.apply` and `State.load` change it.
+
+    Attributes:
+        periods: For each period and account, the totals by hour of the day. A month has a single entry, 0.
+        _since_load: For each project, the GPU time that was charged since the ledger was loaded. It is not stored.
+    """
+
+    __slots__ = ("_changed", "_since_load", "periods")
+
+    def __init__(self) -> None:
+        self.periods: dict[Period, dict[Account, dict[int, Totals]]] = {}
+        self._changed: dict[tuple[Period, Account], None] = {}
+        self._since_load: dict[str, Totals] = {}
+
+    def load(self, key: str, row: bytes) -> None:
+        if row:
+            period, account = _decode_key(key)
+            self.periods.setdefault(period, {})[account] = _decode(row)
+
+    def take_rows(self) -> dict[str, bytes]:
+        """Return the meta rows that have changed since the last call."""
+        rows = {}
+        for period, account in self._changed:
+            hours = self.periods.get(period, {}).get(account)
+            rows[f"usage/{msgspec.json.encode((period, account)).decode()}"] = _encode(hours) if hours else REMOVED
+        self.drop_rows()
+        return rows
+
+    def drop_rows(self) -> None:
+        self._changed.clear()
+
+    def charge(
+        self,
+        project: str,
+        user: str,
+        task: Task,
+        attempt: Attempt,
+        failure: Cause | None,
+        stopped_at_ms: int,
+        at_ms: int,
+        waited_ms: int = 0,
+    ) -> None:
+        """Record an attempt that ended at `at_ms`, and the wait before it. `failure` is None unless it failed."""
+        today = (at_ms - at_ms % DAY_MS, DAY_MS)
+        is_new_day = today not in self.periods
+        admitted_at_ms, started_at_ms = attempt.admitted_at_ms, all_running_at_ms(attempt, at_ms)
+        spans = [
+            (USED, admitted_at_ms, at_ms),
+            (_STARTING, admitted_at_ms, started_at_ms),
+            (_WAITING, admitted_at_ms - waited_ms, admitted_at_ms),
+        ]
+        by_model = gpu_millis_by_model(task, attempt)
+        if failure is not None and by_model:
+            lost_at_ms = lost_since_ms(task, attempt, stopped_at_ms, at_ms)
+            spans.append((PREEMPTED if failure.kind == "preempted" else FAILED, lost_at_ms, at_ms))
+            if is_unconfirmed(task, attempt):
+                spans.append((_UNCONFIRMED, started_at_ms, lost_at_ms))
+            column = FIRST_CAUSE + CAUSES.index(failure.kind if failure.kind in CAUSES else "other")
+            _add(self._totals(today, (project, user, min(by_model)), at_ms % DAY_MS // HOUR_MS), column, 1)
+        for model, millis in by_model.items():
+            for column, from_ms, until_ms in spans:
+                self._add_span((project, user, model), column, millis, from_ms, until_ms)
+        if is_new_day and today in self.periods:
+            self._compact(today[0])
+
+    def _add_span(self, account: Account, column: int, millis: int, from_ms: int, until_ms: int) -> None:
+        if from_ms < until_ms and (account[0] in self._since_load or len(self._since_load) < MAX_ROWS):
+            _add(self._since_load.setdefault(account[0], []), column, millis * (until_ms - from_ms))
+        while from_ms < until_ms:
+            is_old = from_ms - from_ms % MONTH_MS + MONTH_MS < until_ms - HOURLY_FOR_MS
+            length_ms, step_ms = (MONTH_MS, MONTH_MS) if is_old else (DAY_MS, HOUR_MS)
+            end_ms = min(until_ms, from_ms - from_ms % step_ms + step_ms)
+            period = (from_ms - from_ms % length_ms, length_ms)
+            _add(self._totals(period, account, from_ms % length_ms // step_ms), column, millis * (end_ms - from_ms))
+            from_ms = end_ms
+
+    def _totals(self, period: Period, account: Account, hour: int) -> Totals:
+        """Return the totals to add to, and mark their row as changed."""
+        accounts = self.periods.setdefault(period, {})
+        if account not in accounts and len(accounts) >= MAX_ACCOUNTS:
+            account = OVERFLOW
+        self._changed[period, account] = None
+        return accounts.setdefault(account, {}).setdefault(hour, [0, 0, 0])
+
+    def _compact(self, today_ms: int) -> None:
+        """Merge old days into months. While there are too many rows, merge newer days too, and then drop months."""
+        for day in sorted(period for period in self.periods if period[1] == DAY_MS and period[0] < today_ms):
+            if day[0] >= today_ms - HOURLY_FOR_MS and self.row_count <= MAX_ROWS:
+                break
+            month = (day[0] - day[0] % MONTH_MS, MONTH_MS)
+            for account, hours in sorted(self._remove(day).items()):
+                merged = self._totals(month, account, 0)
+                merged[:] = sum_of(merged, *hours.values())
+        while self.row_count > MAX_ROWS:
+            self._remove(min(self.periods))
+
+    def _remove(self, period: Period) -> dict[Account, dict[int, Totals]]:
+        accounts = self.periods.pop(period)
+        self._changed.update(((period, account), None) for account in accounts)
+        return accounts
+
+    @property
+    def row_count(self) -> int:
+        return sum(map(len, self.periods.values()))
+
+    def round_down(self, at_ms: int) -> int:
+        """Return the latest time, up to `at_ms`, from which usage can be counted exactly."""
+        month_ms = at_ms - at_ms % MONTH_MS
+        return month_ms if (month_ms, MONTH_MS) in self.periods else at_ms - at_ms % HOUR_MS
+
+    def since(self, since_at_ms: int) -> Iterator[tuple[Account, Totals]]:
+        """Yield the parts of each account's usage from a time that `round_down` returned."""
+        for (start_ms, length_ms), accounts in self.periods.items():
+            for account, hours in accounts.items() if start_ms + length_ms > since_at_ms else ():
+                parts = [totals for hour, totals in hours.items() if start_ms + hour * HOUR_MS >= since_at_ms]
+                if parts:
+                    yield account, sum_of(*parts)

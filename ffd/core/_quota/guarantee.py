@@ -1,0 +1,84 @@
+"""Decide how firmly nominal quotas cover a gang, and therefore which gangs may reclaim resources from which.
+
+A tenant covers a gang if it has a quota for a resource that the gang uses, and the tenant's usage with the gang is
+within all such nominal quotas. The strength of this guarantee depends on the resource:
+
+    FULL        a GPU quota, or a CPU, memory or storage quota for a gang without GPUs
+    SECONDARY   a CPU, memory or storage quota for a gang with GPUs
+    PODS        only a quota of pods
+    NONE        no quota, or usage above a nominal quota
+
+Two gangs are compared where their paths in the tenant tree part. A pending gang may reclaim from a running gang whose
+guarantee is strictly weaker there, so two gangs can never preempt each other in turn (invariant L7). For example:
+
+    tenant            nominal GPUs   used   guarantee of one more GPU
+    research          64             70     NONE against `teaching`
+    research/llm      32             8      FULL against `research/vision`
+    research/vision   32             62     NONE
+
+A parent without a quota passes on the guarantees of its children.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import Amounts
+
+NONE: Final = 0
+PODS: Final = 1
+SECONDARY: Final = 2
+FULL: Final = 3
+
+# The guarantees of a pending gang. Each key is an ancestor of the gang's project, and the value applies against the
+# other work below that ancestor. Guarantees of strength `NONE` are omitted.
+Claims = dict[Tenant, int]
+
+
+def claims_of(project: Tenant, requested: Amounts) -> Claims:
+    """Return the guarantees that a pending gang of `project` would have once it had started."""
+    claims: Claims = {}
+    strength = NONE
+    for level in project.chain() if project.has_quota else ():
+        strength = _strength_at(level, level.usage, requested, strength, is_pending=True)
+        if strength and level.parent is not None:
+            claims[level.parent] = strength
+    return claims
+
+
+def guarantee_below(ancestor: Tenant | None, project: Tenant, usage: Amounts) -> int:
+    """Return the guarantee that the tenants below `ancestor` give to a running gang of `project`."""
+    strength = NONE
+    for level in project.chain():
+        if level is ancestor:
+            break
+        strength = _strength_at(level, level.usage, usage, strength, is_pending=False)
+    return strength
+
+
+def covers(tenant: Tenant, used: Amounts, requested: Amounts) -> bool:
+    """Return whether the tenant's own nominal quotas would fully guarantee `requested` on top of `used`."""
+    return _strength_at(tenant, used, requested, NONE, is_pending=True) == FULL
+
+
+def common_ancestor(first: Tenant, second: Tenant) -> Tenant:
+    """Return the lowest tenant that contains both tenants. It can be one of the two."""
+    chain = first.chain()
+    for level in second.chain():
+        if level in chain:
+            return level
+    raise AssertionError("the tenants have different roots")
+
+
+def _strength_at(level: Tenant, used: Amounts, usage: Amounts, inherited: int, *, is_pending: bool) -> int:
+    strength = inherited
+    for resource, quota in level.row.quotas.items():
+        amount = usage.get(resource, 0)
+        if not amount:
+            continue
+        if used.get(resource, 0) + (amount if is_pending else 0) > quota.nominal:
+            return NONE
+        is_main_resource = resource.startswith("gpus") or "gpus" not in usage
+        strength = max(strength, PODS if resource == "pods" else FULL if is_main_resource else SECONDARY)
+    return strength

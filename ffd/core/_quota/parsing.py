@@ -1,0 +1,39 @@
+"""Parse the `key=value` quota syntax used by the CLI and by simulations.
+
+    gpus = 64          Set a hard limit: a nominal quota of 64, no borrowing and unlimited lending.
+    gpus.borrow = 16   Set one field: `nominal`, `borrow` (`any` for no limit) or `lend` (`all` for no limit).
+    gpus = none        Remove the quota.
+
+Units are defined in `core._resources`, and quotas are validated in `core._handlers.tenants`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+FIELDS = {"nominal": "nominal", "borrow": "borrow_max", "lend": "lend_max"}
+UNBOUNDED = {"borrow": "any", "lend": "all"}  # the keyword that removes each field's limit
+
+
+def quota_changes(
+    pairs: Iterable[tuple[str, Any]], amount: Callable[[str, str, Any], Any]
+) -> dict[str, dict[str, Any] | None]:
+    """Convert (key, value) pairs into the changes of a `SetQuota` command. Later pairs override earlier ones.
+
+    `amount(resource, field, value)` is called to parse every value except the keywords `none`, `any` and `all`.
+    """
+    changes: dict[str, dict[str, Any] | None] = {}
+    for key, value in pairs:
+        resource, dot, field = key.rpartition(".")
+        if not dot or field not in FIELDS:  # GPU model names can contain dots too.
+            is_none = value == "none"
+            changes[key] = (
+                None if is_none else {"nominal": amount(key, "nominal", value), "borrow_max": 0, "lend_max": None}
+            )
+        else:
+            is_unbounded = value == UNBOUNDED.get(field)
+            fields = changes.get(resource) or {}
+            fields[FIELDS[field]] = None if is_unbounded else amount(resource, FIELDS[field], value)
+            changes[resource] = fields
+    return changes

@@ -1,0 +1,723 @@
+"""The scheduling cycle, which decides one gang at a time whether to start (admit) it or preempt others for it.
+
+The cycle first tries the gangs whose preemption victims have ended, then those that are recovering from a failure
+(`recovery_holds`), and then the starving gangs (`starvation`). After that, it repeats these steps on the pending gangs
+in the ready queue (see `_queue.groups`):
+
+1. Take the next gang in fair-share order (`queue_order`). A request that did not fit is not tried again until capacity
+   is released.
+2. Check quotas (`_quota.admission`). If a quota blocks the gang, also skip the similar gangs that it blocks.
+3. Find a placement (`placement`) that does not delay the reservation of an earlier gang (`backfill`).
+4. If the gang cannot start, preempt for it if it is entitled to the resources (`preemption`). Otherwise, if it lacks
+   only capacity, reserve nodes for it, if it can get a reservation slot (`reservation_slots`).
+
+For example, a cluster has four nodes, one of which is busy for another hour. Four gangs are pending, in this order:
+
+    gang   request                 result
+    A      1 node for 20 minutes   A is admitted.
+    B      4 nodes                 B does not fit, so it reserves all nodes starting in one hour.
+    C      1 node for 3 hours      C fits, but it is held back because it would delay B.
+    D      1 node for 30 minutes   D is admitted, because it ends before B starts.
+
+The cycle ends when no candidate is left or its work budget runs out. In the second case, the caller schedules another
+cycle.
+
+`core._step` verifies and applies each proposal before it asks for the next one, and every proposal must pass `verify`.
+The cycle itself changes only reservations and cached scheduling results. It never changes stored rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Final
+
+from ffd.core._queue.groups import (
+    ENTRY_ATTEMPT,
+    ENTRY_ITEM,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    Kind,
+    Lane,
+    Shape,
+)
+from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang, check_quota, model_combinations
+from ffd.core._quota.tenant_tree import TenantTree
+from ffd.core._resources import MODEL_PREFIX, amounts_on
+from ffd.core._role_request import ModelLimits, RoleRequest
+from ffd.core._scheduler.backfill import (
+    Reservation,
+    affinity_domains,
+    conflicts,
+    find_unreserved_places,
+    forbids_backfill,
+    is_usable_by,
+    is_used_up,
+    reserved_places,
+    reserved_quota_block,
+    wants_reservation,
+)
+from ffd.core._scheduler.end_times import FOREVER_MS
+from ffd.core._scheduler.fit.placement import find_places
+from ffd.core._scheduler.late_reservations import expire_reservations, has_pending_gang
+from ffd.core._scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
+from ffd.core._scheduler.parallel_preemption import next_preemptor, with_storage_key
+from ffd.core._scheduler.precedence import Obligations, is_any_reserved_to_borrow
+from ffd.core._scheduler.preemption import defer_preemption_until_ms, patience_deadline_ms, safe_size
+from ffd.core._scheduler.preemption_budget import VictimSearchBudget
+from ffd.core._scheduler.preemption_order import delays_gang_ahead, plan_preemption
+from ffd.core._scheduler.proposal import Proposal
+from ffd.core._scheduler.queue_order import Candidate, Heads, close, head_of
+from ffd.core._scheduler.recovery_holds import (
+    RecoveryHold,
+    active_holds,
+    holds_against,
+    own_hold,
+    quota_set_aside,
+    set_aside,
+)
+from ffd.core._scheduler.recovery_overrides import holds_ended_by, overriding_gangs, victims_beside
+from ffd.core._scheduler.reservation_slots import competing_reservations, has_free_slot
+from ffd.core._scheduler.retry_placement import exclude_suspect, move_retry
+from ffd.core._scheduler.starvation import (
+    is_outranked,
+    record_start,
+    release_hold,
+)
+from ffd.core._scheduler.victim_rules import best_claims, next_unprotected_ms
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import AttemptId, Place
+from ffd.core.spec import Resources
+
+ADMISSION_UNITS: Final = 8  # work units charged per proposal, in addition to the placement search
+NODES_PER_UNIT: Final = 256  # A placement search costs one work unit per this many nodes.
+ANYWHERE: Final = nullcontext()  # used instead of the expiry filter when no node expires
+_ROLE_UNITS: Final = 32  # work units charged per gang role when a gang with unequal roles is placed
+_MAX_OTHER_MODELS: Final = 16  # combinations of GPU models that a gang with unequal roles tries instead
+ALLOCATIONS_PER_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
+
+
+class BackfillPlacement:
+    """The placements available to a gang that fits now. Which one the gang may use depends on how long it runs.
+
+    Attributes:
+        places: The best placement, which may use nodes that are reserved for another gang.
+        until_ms: The gang may use `places` only if it will end by this time, so that it delays no reservation.
+        unreserved: A placement that delays no reservation however long the gang runs, or None.
+    """
+
+    __slots__ = ("places", "unreserved", "until_ms")
+
+    def __init__(self, places: tuple[Place, ...], until_ms: int, lasting: tuple[Place, ...] | None) -> None:
+        self.places = places
+        self.until_ms = until_ms
+        self.unreserved = lasting
+
+
+class Cycle:
+    """One pass of the scheduler over the pending gangs, which proposes gangs to start or to preempt for.
+
+    Call `next` until it returns None, and apply each proposal before the next call. The pass stops early after a fixed
+    amount of computation (`limits.cycle_work_count`), so that ffd can handle other inputs.
+
+    Attributes:
+        is_done: False if the pass stopped early. The caller must then run another cycle to continue.
+        needs_rerun: Whether the caller should run another cycle even if this one was complete. For example, a gang was
+            skipped because it would have delayed a reservation, and the queue order or the reservations have changed
+            since.
+    """
+
+    def __init__(self, state: State, now_ms: int) -> None:
+        self.is_done = True
+        self.needs_rerun = False
+        self._has_held_back = False
+        self._has_excluded_nodes = False  # whether expiring nodes are excluded for the current gang
+        self._has_proposed = False
+        self._are_holds_set_aside = False  # whether all recovery holds are set aside in the capacity index
+        self._state = state
+        self._now_ms = now_ms
+        self._work_left = state.limits.cycle_work_count
+        self._skipped_shapes: set[Shape] = set()  # shapes to skip for the rest of the cycle; membership tests only
+        self._refused_shapes: set[Shape] = set()  # membership tests only
+        # Cleared whenever the cycle makes a proposal or adds a reservation.
+        self._placement_cache: dict[Shape, BackfillPlacement] = {}
+        self._search_budget = VictimSearchBudget(state)
+        self._completed_preemptions = expire_reservations(state, now_ms)
+        # The reservations that the next gang must respect: all preemption reservations, plus the backfill reservations
+        # of gangs visited earlier in this cycle.
+        self._enforced = {
+            **self._completed_preemptions,
+            **{shape: reservation for shape, reservation in state.reservations.items() if reservation.victims},
+        }
+        self._ahead = Obligations(state, self._enforced, now_ms)
+        state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
+        self._preemption_checks = self._search_budget.lanes_to_check()[::-1]
+        self._recovering = [hold.key for hold in active_holds(state)][::-1] if state.recovering else []
+        self._starving = list(state.ready_queue.holds)[::-1]
+        self._heads = Heads(state, [kind for kind in state.ready_queue.kinds.values() if self._should_visit(kind)])
+
+    def _should_visit(self, kind: Kind) -> bool:
+        """Return whether this cycle needs to consider a group of similar pending gangs (`kind`).
+
+        Skip the group if it would have delayed a reservation and nothing has changed since. Also skip it if it is known
+        not to fit, unless it affects the gangs behind it. It does so if it has or could get a reservation, or if
+        backfill is off and no gang may overtake it.
+        """
+        state, shape = self._state, kind.shape
+        if shape.owner is not None:
+            return False  # `_recover` handles this gang.
+        if kind.held_at == (state.capacity.version, state.ready_queue.stamp):
+            self._has_held_back = True
+            return False  # Skipping these items lets a cycle resume after the previous one ran out of budget.
+        if shape.blocked_at != state.capacity.version or not state.policy.backfill:
+            return True
+        return shape in state.reservations or (wants_reservation(state, shape) and has_free_slot(state, shape))
+
+    # -------------------------------------------------------------------------------------------------------- Main loop
+
+    def next(self) -> Proposal | None:
+        """Return the next proposal to start a gang or to preempt for one, or None when the cycle is over.
+
+        The caller must apply the proposal or pass it to `refuse` before calling this method again.
+        """
+        proposal = self._next_around_holds() if self._state.recovering else self._next_in_order()
+        if proposal is not None:
+            self._work_left -= ADMISSION_UNITS
+            self._has_proposed = True
+            self.needs_rerun = self.needs_rerun or self._has_held_back
+            self._placement_cache.clear()
+            if proposal.lane.kind.shape.owner is not None:
+                proposal.changes_holds = True
+            if not proposal.victims:
+                self._before_admission(proposal)
+            self._ahead.is_insisting = False
+        return proposal
+
+    def _next_around_holds(self) -> Proposal | None:
+        """Return the next proposal while there are recovery holds, which most gangs must see as resources in use."""
+        proposal = self._admit_preemptor() or self._recover()
+        if proposal is None and self._work_left <= 0:
+            self.is_done = False
+        elif proposal is None:
+            holds = active_holds(self._state)
+            self._are_holds_set_aside = True
+            with set_aside(self._state, holds):
+                proposal = self._next_in_order()
+            self._are_holds_set_aside = False
+            self._work_left -= sum(len(hold.by_node) for hold in holds)  # Each held node costs one work unit.
+        return proposal or (self._override_holds() if self.is_done else None)
+
+    def _next_in_order(self) -> Proposal | None:
+        while self._work_left > 0:
+            proposal, should_continue = self._admit_preemptor() or self._admit_starving(), True
+            if proposal is None:
+                candidate = self._heads.next(self._skipped_shapes)
+                if candidate is None:
+                    proposal, should_continue = self._preempt_for_changed_lanes(), False
+                else:
+                    proposal, should_continue = self._schedule(candidate)
+            if proposal is not None or not should_continue:
+                return proposal
+        self.is_done = False
+        return None
+
+    def _before_admission(self, proposal: Proposal) -> None:
+        """Update the scheduler's bookkeeping for a gang that is about to start.
+
+        Stop enforcing the reservation that the gang uses up, and unblock the tasks that must run near the gang.
+
+        The new gang may also be a preemption victim for a pending gang that found none earlier. In that case, request
+        another cycle.
+        """
+        state, lane = self._state, proposal.lane
+        reservation = self._enforced.get(lane.kind.shape)
+        if reservation is not None and is_used_up(state, reservation, lane, proposal.places):
+            del self._enforced[lane.kind.shape]
+        workflow = state.workflows[proposal.attempt.workflow]
+        record_start(state, lane, proposal.attempt, proposal.places, self._ahead.holds(lane, workflow))
+        if self._search_budget.failed.may_stop(workflow, lane.kind.shape.ask, len(proposal.places)):
+            state.ready_queue.mark_dirty()
+        followers = workflow.dag.followers.get(proposal.attempt.task)
+        if followers:
+            state.ready_queue.unblock_followers(workflow.row.id, followers)
+
+    def _preempt_for_changed_lanes(self) -> Proposal | None:
+        """Try preemption for gangs that cannot start, but may have gained the right to preempt since the last cycle.
+
+        The main loop can miss these gangs. It skips a newly queued gang if an identical request is already known to be
+        blocked. However, the new gang may have a higher priority or more quota, which entitles it to preempt.
+        """
+        state = self._state
+        while self._preemption_checks and self._search_budget.allow_check():
+            candidate = head_of(state, self._preemption_checks.pop())
+            if candidate is None or candidate.lane.kind.shape.owner is not None:
+                continue
+            lane, shape = candidate.lane, candidate.lane.kind.shape
+            workflow, name = self._task_of(candidate)
+            with quota_set_aside(state, self._ahead.recovery_holds(lane)):
+                block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
+            proposal = None
+            with self._without_expiring_nodes(candidate):
+                if block is not None or state.capacity.version in (shape.blocked_at, lane.blocked_at):
+                    proposal = self._try_preempt(candidate, workflow, name, block)
+                elif best_claims(state, shape, workflow.tenant) and is_any_reserved_to_borrow(state):
+                    proposal = self._insist(candidate, workflow, name)
+            if proposal is not None:
+                return proposal
+        if any(found.victims and not has_pending_gang(state, found) for found in self._enforced.values()):
+            self.needs_rerun = True  # The preempting gang started elsewhere, so its reservation can be released.
+        return None
+
+    def _insist(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Proposal | None:
+        """Make room for a gang that is within its nominal quota but is held back, once `patience_ms` has passed.
+
+        See `precedence` for the reservations and holds that it then overrides.
+        """
+        state, lane = self._state, candidate.lane
+        own = self._enforced.get(lane.kind.shape)
+        if own is not None and own.victims and is_usable_by(own, lane):
+            return None  # It is waiting for its victims to stop.
+        self._search_budget.note_entitled(lane, self._now_ms)
+        deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
+        if self._now_ms < deadline_ms:
+            self._search_budget.wait(lane, workflow, deadline_ms)
+            return None
+        proposal = self._try_preempt(candidate, workflow, name, None) if self._ahead.holds(lane, workflow) else None
+        if proposal is None:
+            self._ahead.is_insisting = True
+            proposal = self._try_admit(candidate)[0]
+            self._ahead.is_insisting = proposal is not None
+        if proposal is not None:
+            self._preemption_checks.append(lane)  # The next gang in the lane may have waited just as long.
+        return proposal
+
+    def _work_done(self) -> int:
+        return self._state.limits.cycle_work_count - self._work_left
+
+    def postponed_lanes(self) -> dict[Lane, None]:
+        """Return the groups of pending gangs (lanes) whose search for preemption victims was left for the next cycle.
+
+        Call this after the cycle has ended.
+        """
+        return self._search_budget.postponed_lanes(reversed(self._preemption_checks))
+
+    def _admit_preemptor(self) -> Proposal | None:
+        """Propose starting a gang whose preemption victims have all ended, ahead of the normal queue order.
+
+        Otherwise the victims or similar gangs could take the freed capacity and be preempted again (invariant L7).
+        """
+        while self._completed_preemptions:
+            shape = next(iter(self._completed_preemptions))
+            reservation = self._completed_preemptions.pop(shape)
+            del self._enforced[shape]  # The reservation is now either used or no longer usable.
+            candidate = _preemptor_of(self._state, reservation)
+            proposal = None
+            if candidate is not None:
+                tenant = self._task_of(candidate)[0].tenant
+                max_replicas = safe_size(self._state, tenant, shape, len(reservation.places))
+                with self._without_expiring_nodes(candidate):
+                    proposal = self._try_admit(candidate, max_replicas)[0]
+                    if proposal is None or delays_gang_ahead(self._state, candidate, proposal.places, self._now_ms):
+                        proposal = self._admit_on_reserved_nodes(candidate, reservation) or proposal
+            if proposal is not None:
+                return proposal
+        return None
+
+    def _recover(self) -> Proposal | None:
+        """Propose starting a gang that has a recovery hold, or preempting for it, ahead of the normal queue order."""
+        state = self._state
+        while self._recovering:
+            key = self._recovering.pop()
+            lanes = (lane for lane in state.workflows[key[0]].lanes if lane.kind.shape.owner == key)
+            candidate = next(filter(None, (head_of(state, lane) for lane in lanes)), None)
+            if candidate is None:
+                continue  # It is still in its backoff.
+            later = active_holds(state)[len(holds_against(state, candidate.lane)) + 1 :]
+            with self._without_expiring_nodes(candidate):
+                with set_aside(state, later):  # Its plan already includes the nodes that it must take from them.
+                    proposal, block, lacks_capacity = self._try_admit(candidate)
+                    if proposal is not None:
+                        proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
+                if proposal is None and later:
+                    proposal, block, lacks_capacity = self._try_admit(candidate)
+                if proposal is None and (block is not None or lacks_capacity):
+                    proposal = self._try_preempt(candidate, *self._task_of(candidate), block)
+            if proposal is not None:
+                return proposal
+        return None
+
+    def _override_holds(self) -> Proposal | None:
+        """Propose giving the resources of recovery holds to a gang that could have preempted their gangs."""
+        state = self._state
+        for candidate, overridden in overriding_gangs(state, self._now_ms):
+            is_postponed = self._search_budget.is_postponed(candidate.lane, self._preemption_checks)
+            if is_postponed or candidate.lane.kind.shape in self._refused_shapes:
+                continue  # A postponed gang may yet find other victims, which would spare the holds.
+            self._ahead.overridden = overridden
+            with self._without_expiring_nodes(candidate):
+                proposal = self._try_admit(candidate)[0] or self._preempt_beside_holds(candidate)
+            self._ahead.overridden = []
+            if proposal is not None:
+                places = proposal.places if proposal.reservation is None else proposal.reservation.places
+                proposal.changes_holds = True
+                proposal.ended_holds = holds_ended_by(state, candidate, places, overridden)
+                return proposal
+        return None
+
+    def _preempt_beside_holds(self, candidate: Candidate) -> Proposal | None:
+        lane = candidate.lane
+        reservation = victims_beside(self._state, candidate, self._ahead.recovery_holds(lane), self._now_ms)
+        if reservation is None:
+            return None
+        self._enforced[lane.kind.shape] = reservation
+        return Proposal(_next_attempt_id(*self._task_of(candidate), candidate), (), lane, reservation)
+
+    def _admit_starving(self) -> Proposal | None:
+        """Propose starting a gang that has a hold, ahead of the normal queue order (invariant L8)."""
+        state = self._state
+        while self._starving:
+            lane = self._starving.pop()
+            candidate = head_of(state, lane)
+            if lane not in state.ready_queue.holds:
+                continue
+            if candidate is None or is_outranked(state, lane, self._task_of(candidate)[0].row.priority):
+                release_hold(state, lane)
+                continue
+            with self._without_expiring_nodes(candidate):
+                proposal = self._try_admit(candidate)[0]
+            if proposal is not None:
+                return proposal
+        return None
+
+    def _admit_on_reserved_nodes(self, candidate: Candidate, reservation: Reservation) -> Proposal | None:
+        """Propose starting the gang on the nodes that preemption freed for it. Return None if it cannot use them.
+
+        This is the fallback for when the best placement would conflict with another gang's reservation. Only other
+        preemptions can prevent the start. If a hold could, the victims would have been stopped for nothing.
+        """
+        state, lane = self._state, candidate.lane
+        workflow, name = self._task_of(candidate)
+        places = reserved_places(state, reservation)
+        if places is None or lane.kind.shape.gang.topology_with:  # The task named in `with` may have moved.
+            return None
+        ahead = [other for other in self._ahead.reservations(candidate) if other.victims]
+        if conflicts(state, ahead, places, reservation.ask):
+            return None
+        requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+        block = check_quota(workflow.tenant, requested) or reserved_quota_block(
+            state, ahead, workflow.tenant, requested
+        )
+        return Proposal(_next_attempt_id(workflow, name, candidate), places, lane) if block is None else None
+
+    def refuse(self, proposal: Proposal) -> None:
+        """Record that a proposal failed verification, which indicates a scheduler bug.
+
+        All gangs with the same resource request are skipped for the rest of the cycle, so the proposal is not repeated.
+        """
+        self._skipped_shapes.add(proposal.lane.kind.shape)
+        self._refused_shapes.add(proposal.lane.kind.shape)
+
+    def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
+        """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue."""
+        state, is_retry = self._state, candidate.entry[ENTRY_ATTEMPT] > 0
+        with self._without_expiring_nodes(candidate) if state.capacity.expiring or is_retry else ANYWHERE:
+            proposal, block, lacks_capacity = self._try_admit(candidate)
+            if proposal is not None and is_retry:
+                proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
+            return (proposal, True) if proposal is not None else self._handle_blocked(candidate, block, lacks_capacity)
+
+    @contextmanager
+    def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
+        """Temporarily exclude the nodes that would expire before this gang finishes, and hardware that a retry avoids.
+
+        Also set aside the recovery holds that the gang must respect, unless all of them are set aside already.
+
+        While nodes are excluded, a placement result holds only for this gang's duration. Do not cache it for all gangs
+        with the same resource request, because a shorter gang could still use the excluded nodes.
+        """
+        state = self._state
+        workflow, name = self._task_of(candidate)
+        task = workflow.spec_of(name, candidate.entry[ENTRY_ITEM])
+        has_holds = bool(state.recovering) and not self._are_holds_set_aside
+        hold: RecoveryHold | None = own_hold(state, candidate.lane)
+        avoided = hold.avoided if hold is not None else ()
+        with (
+            exclude_expiring_nodes(state, workflow, task, self._now_ms) as has_expiring,
+            exclude_suspect(state, workflow, task, candidate.entry[ENTRY_ITEM], self._now_ms) as has_suspect,
+            set_aside(state, self._ahead.recovery_holds(candidate.lane), avoided) if has_holds else ANYWHERE,
+        ):
+            self._has_excluded_nodes = has_expiring or has_suspect or has_holds
+            yield
+        self._has_excluded_nodes = False
+
+    def _try_admit(
+        self, candidate: Candidate, max_replicas: int = 0
+    ) -> tuple[Proposal | None, QuotaBlock | None, bool]:
+        """Try to find resources for a gang, with as many replicas as possible up to `max_replicas` (0 means no limit).
+
+        Return (proposal, blocking quota, whether capacity is lacking). If there is no proposal, the other two values
+        say why the gang cannot start even at its smallest size. The result (None, None, False) means that the gang fits
+        but would delay another gang's reservation.
+        """
+        state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
+        self._work_left -= 1
+        workflow, name = self._task_of(candidate)
+        block: QuotaBlock | None = None
+        lacks_capacity = False
+        for size in shape.sizes():
+            if max_replicas and size > max_replicas:
+                continue
+            models: tuple[str, ...] | None = None
+            if workflow.tenant.may_be_limited(shape.resources):
+                block = check_gang(state.tenancy, workflow.tenant, shape.ask, size)
+                models = allowed_models(state.tenancy, workflow.tenant, shape.ask, size)
+            if block is not None:
+                continue
+            options = self._cached_placement(candidate, size, models)
+            lacks_capacity = options is None
+            if options is None:
+                if size == shape.sizes()[-1]:
+                    is_shape_wide = models is None and not self._has_excluded_nodes
+                    state.ready_queue.block(shape if is_shape_wide else lane, state.capacity.version)
+                continue
+            ends_at_ms = self._now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
+            places = options.places if ends_at_ms <= options.until_ms else options.unreserved
+            if places is not None:
+                block = self._ahead.quota_block(candidate, places)
+                if block is not None and block.resource.startswith(MODEL_PREFIX):
+                    places, block = self._try_other_models(candidate, size, models, block)
+                if block is None and places is not None:
+                    return Proposal(_next_attempt_id(workflow, name, candidate), places, lane), None, False
+        return None, block, lacks_capacity
+
+    def _try_other_models(
+        self, candidate: Candidate, size: int, models: tuple[str, ...] | None, block: QuotaBlock
+    ) -> tuple[tuple[Place, ...] | None, QuotaBlock | None]:
+        """Try to place the gang on another GPU model, because the quota `block` rules out its first choice.
+
+        This happens when the remaining quota for that model is reserved for a gang that is preempting others.
+
+        Return (placement, None) on success, and (None, `block`) otherwise.
+        """
+        state, ask = self._state, candidate.lane.kind.shape.ask
+        blocked = block.resource.removeprefix(MODEL_PREFIX)
+        for choice in _other_models(state.tenancy, ask, models, blocked):
+            options = self._search_placement(candidate, size, choice)
+            places = options.unreserved if options is not None else None
+            if places is not None and self._ahead.quota_block(candidate, places) is None:
+                return places, None
+        return None, block
+
+    def _task_of(self, candidate: Candidate) -> tuple[LiveWorkflow, str]:
+        workflow = self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        return workflow, workflow.dag.names[candidate.entry[ENTRY_TASK]]
+
+    def _cached_placement(
+        self, candidate: Candidate, size: int, models: tuple[str, ...] | None
+    ) -> BackfillPlacement | None:
+        """Return the gang's placement options, from the cache if possible, or None if the gang does not fit."""
+        state, shape = self._state, candidate.lane.kind.shape
+        if shape.blocked_at == state.capacity.version and not self._ahead.overridden:
+            return None
+        # The result can be cached only if it is the same for every gang of this shape, whatever its project or
+        # duration.
+        is_shape_wide = models is None and len(shape.sizes()) == 1
+        is_shape_wide = (
+            is_shape_wide
+            and not (self._has_excluded_nodes or self._ahead.is_insisting or state.ready_queue.holds)
+            and not (shape in self._enforced and self._enforced[shape].victims)
+        )
+        options = self._placement_cache.get(shape) if is_shape_wide else None
+        if options is None:
+            options = self._search_placement(candidate, size, models)
+            if options is not None and is_shape_wide:
+                self._placement_cache[shape] = options
+        return options
+
+    def _search_placement(
+        self, candidate: Candidate, size: int, models: tuple[str, ...] | None
+    ) -> BackfillPlacement | None:
+        """Find the gang's best placement and, if it conflicts with a reservation, an alternative on other nodes."""
+        state, shape = self._state, candidate.lane.kind.shape
+        workflow, name = self._task_of(candidate)
+        domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
+        self._work_left -= len(state.capacity.nodes) // NODES_PER_UNIT
+        if type(shape.ask) is RoleRequest:
+            self._work_left -= _ROLE_UNITS * len(shape.gang.roles)
+        places = find_places(state.capacity, shape.ask, shape.gang, size, domains, models)
+        if places is None:
+            return None
+        ahead = self._ahead.reservations(candidate)
+        conflicting = conflicts(state, ahead, places, shape.ask)
+        if not conflicting:
+            return BackfillPlacement(places, FOREVER_MS, places)
+        until_ms = min(
+            -1 if forbids_backfill(state, reservation) else reservation.start_at_ms for reservation in conflicting
+        )
+        self._work_left -= len(state.capacity.nodes) // NODES_PER_UNIT
+        return BackfillPlacement(places, until_ms, find_unreserved_places(state, ahead, shape, size, domains, models))
+
+    # ---------------------------------------------------------------------------------------------------- Blocked gangs
+
+    def _handle_blocked(
+        self, candidate: Candidate, block: QuotaBlock | None, lacks_capacity: bool
+    ) -> tuple[Proposal | None, bool]:
+        """Record why a gang cannot start, and then try to preempt or reserve nodes for it.
+
+        `block` is the quota that blocks the gang, if any. If there is none and `lacks_capacity` is False, the gang fits
+        but would delay a reservation.
+
+        Return the preemption proposal, if any, and whether the cycle should continue.
+        """
+        state, shape = self._state, candidate.lane.kind.shape
+        workflow, name = self._task_of(candidate)
+        if block is not None:
+            if not close(state, candidate.lane, block):
+                self._heads.drop()  # All projects share one lane, so the items behind this gang wait too.
+        elif shape.blocked_at == state.capacity.version:
+            self._skipped_shapes.add(shape)
+        elif candidate.lane.blocked_at != state.capacity.version:
+            if self._has_proposed:
+                self.needs_rerun = True  # Earlier proposals may have moved this gang ahead of the reservation.
+            else:
+                candidate.lane.kind.held_at = (state.capacity.version, state.ready_queue.stamp)
+            self._has_held_back = True
+            self._heads.drop()
+        proposal = None
+        if block is not None or lacks_capacity:
+            proposal = self._try_preempt(candidate, workflow, name, block)
+        if proposal is None and block is None and lacks_capacity and state.policy.backfill:
+            self._reserve(candidate, workflow, name)
+        return proposal, proposal is not None or state.policy.backfill
+
+    def _reserve(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> None:
+        """Find or create the reservation for a gang that does not fit, and enforce it for the rest of the cycle.
+
+        The reservation carries over to later cycles while the gang stays near the front of the queue.
+        """
+        state, shape = self._state, candidate.lane.kind.shape
+        reservation = state.reservations.get(shape)
+        if reservation is None and wants_reservation(state, shape) and self._ensure_reservation_slot(shape):
+            reservation = self._forecast(candidate, workflow, name)
+            if reservation is not None:
+                state.reservations[shape] = reservation
+                state.ready_queue.stamp += 1
+        if reservation is not None:
+            self._enforced[shape] = reservation
+            self._placement_cache.clear()
+
+    def _forecast(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Reservation | None:
+        """Predict where and when the gang can start without preemption. Return None if it can never fit."""
+        state, shape = self._state, candidate.lane.kind.shape
+        self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
+        domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
+        models = allowed_models(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
+        reservation = reserve_before_expiry(state, candidate.entry, shape, domains, models, self._now_ms)
+        if reservation is None and models is None and not (domains or self._has_excluded_nodes or state.recovering):
+            state.ready_queue.mark_infeasible(shape, state.capacity.inventory_version)
+        return reservation
+
+    def _ensure_reservation_slot(self, shape: Shape) -> bool:
+        """Make room for a new reservation if possible, and return whether there is room.
+
+        If the slots available to `shape` are all taken, remove a reservation whose gang is further back in the queue.
+        """
+        state = self._state
+        if has_free_slot(state, shape):
+            return True
+        later = [other for other in competing_reservations(state, shape) if other not in self._enforced]
+        if later and state.max_reservations:
+            del state.reservations[later[-1]]
+            state.ready_queue.stamp += 1
+            self.needs_rerun = True
+        return has_free_slot(state, shape)
+
+    def _try_preempt(
+        self, candidate: Candidate, workflow: LiveWorkflow, name: str, block: QuotaBlock | None
+    ) -> Proposal | None:
+        """Propose a preemption if the gang is entitled to the resources and would otherwise wait too long.
+
+        While the victims are stopping, the gang holds a reservation and cannot preempt again (invariant L7).
+        """
+        state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
+        forecast = state.reservations.get(shape)
+        preemptor, until_ms = next_preemptor(state, candidate, self._now_ms)
+        if preemptor is None:
+            self._search_budget.check_again(lane, workflow, until_ms)
+            return None
+        is_parallel, candidate = preemptor is not candidate, preemptor
+        workflow, name = self._task_of(candidate)
+        if not self._search_budget.begin(lane, workflow, self._now_ms):
+            return None
+        domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
+        self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
+        deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
+        if deadline_ms > self._now_ms and (block is not None or is_parallel):
+            until_ms = defer_preemption_until_ms(
+                state, shape, workflow.tenant, domains, block, self._now_ms, deadline_ms
+            )
+        elif deadline_ms > self._now_ms:
+            forecast = forecast or self._forecast(candidate, workflow, name)
+            if forecast is None:
+                return None
+            until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
+        reservation = None
+        if not until_ms:
+            with quota_set_aside(state, self._ahead.recovery_holds(lane)):
+                reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
+            if yields_to is not None:
+                self._search_budget.record_yield(lane)
+            until_ms = next_unprotected_ms(state, self._now_ms) if reservation is None else 0
+        if reservation is None:
+            if until_ms:
+                self._search_budget.wait(lane, workflow, until_ms)
+            else:
+                self._search_budget.record_failure(lane, workflow, block)
+            return None
+        self._search_budget.record_success(lane)
+        self.needs_rerun = self.needs_rerun or shape in state.reservations
+        reservation = with_storage_key(state, reservation, shape)
+        self._enforced[reservation.key or shape] = reservation
+        if lane.count > 1:
+            self._search_budget.check_again(lane, workflow, self._now_ms + 1)
+        return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
+
+
+def _other_models(
+    tenancy: TenantTree, ask: Resources, allowed: tuple[str, ...] | None, blocked: str
+) -> list[tuple[str, ...]]:
+    """List the choices of GPU models that may remain if part of the quota for the model `blocked` is reserved."""
+    if type(ask) is not RoleRequest:
+        return [(model,) for model in allowed or tenancy.models_for(ask) if model != blocked]
+    limits = allowed.millis if isinstance(allowed, ModelLimits) else None
+    combinations = model_combinations(tenancy, ask, sum([count for _, count in ask.parts]))[0]
+    choices: list[tuple[str, ...]] = [
+        ModelLimits(millis)
+        for millis in sorted(combinations, key=lambda millis: millis.get(blocked, 0))
+        if limits is None or all(amount <= limits.get(model, 0) for model, amount in millis.items())
+    ]
+    return choices[:_MAX_OTHER_MODELS]
+
+
+def _preemptor_of(state: State, reservation: Reservation) -> Candidate | None:
+    """Return the gang that may use the capacity that a preemption has freed, normally the first in its lane.
+
+    Without fair share, a lane mixes projects and priorities, and its first gang may be the victim itself.
+    """
+    lane, entry = reservation.lane, reservation.entry
+    if lane is None:
+        return None
+    if not state.is_fair and state.is_eligible(entry, lane):
+        return Candidate((), entry[0], entry, 0, lane)
+    return head_of(state, lane)
+
+
+def _next_attempt_id(workflow: LiveWorkflow, name: str, candidate: Candidate) -> AttemptId:
+    number = candidate.entry[ENTRY_ITEM]
+    return AttemptId(workflow.row.id, name, number, workflow.tasks[name].items[number].number + 1)
+
+
+def plan(state: State, now_ms: int) -> Proposal | None:
+    """Run a new scheduling cycle up to its first proposal, and return the proposal (or None) without applying it."""
+    return Cycle(state, now_ms).next()

@@ -1,0 +1,76 @@
+"""Keep running attempts sorted by their expected end time, for backfill and preemption.
+
+There are two sorted lists: one of all attempts, and one of the attempts with GPUs. `State.allocations` keeps them
+between scheduling cycles, so an update costs time only for the attempts that changed.
+
+Entries are deleted lazily. A list can therefore contain attempts that have ended, and a second entry for an attempt
+that has begun to stop.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right, insort
+
+from ffd.core._quota.tenant_rules import run_timeout_ms
+from ffd.core._state.allocations import End
+from ffd.core._state.apply import State
+from ffd.core.model import AttemptId
+
+FOREVER_MS = 1 << 62
+OVERDUE_DIVISOR = 4  # An overdue attempt is expected to continue for another quarter of its elapsed time.
+MIN_OVERDUE_MS = 60_000
+MIN_STOPPING_MS = 1_000
+SPARE_COUNT = 64  # A list is rebuilt when it has this many entries more than twice the number of allocations.
+
+
+def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]:
+    """Return the running attempts, sorted by when they are expected to end.
+
+    Each entry is (end time, admission sequence number, attempt), and all end times are after `now_ms`. If `with_gpus`
+    is set, only attempts with GPUs are listed.
+
+    The list can contain outdated entries. The caller must skip attempts that no longer have an allocation, and use only
+    the first entry of an attempt that appears twice.
+    """
+    allocations = state.allocations
+    ends = allocations.gpu_ends if with_gpus else allocations.ends
+    if len(ends.entries) > 2 * (len(allocations.with_gpus) if with_gpus else len(allocations)) + SPARE_COUNT:
+        ends.invalidate_all()
+    added, entries = allocations.take_outdated(ends), ends.entries
+    if len(added) * 8 > len(entries):
+        entries += (_end(state, *allocation, now_ms) for allocation in added)
+        entries.sort()
+    else:
+        for sequence, attempt in added:
+            insort(entries, _end(state, sequence, attempt, now_ms))
+    overdue_count = bisect_right(entries, (now_ms, 1 << 62))
+    late, entries[:overdue_count] = entries[:overdue_count], []
+    for _, sequence, attempt in late:
+        if attempt in allocations:
+            insort(entries, _end(state, sequence, attempt, now_ms))
+    return entries
+
+
+def _end(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:
+    return end_at_ms(state, attempt, now_ms), sequence, attempt
+
+
+def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
+    """Estimate when an attempt will end. The result is after `now_ms`, or `FOREVER_MS` if there is no estimate."""
+    live = state.workflows[attempt.workflow]
+    task, item = live.dag.tasks[attempt.task], live.tasks[attempt.task].items[attempt.item]
+    running = item.live
+    assert running is not None
+    if item.state == "stopping":
+        return max(now_ms + MIN_STOPPING_MS, item.since_at_ms + running.stop_grace_ms)
+    duration_ms = state.duration_estimates.duration_ms(live.series, task)
+    if running.max_run_ms:
+        duration_ms = min(duration_ms or running.max_run_ms, running.max_run_ms)
+    if not duration_ms:
+        return FOREVER_MS
+    began_at_ms = running.running_at_ms or now_ms
+    if began_at_ms + duration_ms > now_ms:
+        return began_at_ms + duration_ms
+    overdue_at_ms = now_ms + max(MIN_OVERDUE_MS, (now_ms - began_at_ms) // OVERDUE_DIVISOR)
+    timeout_at_ms = began_at_ms + run_timeout_ms(task, running)
+    return min(overdue_at_ms, timeout_at_ms) if timeout_at_ms > now_ms else overdue_at_ms

@@ -1,0 +1,1 @@
+"""Choose the nodes of a gang."""

@@ -1,0 +1,59 @@
+"""Let several gangs with the same resource request preempt at the same time.
+
+Reservations are stored by resource request (shape), so a shape has one preemption in progress. If the victims use their
+whole grace period, a sweep of 64 gangs within its nominal quota would wait for 64 grace periods in a row. Once the
+victims have been stopping for a second, further gangs therefore preempt too. Each of their reservations is stored under
+its own copy of the shape. Whichever gang is first in the lane when the victims have ended uses the reservation.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from ffd.core._queue.groups import Shape, item_key
+from ffd.core._scheduler.backfill import Reservation
+from ffd.core._scheduler.queue_order import Candidate
+from ffd.core._state.apply import State
+
+MAX_PARALLEL_PREEMPTIONS: Final = 128  # in the whole cluster; each one slows down every placement
+SLOW_STOP_MS: Final = 1_000
+
+
+def is_preempting(state: State, shape: Shape) -> bool:
+    reservation: Reservation | None = state.reservations.get(shape)
+    return reservation is not None and bool(reservation.victims)
+
+
+def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidate | None, int]:
+    """Find the first gang in the lane of `head` that has no preemption in progress, and may have one.
+
+    Return (gang, 0) if it may preempt now, (None, time) if it must wait until then, and otherwise (None, 0).
+    """
+    lane = head.lane
+    preemptions: list[Reservation] = [found for found in state.reservations.values() if found.victims]
+    own = [found for found in preemptions if found.lane is lane]
+    if not own and not is_preempting(state, lane.kind.shape):
+        return head, 0
+    if len(preemptions) >= MAX_PARALLEL_PREEMPTIONS or not state.is_fair or lane.count <= len(own):
+        return None, 0
+    similar = (found for found in preemptions if found.ask == lane.kind.shape.ask)
+    current = (state.current(victim) for found in similar for victim in found.victims[:1])
+    due_ms = min((found[2].since_at_ms for found in current if found is not None), default=0) + SLOW_STOP_MS
+    if now_ms < due_ms:
+        return None, due_ms
+    # The front of a heap holds its smallest entries only roughly, but any of the lane's gangs will do.
+    front = (entry for heap in lane.levels.values() for entry in islice(heap, 4 * MAX_PARALLEL_PREEMPTIONS))
+    pending = sorted({item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}.values())
+    if len(pending) <= len(own):
+        return None, 0
+    return Candidate((), pending[len(own)][0], pending[len(own)], 0, lane), 0
+
+
+def with_storage_key(state: State, found: Reservation, shape: Shape) -> Reservation:
+    """Give a new preemption reservation the key under which it is stored, without replacing another preemption."""
+    if not is_preempting(state, shape):
+        return found._replace(key=shape)
+    copy = Shape(shape.task_resources, shape.gang, shape.follows, shape.is_small)
+    copy.kinds_count = 1  # The reservation lasts as long as its lane has pending gangs.
+    return found._replace(key=copy)

@@ -1,0 +1,143 @@
+"""Decide which reservations and holds of other pending gangs a gang must respect when it starts or preempts.
+
+A gang that has waited for `patience_ms` within its nominal quota overrides the reservations and holds of gangs that
+would be borrowing, because it could preempt them as soon as they started. It still leaves a hold alone if it can
+preempt borrowers on other nodes.
+"""
+
+from __future__ import annotations
+
+from ffd.core._queue.groups import ENTRY_WORKFLOW, Lane, Shape
+from ffd.core._quota.admission import QuotaBlock
+from ffd.core._quota.guarantee import FULL, NONE, claims_of, common_ancestor
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import Amounts, amounts_on
+from ffd.core._scheduler.backfill import Reservation, is_usable_by, reserved_quota_block
+from ffd.core._scheduler.end_times import FOREVER_MS
+from ffd.core._scheduler.preemption import choose_victims
+from ffd.core._scheduler.queue_order import Candidate
+from ffd.core._scheduler.recovery_holds import RecoveryHold, holds_against, kept_quota_block
+from ffd.core._scheduler.starvation import Hold, binding_holds, held_quota_block
+from ffd.core._scheduler.victim_rules import best_claims
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import Place
+
+
+class Obligations:
+    """The reservations and holds that apply at the current point of a scheduling cycle.
+
+    Attributes:
+        is_insisting: Whether the current gang has waited for `patience_ms` within its nominal quota.
+        overridden: The recovery holds that the current gang overrides. Such a gang acts like one that preempts, so it
+            ignores ordinary reservations.
+    """
+
+    def __init__(self, state: State, enforced: dict[Shape, Reservation], now_ms: int) -> None:
+        self.is_insisting = False
+        self.overridden: list[RecoveryHold] = []
+        self._state = state
+        self._enforced = enforced  # The cycle keeps this up to date.
+        self._now_ms = now_ms
+
+    def holds(self, lane: Lane, live: LiveWorkflow) -> list[Hold]:
+        """Return the holds that a gang must respect."""
+        state = self._state
+        if not state.ready_queue.holds:
+            return []
+        holds = binding_holds(state, lane, live.row.priority)
+        is_entitled = self.is_insisting or bool(self.overridden)
+        return [hold for hold in holds if not (is_entitled and overrides_hold(state, lane, live, hold))]
+
+    def recovery_holds(self, lane: Lane) -> list[RecoveryHold]:
+        """Return the recovery holds that a gang must respect."""
+        if not self._state.recovering:
+            return []
+        return [hold for hold in holds_against(self._state, lane) if hold not in self.overridden]
+
+    def reservations(self, candidate: Candidate) -> list[Reservation]:
+        """Return the reservations of other gangs that a gang must not delay, including those of the holds."""
+        lane, live = candidate.lane, self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        ahead = [
+            reservation
+            for shape, reservation in self._enforced.items()
+            if (shape is not lane.kind.shape or not is_usable_by(reservation, lane))
+            and (reservation.victims or not self.overridden)
+            and not (self.is_insisting and overrides_reservation(self._state, lane, live, reservation))
+        ]
+        return ahead + [hold.reservation for hold in self.holds(lane, live)]
+
+    def quota_block(self, candidate: Candidate, places: tuple[Place, ...]) -> QuotaBlock | None:
+        """Return the quota that would block a placement once the gangs with reserved quota have started."""
+        state, kind = self._state, candidate.lane.kind
+        live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        if not live.tenant.has_quota or not (
+            state.ready_queue.holds or state.recovering or any(r.victims for r in self._enforced.values())
+        ):
+            return None
+        requested = amounts_on(kind.shape.ask, len(places), state.models_of(places, kind.shape.ask))
+        ends_at_ms = self._now_ms + kind.duration_ms if kind.duration_ms else FOREVER_MS
+        block = reserved_quota_block(state, self.reservations(candidate), live.tenant, requested)
+        block = block or kept_quota_block(state, self.recovery_holds(candidate.lane), live.tenant, requested)
+        return block or held_quota_block(state, self.holds(candidate.lane, live), live.tenant, requested, ends_at_ms)
+
+
+def overrides_reservation(state: State, lane: Lane, live: LiveWorkflow, reservation: Reservation) -> bool:
+    """Return whether a gang of the workflow `live` could reclaim from the reserved gang once that had started."""
+    owner = _owner_of(state, reservation)
+    return owner is not None and _could_reclaim(state, lane, live, *owner)
+
+
+def overrides_hold(state: State, lane: Lane, live: LiveWorkflow, hold: Hold) -> bool:
+    return _could_reclaim(state, lane, live, hold.tenant, hold.usage)
+
+
+def is_any_reserved_to_borrow(state: State) -> bool:
+    """Return whether any ordinary reservation or hold could be overridden, because its gang is not fully guaranteed."""
+    owners = [_owner_of(state, reservation) for reservation in state.reservations.values()]
+    owners += [(hold.tenant, hold.usage) for hold in state.ready_queue.holds.values()]
+    for owner in owners:
+        if owner is not None:
+            claims = claims_of(*owner)
+            if any(claims.get(ancestor, NONE) < FULL for ancestor in owner[0].chain()[1:]) or owner[0].children:
+                return True
+    return False
+
+
+def _owner_of(state: State, reservation: Reservation) -> tuple[Tenant, Amounts] | None:
+    """Return the tenant and the future usage of the gang that has an ordinary reservation, or None."""
+    live, places = state.workflows.get(reservation.entry[ENTRY_WORKFLOW]), reservation.places
+    if reservation.victims or live is None or any(place.node not in state.capacity.nodes for place in places):
+        return None
+    return live.tenant, amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
+
+
+def _could_reclaim(state: State, lane: Lane, live: LiveWorkflow, owner: Tenant, usage: Amounts) -> bool:
+    ancestor = common_ancestor(live.tenant, owner)
+    guarantee = claims_of(owner, usage).get(ancestor, NONE)
+    return best_claims(state, lane.kind.shape, live.tenant).get(ancestor, NONE) > guarantee
+
+
+def choose_victims_around_holds(
+    state: State,
+    candidate: Candidate,
+    live: LiveWorkflow,
+    domains: frozenset[str],
+    block: QuotaBlock | None,
+    now_ms: int,
+) -> Reservation | None:
+    """Choose victims as `choose_victims` does, but leave the starving gangs their nodes and quota.
+
+    If there are no victims elsewhere, the gang may use the nodes of the holds that it overrides.
+    """
+    holds = binding_holds(state, candidate.lane, live.row.priority)
+    firm = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
+    for avoided in (holds, firm) if len(firm) < len(holds) else (firm,):
+        with state.capacity.trial() as trial:
+            for node in dict.fromkeys(place.node for hold in avoided for place in hold.reservation.places):
+                trial.close(node, "held")
+            found = choose_victims(state, candidate, live, domains, block, now_ms)
+        if found is not None:
+            requested = amounts_on(found.ask, len(found.places), state.models_of(found.places, found.ask))
+            return found if held_quota_block(state, firm, live.tenant, requested, FOREVER_MS) is None else None
+    return None

@@ -1,0 +1,415 @@
+"""Preemption and quota reclaim: choose the running gangs to stop so that a pending gang can start.
+
+`victim_rules` says which gangs may be stopped, and `victim_search` picks those that would lose the least work, measured
+in GPU time (or CPU time) since their start or last checkpoint. Victims are always whole gangs, and none is stopped
+unless the pending gang then fits. This module combines the two, and decides when it is better to wait.
+
+Elastic gangs need an extra rule to avoid preemption loops. Suppose that tenants `a` and `b` each have a nominal quota
+of 4 nodes and a gang that accepts 4 to 8 nodes. The gang of `a` is running on all 8 when the gang of `b` arrives:
+
+1. `b` reclaims its minimum of 4 nodes, which stops the whole gang of `a`.
+2. All 8 nodes are now free, but `safe_size` limits `b` to 4. If `b` took more, `a` would preempt it in turn.
+3. The gang of `a` restarts on the other 4 nodes, and neither tenant has anything left to reclaim.
+
+This module only selects the victims. `core._step` stops them.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from itertools import takewhile
+
+from ffd.core._queue.groups import (
+    ENTRY_ATTEMPT,
+    ENTRY_ITEM,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+    NEVER,
+    Branch,
+    Entry,
+    Lane,
+    Shape,
+)
+from ffd.core._quota.admission import QuotaBlock, exceeded_limit
+from ffd.core._quota.guarantee import FULL, NONE, claims_of
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import MODEL_PREFIX, Amounts, amounts, amounts_on
+from ffd.core._role_request import RoleRequest
+from ffd.core._scheduler.backfill import Reservation
+from ffd.core._scheduler.end_times import sorted_end_times
+from ffd.core._scheduler.eviction import SimulatedEviction
+from ffd.core._scheduler.fit.fit_index import Models, fit_index_of, has_non_gpu_bottleneck
+from ffd.core._scheduler.fit.placement import model_choices
+from ffd.core._scheduler.fit.role_placement import is_placed_by_role
+from ffd.core._scheduler.fit.role_scopes import ANY_MIXING, Scopes
+from ffd.core._scheduler.pending_item import label
+from ffd.core._scheduler.queue_order import Candidate
+from ffd.core._scheduler.recovery_holds import stopping_to_recover
+from ffd.core._scheduler.release_search import ReleaseCandidates, allocation_of
+from ffd.core._scheduler.victim_bound import may_free_enough
+from ffd.core._scheduler.victim_rules import (
+    FAIR_SHARE,
+    LENT,
+    LOWER_PRIORITY,
+    RECOVERY,
+    Victim,
+    best_claims,
+    quota_models,
+)
+from ffd.core._scheduler.victim_search import Solution, VictimSearch, cost_of
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import AttemptId, Cause, Place
+from ffd.core.spec import Resources
+
+MAX_FAIR_SHARE_RUNS = 3  # A gang that has been started this many times no longer preempts by fair share.
+_MAX_MODEL_COMBINATIONS = 16  # that are searched separately for a gang with unequal roles
+_MAX_SEARCHES = 4  # per gang and GPU model, if the victims' tenants could reclaim in return (see `_search`)
+
+
+def choose_victims(
+    state: State,
+    candidate: Candidate,
+    live: LiveWorkflow,
+    domains: frozenset[str],
+    block: QuotaBlock | None,
+    now_ms: int,
+) -> Reservation | None:
+    """Choose preemption victims for a gang, and return a reservation with the victims and the gang's placement.
+
+    `live` is the gang's workflow. `block` is the quota that blocks the gang, or None if it lacks capacity. A nonempty
+    `domains` restricts the gang to those topology domains, such as racks.
+
+    Return None if preemption is unnecessary, is not allowed, or would not let the gang start.
+    """
+    shape, solutions = candidate.lane.kind.shape, list[Solution]()
+    candidates = _release_candidates(state, shape, live.tenant)
+    # Other projects cannot help with the project's own quota, unless the gang can switch to another GPU model.
+    is_local = block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
+    staying = stopping_to_recover(state)
+    for models in _model_groups(state, shape, live.tenant, domains):
+        with SimulatedEviction(state, shape, live.tenant, domains, models, staying) as simulation:
+            if simulation.fits() is not None:
+                return None  # The attempts that are already stopping will free enough resources.
+            victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
+            if (solution := _search(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])) is not None:
+                solutions.append(solution)
+    if not solutions:
+        return None
+    chosen, places = min(solutions, key=cost_of)
+    rule_by_victim = {attempt: rule for rule, _, _, _, attempt in chosen}
+    victim_ids = tuple(sorted(rule_by_victim))
+    stopping = _stopping_attempts(state, places, is_quota=block is not None)
+    counts_on = (*victim_ids, *(attempt for attempt in stopping if attempt not in staying))
+    start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
+    lane, made_at_count = candidate.lane, state.ready_queue.admitted_count
+    found = Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, victim_ids, lane)
+    return found._replace(rules=tuple(rule_by_victim[attempt] for attempt in victim_ids))
+
+
+def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int) -> Solution | None:
+    """Return the cheapest acceptable solution that the search finds among `victims`, or None.
+
+    Stopping a large victim can take its tenant so far below its quota that the tenant's pending gangs could reclaim
+    from a gang with a weaker guarantee. The search is then repeated without the tenant's victims of at least that size.
+    """
+    for _ in range(_MAX_SEARCHES):
+        is_possible = bool(victims) and may_free_enough(simulation, victims)
+        solution = VictimSearch(simulation, victims).run() if is_possible else None
+        if solution is None or _is_acceptable(simulation, solution, runs_count=runs_count):
+            return solution
+        culprit = _first_unsafe_victim(simulation, solution)
+        if culprit is None:
+            return None
+        owner, _, _, usage = simulation.allocation_of(culprit)
+        victims = [
+            victim
+            for victim in victims
+            for live, _, _, other in [simulation.allocation_of(victim[4])]
+            if live.tenant is not owner.tenant or other.get("gpus", 0) < usage.get("gpus", 0)
+        ]
+    return None
+
+
+def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> AttemptId | None:
+    """Return the victim after whose end another gang could reclaim from this one, or None if no victim causes that."""
+    state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
+    victims, places = solution
+    models = state.models_of(places, ask)
+    if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+        return None
+    with simulation.trial():
+        for victim in victims:
+            simulation.end(victim[4])
+            if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+                return victim[4]
+    return None
+
+
+def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset[str]) -> list[Models]:
+    """Return the sets of GPU models that need separate searches, because the gang's quotas differ between them."""
+    models = quota_models(state, shape, tenant)
+    if not models:
+        return [None]
+    if type(shape.ask) is RoleRequest:
+        scopes = Scopes(state.capacity, shape.ask, shape.gang, domains, None, ANY_MIXING, is_future=True)
+        fixed, is_spread = scopes.model_limits()
+        return [*fixed[:_MAX_MODEL_COMBINATIONS], *([models] if is_spread else [])]
+    size, groups = shape.sizes()[-1], fit_index_of(state.capacity).groups
+    gpus = amounts(shape.ask, size)["gpus"]
+    possible = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
+    if shape.gang.roles and is_placed_by_role(state.capacity, shape.ask, shape.gang, domains, possible):
+        return [*((model,) for model in possible), models]
+    choices = model_choices(state.capacity, shape.ask, shape.gang, size, domains, possible)
+    by_choice = [groups.models_in(choice) for choice in choices]
+    # A model that is in no choice is too small, or would mix unequal GPUs although another model has enough equal ones.
+    separate: list[Models] = [(model,) for model in models if any(model in each for each in by_choice)]
+    return [*separate, models] if size > 1 and any(len(each) > 1 for each in by_choice) else separate
+
+
+def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_count: int) -> bool:
+    """Check that the preemption respects `victims_count` and cannot start a loop (invariant L7).
+
+    The gang must be safe from reclaim. In addition, a victim that is left with a stronger guarantee than the gang could
+    reclaim from a third gang, which could preempt this one in turn. Fair share and recovery never stop such a
+    victim. Priority does so only if the gang has not run before (`runs_count`). Any remaining loop through fair share
+    ends after `MAX_FAIR_SHARE_RUNS` rounds.
+    """
+    state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
+    victims, places = solution
+    if not victims or sum(victim[0] != LENT for victim in victims) > state.policy.victims_count:
+        return False
+    if runs_count >= MAX_FAIR_SHARE_RUNS and any(victim[0] == FAIR_SHARE for victim in victims):
+        return False
+    models = state.models_of(places, ask)
+    with simulation.trial():
+        for victim in victims:
+            simulation.end(victim[4])
+        if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
+            return False
+        usage = amounts_on(ask, len(places), models)
+        own = claims_of(tenant, usage)
+        state.tenancy.charge(tenant, usage)
+        for rule, _, _, _, attempt in victims:
+            if rule in (FAIR_SHARE, RECOVERY) or (rule == LOWER_PRIORITY and runs_count):
+                workflow, _, _, released = simulation.allocation_of(attempt)
+                claims = claims_of(workflow.tenant, released)
+                if any(strength > own.get(level, NONE) for level, strength in claims.items()):
+                    return False
+        return True
+
+
+def _stopping_attempts(state: State, places: tuple[Place, ...], *, is_quota: bool) -> Iterator[AttemptId]:
+    """Yield the attempts that are already stopping and whose resources the pending gang may need.
+
+    If the gang is waiting for quota, yield all stopping attempts. Otherwise yield only those on the nodes in `places`.
+    """
+    nodes = {place.node for place in places}  # membership tests only
+    for attempt in state.allocations.stopping:
+        if is_quota or any(place.node in nodes for place in allocation_of(state, attempt)[0]):
+            yield attempt
+
+
+def _release_candidates(state: State, shape: Shape, tenant: Tenant) -> ReleaseCandidates:
+    """Return a filter for the running attempts whose end could help a pending gang start.
+
+    Every attempt qualifies if the gang is short of a quota for a resource other than GPUs.
+    """
+    is_short = any(
+        quota.bound is not None
+        and level.usage.get(resource, 0) + level.reserve.get(resource, 0) + shape.asked[resource] > quota.bound
+        for level in tenant.chain()
+        for resource, quota in level.row.quotas.items()
+        if resource in shape.asked and not resource.startswith("gpus")
+    )
+    return ReleaseCandidates(state, shape.ask, is_any=is_short)
+
+
+# ------------------------------------------------------------------------------------------------------ When to preempt
+
+
+def may_preempt(state: State, shape: Shape, live: LiveWorkflow) -> bool:
+    """Check cheaply whether a gang of the workflow `live` may be entitled to preempt, before searching for victims."""
+    if may_preempt_other_projects(state, shape, live.tenant):
+        return True
+    if shape.owner is not None and state.policy.recovery_preemption != "off":
+        return True
+    return state.policy.preempt == "all" and state.allocations.has_lower_priority(live.row.priority, live.tenant.path)
+
+
+def may_preempt_other_projects(state: State, shape: Shape, tenant: Tenant) -> bool:
+    """Check cheaply whether a gang may be entitled to preempt by reclaim or by fair share."""
+    allocations = state.allocations
+    if state.policy.fair_share_preemption and any(path != tenant.path for path in allocations.tenants()):
+        return True
+    if not tenant.has_quota:
+        return False
+    is_lent = any(_has_borrower(state, ancestor) for ancestor in tenant.chain()[1:])
+    return (is_lent or not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)) and bool(
+        best_claims(state, shape, tenant)
+    )
+
+
+def _has_borrower(state: State, parent: Tenant) -> bool:
+    """Check cheaply whether work below `parent` may be using a resource for which other tenants have nominal quota."""
+    allocations, queue = state.allocations, state.ready_queue
+    if allocations.of(parent.path) or not parent.lent:
+        return bool(allocations.of(parent.path))
+    versions = allocations.version, state.tenancy.rules_count
+    if queue.borrowers_at != versions or queue.journal.is_open:
+        queue.borrowers, queue.borrowers_at = {}, (NEVER, NEVER) if queue.journal.is_open else versions
+    if parent not in queue.borrowers:
+        # `lent` includes all usage of a child without quotas, even if the quotas of its own children cover it.
+        found = any(
+            any(child.above_nominal(name) for name in parent.lent) if child.row.quotas else _has_borrower(state, child)
+            for child in parent.children.values()
+        )
+        queue.borrowers[parent] = found
+    return queue.borrowers[parent]
+
+
+def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
+    if len(state.allocations) == len(state.allocations.with_gpus):
+        return False
+    versions = state.allocations.version, state.capacity.version
+    if shape.bottleneck_at != versions:
+        shape.bottleneck_at, shape.has_bottleneck = versions, has_non_gpu_bottleneck(state.capacity, shape.ask)
+    return shape.has_bottleneck
+
+
+def lends(level: Tenant, asked: Amounts) -> bool:
+    """Check cheaply whether the tenant `level` may have lent out quota for one of the requested resources.
+
+    Return True if the tenant has a quota for the resource, and any tenant with the same parent is borrowing it.
+    """
+    parent = level.parent
+    if parent is None:
+        return False
+    limited = (name for name in level.row.quotas if name in asked or ("gpus" in asked and name.startswith("gpus")))
+    return any(parent.lent.get(resource) for resource in limited)
+
+
+def patience_deadline_ms(state: State, lane: Lane, entry: Entry, now_ms: int) -> int:
+    """Return the time until which a gang prefers waiting to preempting, provided that it should start by then.
+
+    The period counts from when the gang was queued or became entitled to preempt, whichever is later. It is not renewed
+    when the expected start slips. A recovering gang does not wait, because its other nodes would be idle meanwhile.
+    """
+    if lane.kind.shape.owner is not None:
+        return now_ms
+    live = state.workflows[entry[ENTRY_WORKFLOW]]
+    queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
+    entitled_ms = now_ms if lane.entitled_at_ms == NEVER else lane.entitled_at_ms
+    return min(now_ms, max(queued_ms or 0, entitled_ms)) + state.policy.patience_ms
+
+
+def defer_preemption_until_ms(
+    state: State,
+    shape: Shape,
+    tenant: Tenant,
+    domains: frozenset[str],
+    block: QuotaBlock | None,
+    now_ms: int,
+    deadline_ms: int | None = None,
+) -> int:
+    """Decide whether a gang without a forecast of its start should wait for running attempts instead of preempting.
+
+    The gang should wait if the attempts expected to end by the deadline would free enough quota and capacity. In that
+    case, return the time at which the first of them should end. Otherwise return 0. The default deadline is
+    `patience_ms` from now.
+    """
+    candidates, allocations = _release_candidates(state, shape, tenant), state.allocations
+    latest_ms = now_ms + state.policy.patience_ms if deadline_ms is None else deadline_ms
+    ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
+    end_times: dict[AttemptId, int] = {}
+    for at_ms, _, attempt in takewhile(lambda end: end[0] <= latest_ms, ends):
+        if attempt in allocations and attempt not in allocations.stopping and candidates.includes(attempt):
+            end_times.setdefault(attempt, at_ms)
+    if not end_times:
+        return 0
+    with SimulatedEviction(state, shape, tenant, domains) as simulation:
+        return min(end_times.values()) if simulation.fits_without(end_times) is not None else 0
+
+
+# ---------------------------------------------------------------------------------------------------- Stopping a victim
+
+
+def grace_ms(state: State, attempt: AttemptId) -> int:
+    """Return how long an attempt may keep running after it is preempted, or after the stop request that it has had."""
+    live = state.workflows[attempt.workflow]
+    running, checkpoint = live.tasks[attempt.task].items[attempt.item].live, live.dag.tasks[attempt.task].checkpoint
+    if running is not None and running.stop_cause is not None:
+        return running.stop_grace_ms
+    return min(checkpoint.grace_ms if checkpoint else state.limits.stop_grace_ms, state.policy.max_grace_ms)
+
+
+def record_preemption(state: State, preemptor: AttemptId, victim: AttemptId, rule: int) -> Cause:
+    """Remember for `ffd why` which gang a victim is stopped for, and return the cause to store with the victim.
+
+    Everyone who may read the victim's project sees the cause, so it names no other project (invariant S23).
+    """
+    live = state.workflows[preemptor.workflow]
+    name = label(live, preemptor.task, preemptor.item)
+    state.ready_queue.preempted_for[victim.workflow, victim.task, victim.item] = name, live.row.project, rule
+    if rule == LENT:
+        return Cause("preempted", "stopped to return borrowed resources to a tenant that is within its nominal quota")
+    if rule == RECOVERY:
+        return Cause("preempted", "stopped to replace a failed node of a much larger gang")
+    if rule == FAIR_SHARE:
+        return Cause("preempted", "stopped to make room for a tenant that has less than its fair share")
+    return Cause("preempted", f"stopped to make room for {name}, which has a higher priority ({live.row.priority})")
+
+
+# -------------------------------------------------------------------------------------------- Avoiding preemption loops
+
+
+def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
+    """Return how many replicas an elastic (variable-size) gang may start after it has preempted other gangs.
+
+    `promised` is the number of replicas for which the gang preempted, and it may always start that many. It may start
+    more only if the extra usage would not entitle another tenant's pending gang to preempt it in turn.
+    """
+    larger_sizes = range(promised + 1, shape.gang.replicas + 1)
+    models = quota_models(state, shape, tenant) or ("",)
+    return promised + bisect_left(
+        larger_sizes,
+        True,
+        key=lambda size: not all(is_safe_from_reclaim(state, tenant, shape.ask, size, (model,)) for model in models),
+    )
+
+
+def is_safe_from_reclaim(
+    state: State, tenant: Tenant, ask: Resources, replicas: int, models: tuple[str, ...] = ()
+) -> bool:
+    """Return whether a tenant could start these replicas without any pending gang being entitled to reclaim from them.
+
+    `models` holds the GPU models of the replicas, as in `amounts_on`.
+    """
+    if not state.tenancy.has_quotas:
+        return True
+    claims, own_side = claims_of(tenant, amounts_on(ask, replicas, models)), tenant
+    for ancestor in tenant.chain():
+        guarantee = claims.get(ancestor, NONE)
+        for branch in state.ready_queue.branches.get(ancestor.path, {}).values() if guarantee < FULL else ():
+            request = branch.kind.shape.ask
+            if request.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, request):
+                continue  # Stopping a gang without GPUs would not help these gangs.
+            rivals = (child for child in branch.children.values() if child.tenant is not own_side)
+            if any(_has_stronger_claim(state, rival, ancestor, guarantee) for rival in rivals):
+                return False
+        own_side = ancestor
+    return True
+
+
+def _has_stronger_claim(state: State, branch: Branch, ancestor: Tenant, guarantee: int) -> bool:
+    """Return whether a pending gang in `branch` has a guarantee above `guarantee` among the tenants below `ancestor`.
+
+    An elastic gang counts at its minimum size, which it will eventually accept.
+    """
+    shape, lane = branch.kind.shape, branch.lane
+    if lane is not None and branch.tenant.has_quota:
+        claims = best_claims(state, shape, branch.tenant, shape.gang.min_replicas or shape.gang.replicas)
+        if claims.get(ancestor, NONE) > guarantee and lane.head(state, None) is not None:
+            return True
+    return any(_has_stronger_claim(state, child, ancestor, guarantee) for child in branch.children.values())

@@ -1,0 +1,236 @@
+"""Limit the searches for preemption victims, in each scheduling cycle and in each second.
+
+A search is expensive and usually fails. A cycle therefore runs only a few searches, and at most one for each
+combination of tenant, resource request and priority. It skips searches that are known to fail.
+
+For example, if six different gangs could preempt, the first four get a search and the other two wait for the next
+cycle. If a search for a GPU gang fails, the failure is cached until allocations, nodes or quotas change. That gang then
+needs no search in the next cycle, which leaves the budget to the other two.
+
+On a busy cluster, allocations change in every step, so the cache does not help. Searches that lead to no preemption
+therefore also have two rate limits (see `SearchRate`): one for the front of the queue, and one for the postponed lanes,
+which take turns. Neither can use up the other's searches, so every postponed lane gets its search.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable
+from operator import attrgetter
+
+from ffd.core._queue.groups import ANY_STAMP, NEVER, Lane, Shape
+from ffd.core._quota.admission import QuotaBlock, possible_usages
+from ffd.core._quota.guarantee import NONE, Claims, claims_of
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._scheduler.fit.fit_index import has_non_gpu_bottleneck
+from ffd.core._scheduler.preemption import may_preempt
+from ffd.core._scheduler.victim_rules import best_claims
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.spec import Resources
+
+MAX_SEARCHES_PER_CYCLE = 4  # The gangs at the front of the queue get these searches.
+MAX_CHECKS_PER_CYCLE = 500  # lanes examined outside the queue order, most of which need no search
+
+
+class VictimSearchBudget:
+    """A limit on how many searches for preemption victims one scheduling cycle may run.
+
+    Failed searches are cached so that later cycles can skip them. A dry run uses neither the cache nor the rate limits.
+    """
+
+    def __init__(self, state: State) -> None:
+        self.left_count = MAX_SEARCHES_PER_CYCLE if state.policy.preempt != "off" else 0
+        self.failed = FailedVictimSearches(state)
+        self._state = state
+        self._uses_cache = not state.ready_queue.journal.is_open
+        self._rate = state.ready_queue.front_search_rate
+        self._was_rate_limited = False
+        self._checks_count = 0
+        self._searched: dict[tuple[Tenant, Shape, int], None] = {}  # membership tests only
+        self._postponed: dict[Lane, None] = {}  # lanes skipped because the budget ran out
+
+    def begin(self, lane: Lane, live: LiveWorkflow, now_ms: int) -> bool:
+        """Return whether to search for preemption victims now, for a gang of the workflow `live` in the queue `lane`.
+
+        If so, deduct one search from the budget.
+        """
+        state, shape, search_key = self._state, lane.kind.shape, (live.tenant, lane.kind.shape, live.row.priority)
+        cache_key, versions = (live.tenant.path, live.row.priority), self._versions()
+        if state.policy.preempt == "off":
+            return False
+        self._postponed.pop(lane, None)
+        if self._uses_cache and shape.has_search_failed(cache_key, versions, state.allocations.version):
+            self.failed.add(*search_key)
+            return False
+        if search_key in self._searched or (self._uses_cache and shape.is_search_deferred(cache_key, versions, now_ms)):
+            return False
+        if not may_preempt(state, shape, live):
+            if self._uses_cache and not state.ready_queue.preemption_deferred.get(lane):
+                lane.entitled_at_ms = NEVER
+            self._cache_failure(shape, live, is_without_room=False)
+            return False
+        self.note_entitled(lane, now_ms)
+        if not self._has_search_left():
+            self._postponed[lane] = None
+            return False
+        self._searched[search_key] = None
+        self.left_count -= 1
+        if self._uses_cache:
+            self._rate.charge(now_ms)
+            lane.has_preempted = False
+        return True
+
+    def record_success(self, lane: Lane) -> None:
+        """Record that the last search led to a preemption, so that it does not count against the rate limit."""
+        if self._uses_cache:
+            self._rate.refund()
+            lane.has_preempted = True
+
+    def lanes_to_check(self) -> list[Lane]:
+        """List the lanes that are due for a preemption check, oldest first.
+
+        Lanes whose last search succeeded go before all others, so that a sweep does not wait a whole turn per gang.
+        """
+        return sorted(self._state.ready_queue.preemption_checks, key=attrgetter("has_preempted"), reverse=True)
+
+    def _has_search_left(self) -> bool:
+        is_allowed = self._rate.allows(self._state.now_ms, has_backlog=self._state.ready_queue.has_input_backlog)
+        if self.left_count and self._uses_cache and not is_allowed:
+            self._was_rate_limited = True
+            return False
+        return bool(self.left_count)
+
+    def is_postponed(self, lane: Lane, unchecked: Container[Lane]) -> bool:
+        """Return whether a lane must wait for its search because of a rate limit. `unchecked` lanes await a check."""
+        return self._was_rate_limited and (lane in self._postponed or lane in unchecked)
+
+    def note_entitled(self, lane: Lane, now_ms: int) -> None:
+        """Start the period of `patience_ms` for a lane's gangs, unless it is already running."""
+        if self._uses_cache and lane.entitled_at_ms == NEVER:
+            lane.entitled_at_ms = now_ms
+
+    def allow_check(self) -> bool:
+        """Return whether the cycle may examine one more lane after it has gone through the queue.
+
+        These lanes get at least one search and have their own rate limit, so that the front of the queue cannot use up
+        every cycle's budget.
+        """
+        self._rate = self._state.ready_queue.check_search_rate
+        if not self._checks_count and self._state.policy.preempt != "off":
+            self.left_count = max(self.left_count, 1)
+        self._checks_count += 1
+        if self._checks_count > MAX_CHECKS_PER_CYCLE:
+            self.left_count = 0
+        return self._has_search_left()
+
+    def wait(self, lane: Lane, live: LiveWorkflow, until_ms: int) -> None:
+        """Defer the gang's next victim search until `until_ms`, because it should start soon without preemption."""
+        if self._uses_cache:
+            self._state.ready_queue.preemption_deferred[lane] = until_ms
+            lane.kind.shape.defer_search((live.tenant.path, live.row.priority), until_ms, self._versions())
+
+    def check_again(self, lane: Lane, live: LiveWorkflow, at_ms: int) -> None:
+        """Request a preemption check for a lane at `at_ms` if its gangs may be entitled to preempt. 0 means never."""
+        if at_ms and self._uses_cache and may_preempt(self._state, lane.kind.shape, live):
+            self._state.ready_queue.preemption_deferred[lane] = at_ms
+
+    def record_failure(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
+        """Record a failed victim search. `block` is the quota that blocks the gang, or None if it lacks capacity."""
+        self._cache_failure(lane.kind.shape, live, is_without_room=True)
+        if block is not None and self._uses_cache:
+            self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
+
+    def record_yield(self, lane: Lane) -> None:
+        """Record that only a reservation keeps a gang from preempting, so that it tries again if the queue changes."""
+        if self._uses_cache:
+            self._state.ready_queue.preemption_yielded[lane] = self._state.ready_queue.stamp
+
+    def postponed_lanes(self, news: Iterable[Lane]) -> dict[Lane, None]:
+        """Return the groups of pending gangs (lanes) that got no search for preemption victims for lack of budget.
+
+        Call this at the end of the cycle. `news` holds the lanes that were due for a preemption check but that the
+        cycle did not reach. The result is empty if the budget did not run out.
+        """
+        is_exhausted = self._was_rate_limited or (not self.left_count and self._state.policy.preempt != "off")
+        return {lane: None for lane in (*news, *self._postponed) if is_exhausted and lane.branch.lane is lane}
+
+    def _versions(self) -> tuple[int, int, int]:
+        """Return the change counters of the GPU allocations, the node inventory and the tenant settings.
+
+        A cached search result is compared with these counters to detect whether it is outdated.
+        """
+        state = self._state
+        return state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
+
+    def _cache_failure(self, shape: Shape, live: LiveWorkflow, *, is_without_room: bool) -> None:
+        """Record that a gang has no preemption victims. For a GPU gang, cache this result for later cycles too.
+
+        `is_without_room` is True if a search ran and failed, and False if the gang was not entitled to preempt at all.
+        """
+        state = self._state
+        self.failed.add(live.tenant, shape, live.row.priority)
+        if shape.ask.has_gpus and self._uses_cache:
+            depends_on_any = depends_on_non_gpu_allocations(state, shape, live.tenant, is_without_room=is_without_room)
+            stamp = state.allocations.version if depends_on_any else ANY_STAMP
+            shape.record_failed_search((live.tenant.path, live.row.priority), self._versions(), stamp)
+
+
+class FailedVictimSearches:
+    """A summary of the pending gangs that found nothing to preempt in this scheduling cycle.
+
+    When another gang starts, the scheduler uses the summary to check whether one of the pending gangs could preempt the
+    new gang. The cost of this check does not depend on the number of failed searches.
+    """
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        self._preempts_by_priority = state.policy.preempt == "all"
+        self._priorities: dict[Tenant, int] = {}  # highest priority among each tenant's failed searches
+        self._claims: Claims = {}  # the strongest guarantees among the failed searches
+        self._has_recovering = False  # whether one of the gangs may preempt to replace a failed node
+
+    def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
+        if shape.owner is not None and self._state.policy.recovery_preemption != "off":
+            self._has_recovering = True
+        self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
+        for level, strength in best_claims(self._state, shape, tenant).items() if tenant.has_quota else ():
+            self._claims[level] = max(strength, self._claims.get(level, NONE))
+
+    def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
+        """Return whether a new gang of the workflow `live` could be preempted by a gang that found no victims earlier.
+
+        This is possible if the new gang has a lower priority in the same project, if its tenant will be borrowing, or
+        if it raises its tenant's share while preemption by fair share is on.
+        """
+        priority, state = live.row.priority, self._state
+        if self._preempts_by_priority and priority < self._priorities.get(live.tenant, priority):
+            return True
+        if self._has_recovering or (state.policy.fair_share_preemption and self._priorities):
+            return True
+        for usage in (
+            possible_usages(state.tenancy, ask, replicas, state.tenancy.models_for(ask)) if self._claims else ()
+        ):
+            own = claims_of(live.tenant, usage)
+            if any(own.get(level, NONE) < self._claims.get(level, NONE) for level in live.tenant.chain()):
+                return True
+        return False
+
+
+def depends_on_non_gpu_allocations(state: State, shape: Shape, tenant: Tenant, *, is_without_room: bool) -> bool:
+    """Return whether tasks without GPUs can affect a GPU gang's search for preemption victims.
+
+    If they cannot, a failed search need not be repeated whenever one of those tasks starts or ends.
+
+    Tasks without GPUs always matter if they count against a quota that the gang needs. They matter in two more cases if
+    a search ran and could not make room for the gang (`is_without_room`):
+
+    * A node is short of another resource, such as memory.
+    * The gang must run near another task.
+    """
+    if state.policy.fair_share_preemption:
+        return True  # They count toward shares.
+    if not is_without_room and tenant.has_quota:
+        return True  # The next one to start could block guaranteed GPUs.
+    if any(not resource.startswith("gpus") for resource in shape.resources & tenant.quota_resources):
+        return True
+    return is_without_room and (bool(shape.follows) or has_non_gpu_bottleneck(state.capacity, shape.ask))

@@ -1,0 +1,131 @@
+"""Keep a gang that preempts by priority or fair share from delaying the reservation of a gang ahead of it.
+
+For example, a gang of project `a` has reserved both nodes of a cluster for 11:00, when the tasks on them end. At 10:00,
+project `b`, which is later in the queue, submits an urgent task that could preempt a task of `b` on one of the nodes:
+
+    The urgent task takes 30 minutes.   It preempts, because it ends before 11:00.
+    The urgent task takes a day.        It waits, unless it finds victims on a node that is not reserved.
+
+The rule does not apply to quota reclaim, to a gang with a hold, or to a reservation without a start time. Nor does it
+apply if a late reservation keeps several placements, and the victims vacate one that the urgent task does not use.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ffd.core._queue.groups import ENTRY_WORKFLOW, Lane, Shape
+from ffd.core._quota.admission import QuotaBlock
+from ffd.core._scheduler.backfill import Reservation, conflicts, forbids_backfill
+from ffd.core._scheduler.end_times import FOREVER_MS
+from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes
+from ffd.core._scheduler.precedence import choose_victims_around_holds
+from ffd.core._scheduler.queue_order import Candidate, Urgency, head_of, path_of
+from ffd.core._scheduler.release_search import allocation_of
+from ffd.core._scheduler.victim_rules import LENT
+from ffd.core._state.apply import State
+from ffd.core.model import AttemptId, Place
+
+
+class PreemptionPlan(NamedTuple):
+    """The result of a search for victims. Both fields are None if there are no victims.
+
+    Attributes:
+        found: The gang's victims and placement.
+        yields_to: The reservation that keeps the gang from preempting the victims that it found.
+    """
+
+    found: Reservation | None
+    yields_to: Reservation | None
+
+
+def plan_preemption(
+    state: State, candidate: Candidate, domains: frozenset[str], block: QuotaBlock | None, now_ms: int
+) -> PreemptionPlan:
+    """Choose victims for a gang so that it delays no hold, and no reservation of a gang ahead of it."""
+    live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+    found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    if found is None or LENT in found.rules:
+        return PreemptionPlan(found, None)
+    ahead = _reservations_ahead(state, candidate, found)
+    delayed = _delayed(state, ahead, candidate.lane, found.places, found.counts_on, found.start_at_ms)
+    if not delayed:
+        return PreemptionPlan(found, None)
+    with state.capacity.trial() as trial:
+        for node in dict.fromkeys(place.node for reservation in ahead for place in reservation.places):
+            if node in state.capacity.nodes:
+                trial.close(node, "reserved")
+        found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    return PreemptionPlan(found, delayed[0] if found is None else None)
+
+
+def delays_gang_ahead(state: State, candidate: Candidate, places: tuple[Place, ...], now_ms: int) -> bool:
+    """Return whether starting a gang now on the free resources `places` would delay a gang ahead of it."""
+    return bool(_delayed(state, _reservations_ahead(state, candidate), candidate.lane, places, (), now_ms))
+
+
+def _reservations_ahead(state: State, candidate: Candidate, preemption: Reservation | None = None) -> list[Reservation]:
+    """List the placements that are reserved, with a start time, for gangs ahead of `candidate` in the queue.
+
+    Leave out the gangs for which the candidate's `preemption` makes room too.
+    """
+    if candidate.lane in state.ready_queue.holds or candidate.lane.kind.shape.owner is not None:
+        return []
+    own = _urgency(state, candidate)
+    return [
+        alternative
+        for shape, reservation in state.reservations.items()
+        if not reservation.victims and reservation.start_at_ms < FOREVER_MS
+        if any(_urgency(state, head) < own for head in _heads(state, shape, reservation, candidate.lane))
+        if preemption is None or not _makes_room_for(state, preemption, reservation)
+        for alternative in reservation.alternatives
+    ]
+
+
+def _makes_room_for(state: State, preemption: Reservation, reservation: Reservation) -> bool:
+    """Return whether the victims vacate one of a late reservation's placements, on nodes that the preemptor leaves."""
+    if not reservation.also_kept:
+        return False
+    taken = {place.node for place in preemption.places}  # membership tests only
+    with state.capacity.trial() as trial:
+        for victim in preemption.victims:
+            trial.release(*allocation_of(state, victim))
+        for alternative in reservation.alternatives:
+            is_apart = taken.isdisjoint(place.node for place in alternative.places)
+            if is_apart and fits_on_same_nodes(state.capacity, alternative.places, reservation.ask):
+                return True
+    return False
+
+
+def _heads(state: State, shape: Shape, reservation: Reservation, excluded: Lane) -> list[Candidate]:
+    """List the gangs that are first in line for a reservation in the project for which it was made."""
+    live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+    if live is None:
+        return []
+    branches = state.ready_queue.branches.get(live.tenant.path if state.is_fair else "", {}).values()
+    lanes = [branch.lane for branch in branches if branch.kind.shape is shape and branch.lane is not excluded]
+    heads = [head_of(state, lane) for lane in lanes if lane is not None]
+    return [head for head in heads if head is not None]
+
+
+def _urgency(state: State, candidate: Candidate) -> Urgency:
+    """Return a gang's position in the queue. The `urgency` of a lane's first gang may omit the order of tenants."""
+    return path_of(state, candidate.lane.branch), *candidate.urgency[1:3]
+
+
+def _delayed(
+    state: State,
+    ahead: list[Reservation],
+    lane: Lane,
+    places: tuple[Place, ...],
+    ended: tuple[AttemptId, ...],
+    start_at_ms: int,
+) -> list[Reservation]:
+    """Return the reservations that a gang would delay if it started at `places` once the attempts `ended` are gone."""
+    ends_at_ms = start_at_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
+    overrun = [
+        reservation._replace(counts_on=(*reservation.counts_on, *ended), also_kept=())
+        for reservation in ahead
+        if ends_at_ms > reservation.start_at_ms or forbids_backfill(state, reservation)
+    ]
+    return conflicts(state, overrun, places, lane.kind.shape.ask)

@@ -1,0 +1,73 @@
+"""Scheduling proposals, which are admissions or preemptions that have been planned but not yet applied.
+
+`_scheduler.cycle` creates proposals, and `core._step` verifies each one just before applying it (design rule 10).
+"""
+
+from __future__ import annotations
+
+from ffd.core._queue.groups import Lane
+from ffd.core._quota.admission import check_quota
+from ffd.core._scheduler.backfill import Reservation
+from ffd.core._state.apply import State
+from ffd.core.model import AttemptId, Place
+
+
+class Proposal:
+    """A proposal to admit a gang, or to preempt other gangs for it.
+
+    Attributes:
+        attempt: The ID that the gang's new attempt will have.
+        places: The placement of each replica. Empty for a preemption.
+        lane: The per-project queue in which the gang waits.
+        reservation: For a preemption, the reservation that protects the freed resources.
+        victims: The attempts to preempt. Empty for an admission.
+        changes_holds: Whether the gang may use resources of recovery holds, which must then be planned again.
+        ended_holds: The failed attempts whose recovery holds the gang overrides.
+    """
+
+    __slots__ = ("attempt", "changes_holds", "ended_holds", "lane", "places", "reservation", "victims")
+
+    def __init__(
+        self, attempt: AttemptId, places: tuple[Place, ...], lane: Lane, promise: Reservation | None = None
+    ) -> None:
+        self.attempt = attempt
+        self.places = places
+        self.lane = lane
+        self.reservation = promise
+        self.changes_holds = False
+        self.ended_holds: tuple[AttemptId, ...] = ()
+        self.victims: tuple[AttemptId, ...] = promise.victims if promise is not None else ()
+
+
+def verify(state: State, proposal: Proposal) -> bool:
+    """Return whether a scheduler proposal can safely be applied now.
+
+    The task instance must be ready and allowed to run. A proposal to start a gang must be within quota, and every
+    replica must fit on its assigned node. In a proposal to preempt, every victim must be launching or running.
+    """
+    attempt = proposal.attempt
+    target = state.find(attempt)
+    if target is None:
+        return False
+    live, task, item = target
+    if item.state != "ready" or item.number + 1 != attempt.attempt:
+        return False
+    if live.row.state != "running" or live.is_aborted(attempt.task) or not live.tenant.is_open:
+        return False
+    if proposal.victims:
+        return all(_can_be_stopped(state, victim) for victim in proposal.victims)
+    vertex = task.vertex_of(attempt.item)
+    request = vertex.ask
+    if live.tenant.has_quota:
+        usage = vertex.held(len(proposal.places), state.models_of(proposal.places, request))
+        if check_quota(live.tenant, usage) is not None:
+            return False
+    return not state.capacity.placement_error(proposal.places, request)
+
+
+def _can_be_stopped(state: State, victim: AttemptId) -> bool:
+    current = state.current(victim)
+    if current is None:
+        return False
+    _, _, item, _ = current
+    return item.state in ("launching", "running")

@@ -1,0 +1,346 @@
+"""Fair-share queue order: choose the next gang by hierarchical dominant resource fairness (DRF).
+
+The search descends the tenant tree from the root (Ghodsi et al., NSDI 2011; Bhattacharya et al., SoCC 2013). At each
+level, tenants with nominal quota left go before tenants that must borrow. After that, the lowest weighted dominant
+share wins, and then the least recently served tenant. For example, without quotas:
+
+    tenant               share   order
+    research             40%
+      research/llm       35%     third
+      research/vision    5%      second
+    teaching             20%     first
+
+`research/vision` has the lowest share, but `teaching` goes first because only siblings are compared.
+
+Within a project, gangs are ordered by priority, including any priority gained by waiting. Ties go to the earlier
+submission, and then to the longest remaining path through the workflow.
+
+Pending gangs with the same resource request and a similar duration form a group, called a kind (see `_queue.groups`).
+`peek` finds the first gang of one group, and `Heads` finds the first gang across all groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import heapify, heappop, heappush, heapreplace
+from typing import Final
+
+from ffd.core._queue.groups import (
+    KEY_BORROWS,
+    AgingBonus,
+    Branch,
+    Entry,
+    Key,
+    Kind,
+    Lane,
+    Shape,
+)
+from ffd.core._quota.admission import QuotaBlock
+from ffd.core._quota.fair_share import own_share_billionths, share_billionths
+from ffd.core._quota.tenant_tree import UNKNOWN, Tenant
+from ffd.core._state.apply import State
+
+SPARE_COUNT: Final = 16  # A heap is rebuilt when it has this many entries more than twice the number of children.
+
+# (branch keys from the root down, rank after aging, entry, index of the kind). The index makes each value unique.
+Urgency = tuple[object, ...]
+
+
+class Candidate:
+    """A pending gang that the scheduler could try next. The candidate with the smallest `urgency` goes first."""
+
+    __slots__ = ("entry", "lane", "order", "urgency")
+
+    def __init__(self, path: tuple[Key, ...], rank: int, entry: Entry, order: int, lane: Lane) -> None:
+        self.entry = entry
+        self.order = order
+        self.lane = lane
+        self.urgency: Urgency = (path, rank, entry, order)
+
+
+def peek(state: State, kind: Kind, order: int) -> Candidate | None:
+    """Return the next gang to schedule from a group of similar pending gangs (`kind`), or None.
+
+    `order` is the group's index among all groups, which serves as the last tie-breaker. Queue entries that are no
+    longer valid are removed along the way.
+    """
+    if _is_single_project(state):
+        for lane in kind.lanes.values():
+            head = _head(state, lane)
+            return None if head is None else Candidate((), *head, order, lane)
+    return _first_in_subtree(state, kind.root, (), order)
+
+
+def head_of(state: State, lane: Lane) -> Candidate | None:
+    """Return the first eligible gang in one project's queue of similar gangs (`lane`), or None.
+
+    Unlike `peek`, this does not compare tenants, and it returns the gang even if it is known not to fit.
+    """
+    head = _head(state, lane, include_blocked=True)
+    return None if head is None else Candidate((), *head, 0, lane)
+
+
+def _is_single_project(state: State) -> bool:
+    """Return whether tenant ordering can be skipped, because only one project is pending and no quotas exist."""
+    projects = state.ready_queue.projects
+    return len(projects) == 1 and not state.tenancy.has_quotas
+
+
+def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order: int) -> Candidate | None:
+    """Return the next gang to schedule from the tenant of `branch` or its descendants, or None.
+
+    `path` holds the fair-share sort key of each tenant from the root down to `branch`. See `peek` for `order`.
+    """
+    if branch.is_closed:
+        return None
+    if branch.fresh:
+        _update_heap(state, branch)
+    tenant, lane = branch.tenant, branch.lane
+    head = _head(state, lane) if lane is not None and not branch.is_own_closed else None
+    # A tenant's own lane competes with its children. The root is exempt, because its lane is the single queue for all
+    # projects.
+    competes_with_children = head is not None and tenant.children and tenant.parent is not None
+    own_key = own_key_of(state, tenant) if competes_with_children else None
+    heap = branch.heap
+    while heap:
+        key, child = heap[0]
+        if key != child.key or not child.is_queued:
+            heappop(heap)
+            continue
+        if (own_key is not None and own_key < key) or (key[KEY_BORROWS] and branch.closed_pool):
+            break  # The tenant's own lane goes first, or all remaining children would borrow from an exhausted pool.
+        candidate = _first_in_subtree(state, child, (*path, key), order)
+        if candidate is not None:
+            return candidate
+        state.ready_queue.journal.reopen_on_undo(child)
+        heappop(heap)
+        child.is_queued, child.is_known = False, True  # Skip the child until its subtree changes.
+    if head is None or lane is None:
+        return None
+    return Candidate(path if own_key is None else (*path, own_key), *head, order, lane)
+
+
+def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
+    if lane.blocked_at == state.capacity.version and not include_blocked:
+        was_visited = lane.blocked_in_cycle == state.ready_queue.cycle_count
+        if was_visited or lane.kind.shape not in state.reservations:
+            return None
+    return lane.head(state, bonus_of(state, lane))
+
+
+def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
+    """Return an object that computes how much priority the gangs in `lane` have gained by waiting.
+
+    Return None if priority aging is disabled.
+    """
+    policy = state.policy
+    max_points = policy.aging_points_count if state.is_fair else 0
+    return state.ready_queue.bonus(lane, policy.aging_admissions_count, max_points) if max_points else None
+
+
+def _update_heap(state: State, branch: Branch) -> None:
+    """Update the heap that orders a tenant's child tenants, by pushing a sort key for each new or changed child.
+
+    The heap is rebuilt if it has accumulated too many outdated entries.
+    """
+    for child in branch.fresh:
+        key = _key(child, _cached_share(state, child.tenant))
+        is_unchanged = child.is_stale and key == child.key
+        child.is_stale, child.is_known = False, True
+        if is_unchanged:
+            continue
+        child.key = key
+        heappush(branch.heap, (key, child))
+        if branch.closed_pool and key[KEY_BORROWS] and child.tenant.has_unused_quota(branch.closed_pool):
+            branch.closed_pool = ""  # This child has its own quota left for the exhausted resource.
+    branch.fresh = []
+    if len(branch.heap) > SPARE_COUNT + 2 * len(branch.children):
+        branch.heap = [(child.key, child) for child in branch.children.values() if child.is_queued and child.key]
+        heapify(branch.heap)
+
+
+def _cached_share(state: State, tenant: Tenant) -> int:
+    """Return the tenant's weighted share of the cluster. The value is cached until `refresh` sees the tenant change."""
+    if tenant.known_share < 0:
+        tenant.known_share = share_billionths(state.tenancy, tenant)
+    return tenant.known_share
+
+
+def key_of(state: State, branch: Branch) -> Key:
+    """Compute the key that sorts the tenant of `branch` among its sibling tenants in fair-share order."""
+    return _key(branch, share_billionths(state.tenancy, branch.tenant))
+
+
+def _key(branch: Branch, share: int) -> Key:
+    tenant = branch.tenant
+    return borrows(tenant, branch.kind.shape.resources), share, tenant.served_at_count, tenant.path
+
+
+def own_key_of(state: State, tenant: Tenant) -> Key:
+    """Return the fair-share sort key for gangs that were submitted to `tenant` itself and not to a child tenant.
+
+    These gangs compete with the child tenants as if they belonged to one more child, which is always borrowing.
+    """
+    return True, own_share_billionths(state.tenancy, tenant), tenant.served_at_count, ""
+
+
+def borrows(tenant: Tenant, asked: frozenset[str]) -> bool:
+    """Return whether the queue order should treat the tenant as borrowing quota for the resources in `asked`.
+
+    A tenant is borrowing if it has used up its nominal quota for one of the resources, or if it has no quota for any of
+    them. Borrowing tenants are scheduled last, because their new gangs could be preempted immediately.
+
+    The size of the request is deliberately ignored. Otherwise a tenant with large gangs would be scheduled last even
+    while below its nominal quota (decision 12).
+    """
+    quotas = tenant.row.quotas
+    exhausted = [tenant.usage.get(name, 0) >= quota.nominal for name, quota in quotas.items() if name in asked]
+    return not exhausted or any(exhausted)
+
+
+def refresh(state: State) -> None:
+    """Update the queue order after changes to usage, weights, quotas or cluster capacity."""
+    if _is_single_project(state):
+        return  # The changes stay recorded until the tenant order matters again.
+    if state.ready_queue.blocked_lanes:
+        state.ready_queue.retry_blocked(state.capacity.version)
+    for tenant in state.tenancy.take_changed():
+        tenant.known_share = UNKNOWN
+        branches = state.ready_queue.branches.get(tenant.path)
+        if branches is not None:
+            for branch in branches.values():
+                if branch.is_known:
+                    branch.invalidate()
+
+
+def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
+    """Make the scheduler skip the pending gangs that a quota is known to block, instead of checking each one.
+
+    The quota `block` has just blocked a gang in `lane`, one project's queue of similar gangs. The same quota can block
+    that request in other projects too. For example, if `research` has used up its GPU quota, similar gangs in both
+    `research/llm` and `research/vision` are skipped. They are considered again when the usage or settings of `research`
+    change.
+
+    Return True if the gangs will be skipped. Return False if the queue has no separate part for the quota's tenant,
+    because the queue policy (`fifo` or `sjf`) puts all projects in one queue.
+    """
+    subtree: Branch | None = None
+    branch: Branch | None = lane.branch
+    while branch is not None and branch.tenant.path != block.tenant:
+        subtree, branch = branch, branch.parent
+    if branch is None:
+        return False
+    state.ready_queue.journal.reopen_on_undo(branch)
+    branch.is_known = lane.branch.is_known = True
+    if block.is_full:
+        branch.is_closed = True
+    elif subtree is None:
+        branch.is_own_closed = True
+    elif subtree.tenant.reserve.get(block.resource):
+        lane.branch.is_own_closed = True  # Other tenants in the subtree may still use their withheld quota.
+        branch.refused.append(lane.branch)
+    else:
+        subtree.is_closed = subtree.is_known = True
+        branch.refused.append(subtree)
+        if subtree.key and subtree.key[KEY_BORROWS]:
+            # Later siblings borrow too. A sibling with no nominal quota for this resource must borrow that resource.
+            borrowers = (child for child in branch.children.values() if child.key and child.key[KEY_BORROWS])
+            if not any(child.tenant.has_unused_quota(block.resource) for child in borrowers):
+                branch.closed_pool = block.resource
+    return True
+
+
+def in_order(state: State) -> Iterator[list[Lane]]:
+    """Yield the queues of similar pending gangs (lanes) in fair-share order, based on the tenants' current usage.
+
+    Each result is a list of one tenant's lanes that tie in this order. The caller can break the tie by comparing the
+    first gang of each lane. The lists are computed lazily, so it is cheap to read only the first few.
+    """
+    refresh(state)
+    roots = [kind.root for kind in state.ready_queue.kinds.values()]
+    heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)] if roots else []
+    while heap:
+        path, is_own, branches = heappop(heap)
+        if is_own:
+            yield [branch.lane for branch in branches if branch.lane is not None]
+            continue
+        with_lanes = [branch for branch in branches if branch.lane is not None]
+        if with_lanes:
+            tenant = with_lanes[0].tenant
+            heappush(heap, ((*path, own_key_of(state, tenant)) if tenant.children else path, True, with_lanes))
+        for key, children in _children(state, branches).items():
+            heappush(heap, ((*path, key), False, children))
+
+
+def _children(state: State, branches: list[Branch]) -> dict[Key, list[Branch]]:
+    """Return the child branches of one tenant, grouped by fair-share sort key.
+
+    `branches` holds the tenant's parts of the ready queue, one for each group of similar gangs.
+    """
+    by_tenant: dict[str, list[Branch]] = {}
+    for branch in branches:
+        for path, child in branch.children.items():
+            by_tenant.setdefault(path, []).append(child)
+    by_key: dict[Key, list[Branch]] = {}
+    for children in by_tenant.values():
+        share = share_billionths(state.tenancy, children[0].tenant)
+        for child in children:
+            by_key.setdefault(_key(child, share), []).append(child)
+    return by_key
+
+
+def path_of(state: State, branch: Branch) -> tuple[Key, ...]:
+    """Return the fair-share sort key of each tenant from the top of the tenant tree down to `branch`."""
+    path: list[Key] = []
+    if branch.tenant.children:
+        path.append(own_key_of(state, branch.tenant))
+    current: Branch | None = branch
+    while current is not None and current.parent is not None:
+        path.append(key_of(state, current))
+        current = current.parent
+    return tuple(reversed(path))
+
+
+class Heads:
+    """A heap that finds the next gang to schedule, by comparing the first gang of each group of similar gangs.
+
+    Starting a gang can make the sort keys in the heap outdated, but only the key at the top is recomputed. This is
+    enough because tenant usage only grows during a cycle. Recomputing another key could only move its gang further
+    back.
+    """
+
+    def __init__(self, state: State, kinds: list[Kind]) -> None:
+        self._state = state
+        self._kinds = kinds
+        refresh(state)
+        candidates = (peek(state, kind, order) for order, kind in enumerate(kinds))
+        self._heap = [(candidate.urgency, candidate) for candidate in candidates if candidate is not None]
+        heapify(self._heap)
+
+    def next(self, done: set[Shape]) -> Candidate | None:
+        """Return the next gang in queue order, or None. Skip gangs whose resource request (shape) is in `done`.
+
+        The gang is not removed. It is returned again until the queue changes or `drop` is called.
+        """
+        heap = self._heap
+        while heap:
+            old_urgency, candidate = heap[0]
+            kind = self._kinds[candidate.order]
+            if kind.shape in done:
+                heappop(heap)
+                continue
+            refresh(self._state)
+            current = peek(self._state, kind, candidate.order)
+            if current is None:
+                heappop(heap)
+                continue
+            urgency = current.urgency
+            if urgency != old_urgency:
+                heapreplace(heap, (urgency, current))
+            if heap[0][0] == urgency:
+                return current
+        return None
+
+    def drop(self) -> None:
+        """Skip the gang that `next` returned, and its whole group of similar gangs, for the rest of the cycle."""
+        heappop(self._heap)

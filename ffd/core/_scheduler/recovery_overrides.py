@@ -1,0 +1,133 @@
+"""Let a gang take the resources of a recovery hold if it could have preempted the running gang.
+
+    the pending gang has                    it overrides the hold
+    a higher priority in the same project   at once, if `preempt = "all"` and the held gang is preemptible
+    a stronger quota guarantee              after it has been queued for `patience_ms`
+
+Overriding is the last resort, which a cycle tries after it has gone through the queue. The pending gang first uses free
+resources, and preempts other gangs if it may.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Lane
+from ffd.core._quota.admission import check_gang
+from ffd.core._quota.guarantee import NONE, claims_of, common_ancestor, covers
+from ffd.core._resources import amounts_on
+from ffd.core._scheduler.backfill import Reservation, affinity_domains
+from ffd.core._scheduler.parallel_preemption import is_preempting
+from ffd.core._scheduler.precedence import choose_victims_around_holds
+from ffd.core._scheduler.preemption import may_preempt
+from ffd.core._scheduler.queue_order import Candidate, head_of
+from ffd.core._scheduler.recovery_holds import RecoveryHold, active_holds, kept_quota_block, quota_set_aside
+from ffd.core._scheduler.victim_rules import best_claims, next_unprotected_ms
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import AttemptId, Place
+
+
+def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, list[RecoveryHold]]]:
+    """Yield each blocked gang that may override holds now, with those holds."""
+    holds = active_holds(state) if state.policy.preempt != "off" else []
+    tenants = [hold.live.tenant for hold in holds]
+    for lane in list(state.ready_queue.lanes.values()) if holds else ():
+        is_possible = lane.branch.tenant.has_quota or lane.branch.tenant in tenants or not state.is_fair
+        is_possible = is_possible and lane.kind.shape.owner is None and not _is_preempting(state, lane)
+        candidate = head_of(state, lane) if is_possible else None
+        if candidate is None:
+            continue
+        live, entry = state.workflows[candidate.entry[ENTRY_WORKFLOW]], candidate.entry
+        overridden, later = overridable_holds(state, lane, live)
+        queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM]) or 0
+        if later and now_ms < queued_ms + state.policy.patience_ms:
+            _check_again(state, queued_ms + state.policy.patience_ms)
+        else:
+            overridden += later
+        if overridden and _is_blocked(state, lane, live, holds):
+            yield candidate, overridden
+
+
+def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[list[RecoveryHold], list[RecoveryHold]]:
+    """Return the holds that a gang of the workflow `live` overrides by priority, and those that it reclaims from."""
+    if lane.kind.shape.owner is not None or state.policy.preempt == "off":
+        return [], []
+    holds = active_holds(state)
+    outranked = [hold for hold in holds if _has_lower_priority(state, hold, live)]
+    if not live.tenant.has_quota:
+        return outranked, []
+    with quota_set_aside(state, holds):
+        claims = best_claims(state, lane.kind.shape, live.tenant)
+    borrowing = []
+    for hold in holds if claims else ():
+        ancestor = common_ancestor(live.tenant, hold.live.tenant)
+        if claims.get(ancestor, NONE) > claims_of(hold.live.tenant, hold.usage).get(ancestor, NONE):
+            borrowing.append(hold)
+    return outranked, borrowing
+
+
+def _has_lower_priority(state: State, hold: RecoveryHold, live: LiveWorkflow) -> bool:
+    if state.policy.preempt != "all" or hold.live.tenant is not live.tenant:
+        return False
+    is_protected = not hold.task.preemptible and covers(state.tenancy.tenant(hold.live.row.project), {}, hold.usage)
+    return hold.live.row.priority < live.row.priority and not is_protected
+
+
+def _is_preempting(state: State, lane: Lane) -> bool:
+    return any(found.victims and found.lane is lane for found in state.reservations.values())
+
+
+def _is_blocked(state: State, lane: Lane, live: LiveWorkflow, holds: Sequence[RecoveryHold]) -> bool:
+    """Return whether a gang lacks capacity or quota. One that only waits behind a reservation may not preempt."""
+    shape = lane.kind.shape
+    if state.capacity.version in (shape.blocked_at, lane.blocked_at):
+        return True
+    with quota_set_aside(state, holds):
+        return check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1]) is not None
+
+
+def _check_again(state: State, at_ms: int) -> None:
+    queue = state.ready_queue
+    if not queue.journal.is_open:
+        queue.recovery_check_ms = min(queue.recovery_check_ms, at_ms)
+
+
+def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHold], now_ms: int) -> Reservation | None:
+    """Choose victims for a gang that needs more than the overridden holds. `kept` lists the other holds."""
+    live, shape = state.workflows[candidate.entry[ENTRY_WORKFLOW]], candidate.lane.kind.shape
+    who = f"{live.tenant.path} with {len(kept)} holds", live.row.priority
+    versions = state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
+    uses_cache = not state.ready_queue.journal.is_open
+    if uses_cache and shape.has_search_failed(who, versions, state.allocations.version):
+        return None
+    if is_preempting(state, shape) or not may_preempt(state, shape, live):
+        return None
+    domains = affinity_domains(state, live, live.dag.tasks[live.dag.names[candidate.entry[ENTRY_TASK]]])
+    with quota_set_aside(state, kept):
+        block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
+        found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
+    if found is None and (unprotected_ms := next_unprotected_ms(state, now_ms)):
+        _check_again(state, unprotected_ms)
+    elif found is None and uses_cache:
+        shape.record_failed_search(who, versions, state.allocations.version)
+    return found
+
+
+def holds_ended_by(
+    state: State, candidate: Candidate, places: tuple[Place, ...], overridden: Sequence[RecoveryHold]
+) -> tuple[AttemptId, ...]:
+    """Return the failed attempts whose holds lose nodes or quota if the gang starts at `places`.
+
+    Losing an awaited node does not end a hold, because another node can take its place.
+    """
+    ask, tenant = candidate.lane.kind.shape.ask, state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
+    requested = amounts_on(ask, len(places), state.models_of(places, ask))
+    nodes = {place.node for place in places}  # membership tests only
+    ended = [hold for hold in overridden if any(name in nodes for name in hold.by_node)]
+    for hold in reversed(overridden):
+        remaining = [other for other in active_holds(state) if other not in ended]
+        is_short = kept_quota_block(state, remaining, tenant, requested) is not None
+        if is_short and hold not in ended and common_ancestor(tenant, hold.live.tenant).has_quota:
+            ended.append(hold)
+    return tuple(hold.attempt for hold in ended)

@@ -1,0 +1,338 @@
+"""Protect gangs from starvation by holding nodes and quota for them, whatever the queue order (invariant L8).
+
+An ordinary reservation binds only the gangs behind it, and covers no quota. A stream of small gangs that come first, or
+that share a quota with a large gang, could therefore delay it forever. A lane (one project's queue of similar gangs) is
+starving once it has started nothing for `starvation_ms` while at least `overtakes_count` other gangs have started. Its
+first gang then gets a hold, which binds the gangs ahead of it too, and it is tried first in every cycle.
+
+For example, a project has a quota of 16 GPUs, always runs a few 1-GPU jobs, and queues a 16-GPU gang at 01:00:
+
+    07:00  The gang gets a hold on the quota. Other jobs of the project start only if they should end before the last
+           running one does. No nodes are held, so other projects are not affected.
+    08:00  The quota is free. If the gang does not fit now, the hold is extended to the nodes that are free soonest.
+    09:00  The gang starts. If a job has overrun its estimate instead, the hold is renewed and allows no more backfill.
+
+Holds go to the lanes that have starved longest, and two holds never compete for the same nodes or quota. After a hold
+is used, its project waits `starvation_ms` for the next one, so an old backlog cannot override fair share.
+
+Two kinds of gangs take precedence over a hold: those that could reclaim from the held gang, and those of its project
+whose priority is more than `aging_points_count` higher. If one of them takes held resources, the wait starts over.
+A gang that is recovering from a failure goes first too, but the hold then stays and is planned again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from ffd.core._cluster.node_capacity import could_host
+from ffd.core._queue.groups import ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, NEVER, Lane
+from ffd.core._quota.admission import QuotaBlock, check_gang, check_quota
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import Amounts, amounts_on
+from ffd.core._role_request import ask_of, parts_of
+from ffd.core._scheduler.backfill import Reservation, affinity_domains, conflicts, forbids_backfill
+from ffd.core._scheduler.end_times import FOREVER_MS, sorted_end_times
+from ffd.core._scheduler.eviction import SimulatedEviction
+from ffd.core._scheduler.fit.feasibility import unschedulable_reason
+from ffd.core._scheduler.node_expiry import exclude_expiring_nodes
+from ffd.core._scheduler.queue_order import Candidate, head_of
+from ffd.core._scheduler.recovery_holds import active_holds, set_aside
+from ffd.core._scheduler.release_search import allocation_of, shortest_sufficient_prefix
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import AttemptId, Place
+from ffd.core.spec import Resources, Task
+
+MAX_LANES_EXAMINED: Final = 256  # per review, longest wait first
+MAX_PLANS: Final = 4  # new holds per review
+_RETRY_MS: Final = 600_000  # until a starving gang that does not fit the usable nodes is considered again
+
+
+class Hold(NamedTuple):
+    """The nodes and quota that are set aside for a starving gang.
+
+    Attributes:
+        reservation: The planned start. It has no `places` while the gang waits for quota.
+        usage: The quota that the gang will use.
+        priority: The priority of the gang's workflow.
+    """
+
+    reservation: Reservation
+    tenant: Tenant
+    usage: Amounts
+    priority: int
+
+
+# ------------------------------------------------------------------------------------------------------- Granting holds
+
+
+def update_holds(state: State) -> None:
+    """Give holds to the lanes that have starved longest, renew the outdated ones, and remove the others."""
+    queue = state.ready_queue
+    holds: dict[Lane, Hold] = {}
+    plans_count = 0
+    for position, candidate in enumerate(_starving(state)):
+        lane, ask = candidate.lane, candidate.lane.kind.shape.ask
+        hold: Hold | None = queue.holds.get(lane)
+        if hold is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
+            continue
+        live, task = _task_of(state, candidate)
+        block = check_gang(state.tenancy, live.tenant, ask, lane.kind.shape.sizes()[-1])
+        if hold is not None and hold.reservation.places:
+            block = None  # Once it holds nodes, the gang keeps them.
+        if any(_competes(state, older, ask, block) for older in holds.values()):
+            continue
+        if hold is None and block is None and _waits_its_turn(state, candidate):
+            continue
+        if is_outranked(state, lane, live.row.priority):
+            _restart_wait(state, lane)
+            continue
+        if unschedulable_reason(state, live.tenant, task):
+            hold = None
+        elif hold is None or _is_outdated(state, hold, block):
+            plans_count += 1
+            with exclude_expiring_nodes(state, live, task, state.now_ms):
+                hold = _plan_around_recoveries(state, candidate, hold, holds_nodes=block is None)
+        if hold is None:
+            # A node may be down. If the wait started over at every failure, a very large gang would never get a hold.
+            lane.stalled_at_ms = state.now_ms - max(0, state.policy.starvation_ms - _RETRY_MS)
+        else:
+            holds[lane] = hold._replace(tenant=live.tenant, priority=live.row.priority)
+    if holds != queue.holds:
+        for hold in queue.holds.values():
+            state.tenancy.touch(hold.tenant.path)  # Gangs that the held quota blocked must be checked again.
+        queue.holds = holds
+        queue.mark_dirty()
+
+
+def _starving(state: State) -> list[Candidate]:
+    """Return the first gang of each starving lane, longest wait first."""
+    queue, policy = state.ready_queue, state.policy
+    if not (policy.starvation_ms and policy.backfill and policy.reservations_count and state.is_fair):
+        return []
+    cutoff_ms, starving = state.now_ms - policy.starvation_ms, list[tuple[int, int, Candidate]]()
+    for lane in queue.lanes.values():
+        if lane.stalled_at_count == NEVER:
+            lane.stalled_at_count = queue.admitted_count
+        if lane.stalled_at_ms > cutoff_ms or queue.admitted_count - lane.stalled_at_count < policy.overtakes_count:
+            continue
+        if lane.kind.shape.owner is not None:
+            continue  # It has a recovery hold.
+        if lane not in queue.holds and queue.rescued_at_ms.get(lane.project, NEVER) > cutoff_ms:
+            continue
+        candidate = head_of(state, lane)
+        if candidate is not None:
+            live, task = _task_of(state, candidate)
+            since_ms = max(lane.stalled_at_ms, live.waits_since_ms(task.name, candidate.entry[ENTRY_ITEM]) or 0)
+            if since_ms <= cutoff_ms:
+                starving.append((since_ms, len(starving), candidate))
+    return [candidate for _, _, candidate in sorted(starving)]
+
+
+def _task_of(state: State, candidate: Candidate) -> tuple[LiveWorkflow, Task]:
+    live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+    return live, live.spec_of(live.dag.names[candidate.entry[ENTRY_TASK]], candidate.entry[ENTRY_ITEM])
+
+
+def is_outranked(state: State, lane: Lane, priority: int) -> bool:
+    """Return whether the lane's project has a pending gang whose priority is too much higher for aging to catch up."""
+    for branch in state.ready_queue.branches.get(lane.project, {}).values():
+        head = head_of(state, branch.lane) if branch.lane is not None else None
+        if head is not None:
+            live, task = _task_of(state, head)
+            is_higher = live.row.priority > priority + state.policy.aging_points_count
+            if is_higher and not unschedulable_reason(state, live.tenant, task):
+                return True
+    return False
+
+
+def _competes(state: State, older: Hold, ask: Resources, block: QuotaBlock | None) -> bool:
+    """Return whether a gang waits for something that is already held: the quota `block`, or else nodes."""
+    if block is not None:
+        return block.resource in older.usage and any(level.path == block.tenant for level in older.tenant.chain())
+    return _could_use(state, older.reservation, ask)
+
+
+def _could_use(state: State, reservation: Reservation, ask: Resources) -> bool:
+    nodes = state.capacity.nodes
+    return any(
+        place.node in nodes and could_host(nodes[place.node].node, request)
+        for request, _ in parts_of(ask, 1)
+        for place in reservation.places
+    )
+
+
+def _waits_its_turn(state: State, candidate: Candidate) -> bool:
+    """Return whether an earlier workflow of the same project has reserved nodes that the gang could use.
+
+    The gang is then not starving, because only a finite amount of work is earlier. A hold would let it jump the queue.
+    """
+    live, task = _task_of(state, candidate)
+    for shape, reservation in state.reservations.items():
+        owner = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+        is_earlier = owner is not None and owner.tenant is live.tenant and owner.row.id < live.row.id
+        if is_earlier and shape is not candidate.lane.kind.shape and _could_use(state, reservation, ask_of(task)):
+            return True
+    return False
+
+
+def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
+    reservation, capacity = hold.reservation, state.capacity
+    if block is None and not reservation.places:
+        return True
+    if any(place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places):
+        return True
+    return not any(map(state.is_live, reservation.counts_on))
+
+
+def _plan_around_recoveries(
+    state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool
+) -> Hold | None:
+    """Plan the gang's start without the nodes that recovering gangs keep, or with them if it needs them."""
+    hold = None
+    if state.recovering:
+        with set_aside(state, active_holds(state)):
+            hold = _plan(state, candidate, previous, holds_nodes=holds_nodes)
+    return hold or _plan(state, candidate, previous, holds_nodes=holds_nodes)
+
+
+def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool) -> Hold | None:
+    """Plan the gang's earliest start, or return None if it would not fit even after all running attempts had ended."""
+    live, task = _task_of(state, candidate)
+    shape, end_times = candidate.lane.kind.shape, _end_times(state)
+    with SimulatedEviction(state, shape, live.tenant, affinity_domains(state, live, task)) as simulation:
+        places = simulation.fits()
+        ended: list[AttemptId] = []
+        if places is None:
+            result = shortest_sufficient_prefix(iter(end_times), simulation.end, simulation.trial, simulation.fits)
+            if result is None:
+                return None
+            ended, places = result
+    held = places if holds_nodes else ()
+    nodes = {place.node for place in held}  # membership tests only
+    limiting = _limiting_tenants(live.tenant)
+    counts_on = tuple(
+        attempt
+        for attempt in (*ended, *state.allocations.stopping)
+        if any(place.node in nodes for place in allocation_of(state, attempt)[0])
+        or any(level in limiting for level in state.workflows[attempt.workflow].tenant.chain())
+    )
+    # A start time that has passed allows no backfill. Only the first plan for quota, and for nodes, allows it.
+    is_renewal = previous is not None and bool(previous.reservation.places) == holds_nodes
+    start_at_ms = end_times[ended[-1]] if ended and not is_renewal else state.now_ms
+    made_at_count = state.ready_queue.admitted_count - state.policy.overtakes_count  # It is enforced at once.
+    reservation = Reservation(candidate.entry, shape.ask, start_at_ms, held, counts_on, made_at_count)
+    usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
+    return Hold(reservation, live.tenant, usage, live.row.priority)
+
+
+def _end_times(state: State) -> dict[AttemptId, int]:
+    """Return the expected end of each attempt that is not stopping, earliest first.
+
+    Among attempts without an estimate, the youngest come first. The oldest are the most likely to be services. A
+    gang that has recovered from a failure is older than its attempt, so it comes last.
+    """
+    allocations, end_times = state.allocations, dict[AttemptId, int]()
+    ends = sorted_end_times(state, state.now_ms, with_gpus=False)
+    known = [end for end in ends if end[0] < FOREVER_MS]
+    unknown = ends[len(known) :][::-1]
+    unknown.sort(key=lambda end: _has_recovered(state, end[2]))
+    for at_ms, _, attempt in (*known, *unknown):
+        if attempt in allocations and attempt not in allocations.stopping:
+            end_times.setdefault(attempt, at_ms)
+    return end_times
+
+
+def _has_recovered(state: State, attempt: AttemptId) -> bool:
+    current = state.current(attempt) if attempt.attempt > 1 else None
+    return current is not None and current[2].recoveries_count > 0
+
+
+def _limiting_tenants(tenant: Tenant) -> list[Tenant]:
+    """Return the tenant and those of its ancestors whose usage has an upper limit."""
+    return [level for level in tenant.chain() if any(quota.bound is not None for quota in level.row.quotas.values())]
+
+
+def _restart_wait(state: State, lane: Lane) -> None:
+    queue = state.ready_queue
+    if not queue.journal.is_open:
+        lane.stalled_at_ms, lane.stalled_at_count = state.now_ms, queue.admitted_count
+
+
+# ------------------------------------------------------------------------------------------------------ Enforcing holds
+
+
+def binding_holds(state: State, lane: Lane, priority: int) -> list[Hold]:
+    """Return the holds that a gang in `lane` must respect. A starving gang respects only older holds."""
+    binding = []
+    for held_lane, hold in state.ready_queue.holds.items():
+        if held_lane is lane or lane.kind.shape.owner is not None:
+            break
+        if held_lane.project != lane.project or priority <= hold.priority + state.policy.aging_points_count:
+            binding.append(hold)
+    return binding
+
+
+def held_quota_block(
+    state: State, holds: Iterable[Hold], tenant: Tenant, requested: Amounts, ends_at_ms: int
+) -> QuotaBlock | None:
+    """Return the quota that a request would take from a starving gang by running until `ends_at_ms`, or None."""
+    limiting = _limiting_tenants(tenant)
+    for hold in holds if limiting else ():
+        if _ends_in_time(state, hold, ends_at_ms) or not any(level in limiting for level in hold.tenant.chain()):
+            continue
+        with state.tenancy.trial():
+            for attempt in hold.reservation.counts_on:
+                current = state.current(attempt)
+                if current is not None:
+                    live, _, _, running = current
+                    usage = amounts_on(state.resources_of(attempt, live), len(running.places), running.models)
+                    state.tenancy.discharge(live.tenant, usage)
+            state.tenancy.charge(hold.tenant, hold.usage)
+            block = check_quota(tenant, requested)
+        if block is not None:
+            return block
+    return None
+
+
+def _ends_in_time(state: State, hold: Hold, ends_at_ms: int) -> bool:
+    return ends_at_ms <= hold.reservation.start_at_ms and not forbids_backfill(state, hold.reservation)
+
+
+def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Place, ...], binding: list[Hold]) -> None:
+    """Record that a gang from `lane` is about to start, and release the holds that it uses or overrides.
+
+    `binding` lists the holds that the gang had to respect.
+    """
+    queue, ask = state.ready_queue, lane.kind.shape.ask
+    _restart_wait(state, lane)
+    if not queue.holds:
+        return
+    if lane.kind.shape.owner is not None:
+        for held_lane, hold in queue.holds.items():
+            if conflicts(state, [hold.reservation], places, ask):  # The next review then finds the hold outdated.
+                queue.holds[held_lane] = hold._replace(reservation=hold.reservation._replace(counts_on=()))
+        return
+    is_rescued = lane in queue.holds
+    if is_rescued and not queue.journal.is_open:
+        queue.rescued[attempt] = None
+        queue.rescued_at_ms[lane.project] = state.now_ms
+    tenant = state.workflows[attempt.workflow].tenant
+    requested = amounts_on(ask, len(places), state.models_of(places, ask))
+    ends_at_ms = state.now_ms + lane.kind.duration_ms if lane.kind.duration_ms else FOREVER_MS
+    for held_lane, hold in list(queue.holds.items()):
+        if held_lane is not lane:
+            if is_rescued or hold in binding or _ends_in_time(state, hold, ends_at_ms):
+                continue
+            takes_nodes = bool(conflicts(state, [hold.reservation], places, ask))
+            if not takes_nodes and held_quota_block(state, [hold], tenant, requested, ends_at_ms) is None:
+                continue
+        release_hold(state, held_lane)
+
+
+def release_hold(state: State, lane: Lane) -> None:
+    """Remove a lane's hold, and make the scheduler reconsider the gangs that it held back."""
+    state.tenancy.touch(state.ready_queue.holds.pop(lane).tenant.path)
+    _restart_wait(state, lane)
+    state.ready_queue.mark_dirty()

@@ -1,0 +1,258 @@
+"""Decide which running gangs a pending gang may preempt, and what preempting each one would cost.
+
+There are four rules. Victims under an earlier rule are preferred.
+
+    LENT             The victim has a weaker quota guarantee than the pending gang (see `_quota.guarantee`).
+    LOWER_PRIORITY   The victim has a lower priority in the same project. Needs `preempt = "all"`.
+    FAIR_SHARE       The victim has no guarantee, and its tenant keeps at least the share that the pending gang's tenant
+                     will have. Needs `fair_share_preemption`.
+    RECOVERY         The pending gang has a recovery hold. The victim has at most a quarter of its GPUs, no stronger
+                     guarantee and, in the same project, no higher priority. Needs `recovery_preemption`.
+
+No rule applies to an attempt that has run for less than `min_runtime_ms`, or to the tasks with `preemptible: false`
+that fit in their project's nominal quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from operator import itemgetter
+from typing import Final
+
+from ffd.core._queue.groups import Shape
+from ffd.core._quota.admission import possible_usages
+from ffd.core._quota.fair_share import share_with_billionths
+from ffd.core._quota.guarantee import FULL, NONE, Claims, claims_of, common_ancestor, covers, guarantee_below
+from ffd.core._quota.tenant_rules import project_of
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import MODEL_PREFIX, Amounts, add_amounts, amounts, amounts_on
+from ffd.core._role_request import RoleRequest, ask_of, parts_of
+from ffd.core._scheduler.fit.fit_index import Models
+from ffd.core._scheduler.release_search import ReleaseCandidates
+from ffd.core._state.allocations import AllocationEntry
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import Attempt, AttemptId
+
+LENT: Final = 0
+LOWER_PRIORITY: Final = 1
+FAIR_SHARE: Final = 2
+RECOVERY: Final = 3
+RULE_NAMES: Final = {
+    LENT: "quota reclaim",
+    LOWER_PRIORITY: "higher priority",
+    FAIR_SHARE: "fair share",
+    RECOVERY: "replacement of a failed node",
+}
+_RECOVERY_SIZE_RATIO: Final = 4
+# (rule, cost, priority, admission sequence, attempt). The smallest tuple is preempted first.
+Victim = tuple[int, int, int, int, AttemptId]
+
+
+class Entitlement:
+    """The right of one pending gang to preempt others, if it runs on the GPU models in `models` (None means any).
+
+    The rules read the tenants' current usage. In a dry run, a tenant therefore stops supplying victims as soon as the
+    simulated evictions have brought it back within its nominal quota or its fair share.
+    """
+
+    def __init__(self, state: State, shape: Shape, tenant: Tenant, models: Models = None) -> None:
+        self._state = state
+        self._tenant = tenant
+        self._asked = shape.asked
+        usages = possible_usages(state.tenancy, shape.ask, shape.sizes()[-1], models or ())
+        by_model = [claims_of(tenant, usage) for usage in usages]
+        self._claims = {level: min(claims.get(level, NONE) for claims in by_model) for level in by_model[0]}
+        self._ancestors: dict[Tenant, Tenant] = {}  # project -> common ancestor with the pending gang's project
+        mode = state.policy.recovery_preemption if shape.owner is not None and "gpus" in shape.asked else "off"
+        self._needs_full_guarantee = mode == "quota"
+        self._may_replace = mode == "all" or (mode == "quota" and FULL in self._claims.values())
+
+    def rule_against(self, project: Tenant, usage: Amounts) -> int | None:
+        """Return the rule under which a running gang of `project` may be preempted, or None. Priority is ignored."""
+        ancestor = self._ancestor_of(project)
+        guarantee = guarantee_below(ancestor, project, usage)
+        if guarantee < self._claims.get(ancestor, NONE):
+            return LENT
+        if self._state.policy.fair_share_preemption and not guarantee and self._evens_shares(ancestor, project, usage):
+            return FAIR_SHARE
+        if self._may_replace and usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]:
+            claim = self._claims.get(ancestor, NONE)
+            if guarantee <= claim and (claim == FULL or ancestor is self._tenant or not self._needs_full_guarantee):
+                return RECOVERY
+        return None
+
+    def _ancestor_of(self, project: Tenant) -> Tenant:
+        ancestor = self._ancestors.get(project)
+        if ancestor is None:
+            ancestor = self._ancestors[project] = common_ancestor(self._tenant, project)
+        return ancestor
+
+    def _evens_shares(self, ancestor: Tenant, project: Tenant, usage: Amounts) -> bool:
+        """Return whether the victim's side would still have at least the share of the pending gang's side.
+
+        The sides are the two children of `ancestor`. The victim can then never preempt the gang in return.
+        """
+        if ancestor is project or ancestor is self._tenant:
+            return False
+        tenancy = self._state.tenancy
+        own, other = _child_of(ancestor, self._tenant), _child_of(ancestor, project)
+        own_share = share_with_billionths(tenancy, own, self._asked, 1)
+        return own_share <= share_with_billionths(tenancy, other, usage, -1) and own_share < share_with_billionths(
+            tenancy, other, {}, 1
+        )
+
+    def victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int, *, is_local: bool) -> list[Victim]:
+        """List the attempts that the gang may preempt. With `is_local`, consider only its own project."""
+        state, victims = self._state, list[Victim]()
+        if state.policy.preempt == "all":
+            rescued, margin = state.ready_queue.rescued, state.policy.aging_points_count
+            lower = [
+                (LOWER_PRIORITY, allocation)
+                for allocation in candidates.for_tenant(self._tenant.path)
+                if allocation[2].row.priority + (margin if allocation[1] in rescued else 0) < priority
+            ]
+            victims += _with_costs(state, lower, now_ms)
+        if self._may_replace:
+            chosen = {victim[4] for victim in victims}  # membership tests only
+            own = candidates.for_tenant(self._tenant.path)
+            peers = [each for each in own if each[2].row.priority <= priority and each[1] not in chosen]
+            victims += _with_costs(state, self._with_rules(self._tenant, peers), now_ms)
+        for path in () if is_local else state.allocations.tenants():
+            project = state.tenancy.tenant(path)
+            if project is not self._tenant and self._may_have_victims(project, candidates):
+                victims += _with_costs(state, self._with_rules(project, candidates.for_tenant(path)), now_ms)
+        return victims
+
+    def _may_have_victims(self, project: Tenant, candidates: ReleaseCandidates) -> bool:
+        """Check cheaply whether it is worth examining the attempts of another project one by one."""
+        ancestor = self._ancestor_of(project)
+        if self._may_replace:
+            return True
+        if not self._claims.get(ancestor) and not self._state.policy.fair_share_preemption:
+            return False
+        if not candidates.is_gpu_only or guarantee_below(ancestor, project, {"gpus": 1}) < FULL:
+            return True
+        return any(level.above_nominal(resource) for level in project.chain() for resource in level.row.quotas)
+
+    def _with_rules(self, project: Tenant, allocations: Iterable[AllocationEntry]) -> list[tuple[int, AllocationEntry]]:
+        rules: dict[object, int | None] = {}  # Attempts of the same size fall under the same rule.
+        found = []
+        for allocation in allocations:
+            _, attempt, live = allocation
+            running = live.tasks[attempt.task].items[attempt.item].live
+            if running is not None:
+                request = live.tasks[attempt.task].vertex_of(attempt.item).ask
+                size = request, len(running.places), running.models
+                if size not in rules:
+                    rules[size] = self.rule_against(project, amounts_on(*size))
+                rule = rules[size]
+                if rule is not None and not (rule == RECOVERY and attempt in self._state.ready_queue.rescued):
+                    found.append((rule, allocation))
+        return found
+
+
+def _child_of(ancestor: Tenant, project: Tenant) -> Tenant:
+    return next(level for level in project.chain() if level.parent is ancestor)
+
+
+def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], now_ms: int) -> list[Victim]:
+    """Turn one project's (rule, allocation) pairs into victims, leaving out the attempts that are protected.
+
+    The cost is the work that the attempt would lose, plus the wait that a multi-node gang would have to repeat. It is
+    raised where necessary, so that an attempt is never cheaper than one with a lower priority. Otherwise a
+    high-priority attempt could be preempted first. It would then preempt a low-priority attempt in order to restart,
+    and both would lose their work.
+    """
+    victims: list[Victim] = []
+    covered: dict[AttemptId, None] | None = None
+    for rule, (sequence, attempt, live) in allocations:
+        item = live.tasks[attempt.task].items[attempt.item]
+        if item.state == "admitted":
+            state.ready_queue.mark_dirty()  # A newly admitted attempt cannot be preempted until the next cycle.
+        running = item.live
+        if running is None or item.state not in ("launching", "running"):
+            continue
+        if not live.dag.tasks[attempt.task].preemptible:
+            covered = _non_preemptible(state, live.row.project) if covered is None else covered
+            if attempt in covered:
+                continue
+        if not state.policy.min_runtime_ms or now_ms >= _protected_until_ms(state, running):
+            cost = work_lost(live, attempt, running, now_ms)
+            if item.longest_wait_ms:  # Otherwise a large gang that has just started would be the cheapest victim.
+                cost += item.longest_wait_ms * _size_of(live, attempt, running)
+            victims.append((rule, cost, live.row.priority, sequence, attempt))
+    if len({priority for _, _, priority, _, _ in victims}) > 1:
+        max_lost = 0
+        for k, (rule, lost, priority, sequence, attempt) in enumerate(sorted(victims, key=itemgetter(2, 1))):
+            max_lost = max(max_lost, lost)
+            victims[k] = (rule, max_lost, priority, sequence, attempt)
+    return victims
+
+
+def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:
+    """Return the project's attempts with `preemptible: false` that fit in its nominal quota, counting oldest first."""
+    tenant, attempts = state.tenancy.tenant(project), list[tuple[int, AttemptId, Amounts]]()
+    for path in (project, *(child for child in tenant.children if project_of(child) == project)):
+        for _, attempt, live in state.allocations.of(path):
+            task, running = live.spec_of(attempt.task, attempt.item), live.tasks[attempt.task].items[attempt.item].live
+            if running is not None and not task.preemptible:
+                usage = amounts_on(ask_of(task), len(running.places), running.models)
+                attempts.append((running.admitted_at_ms, attempt, usage))
+    covered: dict[AttemptId, None] = {}
+    used: Amounts = {}
+    for _, attempt, usage in sorted(attempts):
+        if covers(tenant, used, usage):
+            covered[attempt] = None
+            add_amounts(used, usage, 1)
+    return covered
+
+
+def _protected_until_ms(state: State, running: Attempt) -> int:
+    return (running.running_at_ms or running.admitted_at_ms) + state.policy.min_runtime_ms
+
+
+def next_unprotected_ms(state: State, now_ms: int) -> int:
+    """Return the next time at which an attempt reaches `min_runtime_ms`, or 0 if all have reached it."""
+    if not state.policy.min_runtime_ms:
+        return 0
+    times = (_protected_until_ms(state, running) for _, running, _ in state.active_attempts())
+    return min((at_ms for at_ms in times if at_ms > now_ms), default=0)
+
+
+def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: int) -> int:
+    """Estimate the work that an attempt would lose if it were preempted now.
+
+    The result is the milliseconds since its start or last checkpoint, multiplied by its size (see `_size_of`).
+    """
+    since_ms = max(0, now_ms - max(running.running_at_ms or now_ms, running.saved_at_ms))
+    return since_ms * _size_of(live, attempt, running)
+
+
+def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
+    """Return an attempt's size in thousandths of a GPU, or in CPUs if it has no GPUs."""
+    request = live.tasks[attempt.task].vertex_of(attempt.item).ask
+    if type(request) is RoleRequest:
+        totals = amounts(request, len(running.places))
+        return totals.get("gpus") or totals.get("cpus", 0) // 1_000 or 1
+    gpu_millis = amounts(request, 1)["gpus"] if request.mig_count else request.gpu_count * request.gpu_millis
+    return (gpu_millis or request.cpu_millis // 1_000 or 1) * len(running.places)
+
+
+def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
+    """Return the GPU models that a gang could use, or nothing if its quotas treat all models alike."""
+    if shape.ask.gpu_count and any(resource.startswith(MODEL_PREFIX) for resource in tenant.quota_resources):
+        requests = parts_of(shape.ask, 1)
+        by_part = [state.tenancy.models_for(request) for request, _ in requests if request.gpu_count]
+        return by_part[0] if len(by_part) == 1 else tuple(dict.fromkeys([each for part in by_part for each in part]))
+    return ()
+
+
+def best_claims(state: State, shape: Shape, tenant: Tenant, replicas: int = 0) -> Claims:
+    """Return the strongest guarantees that a pending gang has on any GPU model. The default size is its smallest."""
+    replicas = replicas or shape.sizes()[-1]
+    best: Claims = {}
+    for usage in possible_usages(state.tenancy, shape.ask, replicas, quota_models(state, shape, tenant)):
+        for level, strength in claims_of(tenant, usage).items():
+            best[level] = max(strength, best.get(level, NONE))
+    return best

@@ -1,0 +1,212 @@
+"""An index of the attempts that currently hold resources, grouped by tenant and ordered oldest first.
+
+`State.apply` and `State.load` maintain the index, and the scheduler reads it. The index does not record which nodes and
+GPUs an attempt uses. See `Attempt.places` for those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import AttemptId
+
+REBUILD_THRESHOLD = 64  # rebuild the end times once pending updates outnumber the entries by this much
+End = tuple[int, int, AttemptId]  # (end time, admission sequence number, attempt)
+AllocationEntry = tuple[int, AttemptId, LiveWorkflow]  # (admission sequence number, attempt, workflow)
+
+
+class EndTimeIndex:
+    """A lazily updated list of the attempts' estimated end times.
+
+    Attributes:
+        entries: The sorted end times, which `core._scheduler.end_times` maintains.
+        outdated: The attempts whose entries are missing or outdated. None means that the whole list must be rebuilt
+            when it is next needed.
+    """
+
+    __slots__ = ("entries", "outdated")
+
+    def __init__(self) -> None:
+        self.entries: list[End] = []
+        self.outdated: dict[AttemptId, None] | None = None
+
+    def invalidate(self, attempt: AttemptId) -> None:
+        if self.outdated is not None:
+            self.outdated[attempt] = None
+            if len(self.outdated) > REBUILD_THRESHOLD + len(self.entries):
+                self.invalidate_all()
+
+    def invalidate_all(self) -> None:
+        self.entries, self.outdated = [], None
+
+
+class Allocations:
+    """The set of attempts that currently hold resources.
+
+    Each allocation has a sequence number that records the order in which the attempts got their resources. That order
+    is not stored, so a restart renumbers the allocations in workflow order.
+
+    Attributes:
+        with_gpus: The attempts that hold GPUs or MIG slices.
+        stopping: The attempts that have been asked to stop.
+        version: A counter that increases with every change, so that the scheduler can detect outdated caches.
+        gpu_version: A counter that increases with every change to an attempt with GPUs.
+        ends: The estimated end times of all attempts.
+        gpu_ends: The estimated end times of the attempts with GPUs.
+    """
+
+    __slots__ = (
+        "_by_tenant",
+        "_count",
+        "_gpus_by_tenant",
+        "_live",
+        "_min_priority",
+        "ends",
+        "gpu_ends",
+        "gpu_version",
+        "stopping",
+        "version",
+        "with_gpus",
+    )
+
+    def __init__(self) -> None:
+        self._live: dict[AttemptId, AllocationEntry] = {}
+        self._by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
+        self._gpus_by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
+        self._min_priority: dict[str, int] = {}  # tenant -> lower bound on the priorities of its attempts
+        self._count = 0
+        self.ends, self.gpu_ends = EndTimeIndex(), EndTimeIndex()
+        self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
+        self.stopping: dict[AttemptId, None] = {}
+        self.version = 0
+        self.gpu_version = 0
+
+    def add(self, attempt: AttemptId, live: LiveWorkflow) -> None:
+        self._count += 1
+        self._live[attempt] = held = (self._count, attempt, live)
+        self._by_tenant.setdefault(live.tenant.path, {})[attempt] = held
+        self.ends.invalidate(attempt)
+        self.track_priority(live)
+        self.version += 1
+        request = live.spec_of(attempt.task, attempt.item).resources
+        if request.gpu_count or request.mig_count:
+            self._gpus_by_tenant.setdefault(live.tenant.path, {})[attempt] = held
+            self.with_gpus.add(attempt)
+            self.gpu_ends.invalidate(attempt)
+            self.gpu_version += 1
+
+    def track_priority(self, live: LiveWorkflow) -> None:
+        """Take the workflow's priority into account in later calls to `has_lower_priority`.
+
+        That method relies on a cached lower bound on the priorities of each tenant's active attempts. This method
+        lowers the bound if necessary. Call it whenever the workflow starts an attempt or changes priority.
+        """
+        path, priority = live.tenant.path, live.row.priority
+        if path in self._by_tenant:
+            self._min_priority[path] = min(priority, self._min_priority.get(path, priority))
+
+    def has_lower_priority(self, priority: int, tenant: str) -> bool:
+        """Return whether the tenant has an active attempt with a priority lower than `priority`.
+
+        A cached lower bound usually avoids scanning the attempts.
+        """
+        held = self._by_tenant.get(tenant)
+        if not held or self._min_priority[tenant] >= priority:
+            return False
+        return any(live.row.priority < priority for _, _, live in held.values())
+
+    def changed(self, attempt: AttemptId) -> None:
+        """Invalidate the scheduler's caches after an attempt has changed placement or become preemptible."""
+        self.version += 1
+        self.gpu_version += attempt in self.with_gpus
+
+    def remove(self, attempt: AttemptId) -> None:
+        """Remove an attempt. Raise `KeyError` if it has no allocation, which indicates a bug."""
+        _sequence, _, live = self._live.pop(attempt)
+        tenant = live.tenant.path
+        if self.stopping:
+            self.stopping.pop(attempt, None)
+        self.version += 1
+        _drop(self._by_tenant, tenant, attempt)
+        if tenant not in self._by_tenant:
+            del self._min_priority[tenant]
+        if attempt in self.with_gpus:
+            _drop(self._gpus_by_tenant, tenant, attempt)
+            self.with_gpus.remove(attempt)
+            self.gpu_version += 1
+
+    def stop(self, attempt: AttemptId) -> None:
+        """Mark an attempt as stopping and invalidate its estimated end time."""
+        self.stopping[attempt] = None
+        self.ends.invalidate(attempt)
+        if attempt in self.with_gpus:
+            self.gpu_ends.invalidate(attempt)
+        self.version += 1
+        self.gpu_version += 1
+
+    def take_outdated(self, ends: EndTimeIndex) -> list[tuple[int, AttemptId]]:
+        """Return the attempts whose estimated end times must be recomputed, and clear that list in `ends`.
+
+        `ends` is `self.ends` or `self.gpu_ends`. Each returned pair is (allocation sequence number, attempt ID).
+        """
+        outdated, ends.outdated = ends.outdated, {}
+        if outdated is None:
+            by_tenant = self._gpus_by_tenant if ends is self.gpu_ends else self._by_tenant
+            outdated = {attempt: None for held in by_tenant.values() for attempt in held}
+        return [(self._live[attempt][0], attempt) for attempt in outdated if attempt in self._live]
+
+    @contextmanager
+    def trial(self) -> Iterator[None]:
+        """Return a context manager for dry runs. On exit, it restores the estimated end times and the sequence counter.
+
+        It does not restore the allocations themselves, so the caller must remove any attempts that it adds.
+        """
+        count, saved = self._count, [(ends, list(ends.entries), ends.outdated) for ends in (self.ends, self.gpu_ends)]
+        for ends, _, outdated in saved:
+            ends.outdated = None if outdated is None else dict(outdated)
+        try:
+            yield
+        finally:
+            self._count = count
+            for ends, entries, outdated in saved:
+                ends.entries, ends.outdated = entries, outdated
+
+    def clear(self) -> None:
+        for index in (
+            self._live,
+            self._by_tenant,
+            self._gpus_by_tenant,
+            self._min_priority,
+            self.with_gpus,
+            self.stopping,
+        ):
+            index.clear()
+
+    def __contains__(self, attempt: AttemptId) -> bool:
+        return attempt in self._live
+
+    def __len__(self) -> int:
+        return len(self._live)
+
+    def __iter__(self) -> Iterator[AttemptId]:
+        return iter(self._live)
+
+    def items(self) -> Iterator[tuple[AttemptId, LiveWorkflow]]:
+        return ((attempt, live) for _, attempt, live in self._live.values())
+
+    def tenants(self) -> Iterator[str]:
+        """Iterate over the paths of the tenants that have allocations."""
+        return iter(self._by_tenant)
+
+    def of(self, tenant: str, *, with_gpus: bool = False) -> Iterable[AllocationEntry]:
+        """Return a tenant's allocations, oldest first. With `with_gpus`, return only those that include GPUs."""
+        return (self._gpus_by_tenant if with_gpus else self._by_tenant).get(tenant, {}).values()
+
+
+def _drop(index: dict[str, dict[AttemptId, AllocationEntry]], tenant: str, attempt: AttemptId) -> None:
+    allocations = index[tenant]
+    del allocations[attempt]
+    if not allocations:
+        del index[tenant]

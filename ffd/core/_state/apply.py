@@ -1,0 +1,619 @@
+"""Apply events to the core's state. Once the state is loaded, all changes go through `State.apply` (design rule 4).
+
+This is event sourcing: replaying the event log rebuilds the state. Each event type has a small method that performs its
+state transitions and updates the indexes. These methods also run during a replay, so they must not make any decisions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core._lifecycle import ITEM, TASK, WORKFLOW, advance
+from ffd.core._quota.goodput import PENDING_STATES, after_attempt, after_wait, totals_of
+from ffd.core._quota.tenant_rules import max_run_ms
+from ffd.core._quota.tenant_tree import ONE_WORKFLOW
+from ffd.core._resources import amounts_on
+from ffd.core._role_request import resources_of_rank
+from ffd.core._state import apply_recovery
+from ffd.core._state.apply_numbers import attempts_skipped, names_unloaded, numbers_skipped, run_numbers_found, skips_of
+from ffd.core._state.apply_recovery import set_recovery
+from ffd.core._state.apply_tenants import TenantState
+from ffd.core._state.indexes import ItemLookup
+from ffd.core._workflow.dag import Dag, dag_of
+from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow, end_suspension
+from ffd.core.model import (
+    REMOVED,
+    TERMINAL,
+    Approval,
+    Attempt,
+    AttemptId,
+    Origin,
+    Result,
+    Task,
+    Workflow,
+    _Skip,
+)
+from ffd.core.spec import Task as TaskSpec
+
+_encode = msgspec.msgpack.Encoder().encode
+
+# An int in milliseconds. With the type Any, mypyc passes the existing object instead of allocating a new one.
+TimestampMs = Any
+ITEM_ENDED: Final = {state: f"ItemEnded.{state}" for state in TERMINAL}  # precomputed lifecycle triggers
+TASK_ENDED: Final = {state: f"TaskEnded.{state}" for state in TERMINAL}
+NO_OUTPUTS: Final[dict[str, Any]] = {}  # shared by attempts without outputs; never modified in place
+NO_EXITS: Final[dict[int, int]] = {}  # shared by single-replica attempts, which do not track exit codes by rank
+
+
+class State(TenantState):
+    """The core's complete in-memory state, which changes by applying events."""
+
+    # ------------------------------------------------------------------------------------------- dispatch and workflows
+
+    def apply(self, event: ev.AnyEvent, at_ms: TimestampMs) -> None:
+        """Apply an event. Raise `IllegalTransition` if the current state does not allow it, which indicates a bug."""
+        APPLY[type(event)](self, event, at_ms)
+
+    def _spec_added(self, e: ev.SpecAdded, at_ms: TimestampMs) -> None:
+        prebuilt = self.prebuilt
+        self.dags[e.digest] = Dag(e.spec) if prebuilt is None else prebuilt.dag
+        self.dag_users.setdefault(e.digest, 0)
+        if self.keeps_rows:
+            self._dirty_specs[e.digest] = _encode(e.spec) if prebuilt is None else prebuilt.row
+
+    def _key_remembered(self, e: ev.KeyRemembered, at_ms: TimestampMs) -> None:
+        slot = self._add_idempotency_key(self.key_count, e.scope, e.payload_digest, e.workflow, e.slot)
+        self._dirty_meta[f"key/{slot}"] = _encode((self.key_count - 1, e.scope, e.payload_digest, e.workflow))
+
+    def _workflow_accepted(self, e: ev.WorkflowAccepted, at_ms: TimestampMs) -> None:
+        row = Workflow(
+            e.workflow,
+            e.name,
+            e.number,
+            e.project,
+            e.spec,
+            e.params,
+            priority=e.priority,
+            by=e.by,
+            base_dir=e.base_dir,
+            labels=e.labels,
+            accepted_at_ms=at_ms,
+            no_cache=e.no_cache,
+            file_digests=e.file_digests,
+            given=e.given,
+            user_tenant=e.user_tenant,
+            code=e.code,
+            code_commit=e.code_commit,
+            scheduled_at=e.scheduled_at,
+        )
+        self.next_workflow = max(self.next_workflow, e.workflow + 1)
+        label = f"{e.project}/{e.name}"
+        self.numbers.pop(label, None)
+        self.numbers[label] = e.number
+        self._dirty_meta["next_workflow"] = _encode(self.next_workflow)
+        self._dirty_meta[f"number/{label}"] = _encode(e.number)
+        self._add_workflow(row)
+        self._touch(row.id)
+
+    def _store_identified(self, e: ev.StoreIdentified, at_ms: TimestampMs) -> None:
+        self.store_identity = (e.store_id, e.first_workflow)
+        self._dirty_meta["store"] = _encode(self.store_identity)
+
+    def _touch(self, workflow: int) -> LiveWorkflow:
+        live = self.workflows[workflow]
+        self._dirty_workflows[workflow] = live
+        return live
+
+    def _transition_workflow(self, workflow: int, trigger: str) -> LiveWorkflow:
+        live = self._touch(workflow)
+        live.row.state = advance(WORKFLOW, live.row.state, trigger, live.row.handle)
+        return live
+
+    def _workflow_started(self, e: ev.WorkflowStarted, at_ms: TimestampMs) -> None:
+        self._transition_workflow(e.workflow, "WorkflowStarted").row.started_at_ms = at_ms
+
+    def _workflow_suspended(self, e: ev.WorkflowSuspended, at_ms: TimestampMs) -> None:
+        row = self._transition_workflow(e.workflow, "WorkflowSuspended").row
+        if e.stops_clocks:
+            row.suspensions = (*row.suspensions, at_ms)
+        self.ready_queue.mark_dirty()  # other workflows' items may now be first in their lanes
+
+    def _workflow_resumed(self, e: ev.WorkflowResumed, at_ms: TimestampMs) -> None:
+        live = self._transition_workflow(e.workflow, "WorkflowResumed")
+        if e.restarts_clocks:
+            live.row.suspensions = (live.row.started_at_ms,)
+        end_suspension(live.row, at_ms)
+        self._requeue(live)
+
+    def _workflow_doomed(self, e: ev.WorkflowDoomed, at_ms: TimestampMs) -> None:
+        previous_state = self.workflows[e.workflow].row.state
+        live = self._transition_workflow(e.workflow, f"WorkflowDoomed.{e.verdict}")
+        live.row.verdict = e.verdict
+        live.row.skip_finally = e.skip_finally
+        live.row.cause = e.cause
+        if live.dag.has_bounds:
+            live.drop_backlogs(filter(live.is_aborted, live.dag.names))
+        if live.row.state != previous_state:
+            end_suspension(live.row, at_ms)
+            self._requeue(live)  # the suspension has ended, so the `finally` tasks can run
+
+    def _workflow_finalizing(self, e: ev.WorkflowFinalizing, at_ms: TimestampMs) -> None:
+        live = self._touch(e.workflow)
+        live.row.finalizing = True
+        live.row.cause = e.cause
+        if e.state != "succeeded":
+            live.row.verdict = e.state
+
+    def _workflow_ended(self, e: ev.WorkflowEnded, at_ms: TimestampMs) -> None:
+        live = self._transition_workflow(e.workflow, f"WorkflowEnded.{e.state}")
+        live.row.ended_at_ms = at_ms
+        live.row.cause = e.cause
+        if self.keeps_rows:
+            live.row.summary = live.summary()
+        self.tenancy.discharge(live.tenant, ONE_WORKFLOW)
+
+    def _workflow_forgotten(self, e: ev.WorkflowForgotten, at_ms: TimestampMs) -> None:
+        self.unload_workflow(e.workflow)
+
+    def _workflow_reopened(self, e: ev.WorkflowReopened, at_ms: TimestampMs) -> None:
+        live = self._transition_workflow(e.workflow, "WorkflowReopened")
+        self.tenancy.charge(live.tenant, ONE_WORKFLOW)
+        row = live.row
+        row.round, row.verdict, row.skip_finally, row.finalizing, row.suspensions = e.round, "", False, False, ()
+        row.cause, row.summary, row.started_at_ms, row.ended_at_ms = e.cause, None, at_ms, 0
+        row.file_digests, row.given, row.retried_by = e.file_digests, e.given, e.by
+        if e.code:
+            row.code, row.code_commit, row.base_dir = e.code, e.code_commit, ""
+        since_round = row.round if e.notes_round else 0
+        if e.mended:
+            self._replace_spec(live, e.mended, e.params, since_round)
+        for name in e.waiting:
+            self._reset_task(live, name, since_round, forgets=e.forgets)
+        for flag, names in (
+            ("has_outdated_items", e.outdated_items),
+            ("has_outdated_checkpoints", e.outdated_checkpoints),
+            ("was_rejected", e.rejected),
+            ("has_older_code", e.older_code),
+        ):
+            for name in names:
+                if live.tasks[name].row is WAITING:
+                    live.tasks[name].row = Task()
+                setattr(live.tasks[name].row, flag, True)
+                self._dirty_tasks[(row.id, name)] = live.tasks[name].row
+        for name in e.asks:
+            self._reset_for_approval(live, name)
+        for name in dict.fromkeys((*(name for name, _ in e.items), *e.later)):
+            self._reopen_task(live, name, at_ms)
+        for name in e.later:
+            self._defer_item_retries(live, name)
+        for lane in self.ready_queue.lanes.values():
+            if lane.project == live.tenant.path or not self.is_fair:
+                self.ready_queue.discard(e.workflow, lane)  # stale entries from an earlier round must not become valid
+        self._recount_dependencies(live)
+        ready: dict[str, list[int]] = {}
+        for name, number in e.items:
+            task = live.tasks[name]
+            self._count_ended_item(task, task.items[number].state, -1)
+            self._reopen_item(live, task, AttemptId(row.id, name, number, 0), at_ms)
+            ready.setdefault(name, []).append(number)
+        for name, numbers in ready.items():
+            self._queue(live, name, numbers)
+
+    def _replace_spec(self, live: LiveWorkflow, encoded_spec: bytes, params: dict[str, Any], since_round: int) -> None:
+        """Switch the workflow to an updated definition during a manual retry.
+
+        Tasks that exist in both definitions keep their state. The highest attempt number of each removed task is saved.
+        If a later update adds the task again, its attempt numbers continue from there, so attempt IDs stay unique.
+        """
+        row, dag, old = live.row, dag_of(encoded_spec), live.tasks
+        removed = dict(row.gone)
+        for name, task in old.items():
+            if name not in dag.vertices:
+                removed[name] = task.highest_attempt
+        tasks: dict[str, LiveTask] = {}
+        for name, vertex in dag.vertices.items():
+            if name in old:
+                tasks[name] = old[name]
+                tasks[name].vertex = vertex
+                continue
+            attempts = removed.pop(name, None)
+            new = WAITING
+            if attempts is not None:
+                new = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
+                if row.id < self.restored_below:  # it is no longer known which of the earlier attempts were lost
+                    new.skips = (_Skip(attempts, 0, {}, ()),)
+            tasks[name] = LiveTask(new, vertex, len(vertex.spec.needs))
+            self._dirty_tasks[(row.id, name)] = new
+        self._count_live_items(row, sum(max(1, len(task.items)) for task in tasks.values()))
+        self._count_live_items(row, -sum(max(1, len(task.items)) for task in old.values()))
+        row.mended, row.params, row.gone = encoded_spec, params, removed
+        live.dag, live.tasks, live.critical_paths = dag, tasks, []
+        self._clear_lookup_cache()
+
+    def _reset_task(self, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:
+        """Discard a task's results and reset it to `waiting` for a manual retry. Attempt numbers do not restart.
+
+        Args:
+            since_round: Stored items from before this round (retry number) are ignored when the task is loaded.
+            forgets: Whether the task gets a new checkpoint directory.
+        """
+        old = live.tasks[name]
+        advance(TASK, old.row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
+        attempts = old.highest_attempt
+        forgotten_count = attempts if forgets else old.row.forgotten_count
+        skips = skips_of(self, live.row.id, old)
+        row = Task(attempts_before=attempts, forgotten_count=forgotten_count, since_round=since_round, skips=skips)
+        task = LiveTask(row, old.vertex)
+        self._dirty_tasks[(live.row.id, name)] = task.row
+        self._count_live_items(live.row, 1 - max(1, len(old.items)))
+        live.tasks[name] = task
+        self._clear_lookup_cache()
+
+    def _reset_for_approval(self, live: LiveWorkflow, name: str) -> None:
+        """Reset a manually retried task to `waiting` so that it asks for approval again. Keep its results."""
+        row = live.tasks[name].row
+        row.state = advance(TASK, row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
+        row.ended_at_ms, row.cause = 0, None
+        self._dirty_tasks[(live.row.id, name)] = row
+
+    def _defer_item_retries(self, live: LiveWorkflow, name: str) -> None:
+        """Mark a task's failed and cancelled instances (items) for a rerun. They are requeued later, in batches."""
+        task = live.tasks[name]
+        task.row.again_round = live.row.round
+        task.left, task.failed, task.cancelled = task.failed + task.cancelled, 0, 0
+        self.deferred_work_for(live).retries.append((name, 0))
+
+    def _reopen_task(self, live: LiveWorkflow, name: str, at_ms: TimestampMs) -> None:
+        """Make a finished task active again for a manual retry. Its successful instances (items) are kept."""
+        task = live.tasks[name]
+        row = task.row
+        row.asked_at_ms, row.approval = -1, None
+        row.state = advance(TASK, row.state, "WorkflowReopened.open", f"{live.row.handle}/{name}")
+        row.opened_at_ms, row.ended_at_ms, row.cause = at_ms, 0, None
+        self._dirty_tasks[(live.row.id, name)] = row
+
+    def _reopen_item(self, live: LiveWorkflow, task: LiveTask, attempt: AttemptId, at_ms: TimestampMs) -> None:
+        """Make a failed or cancelled task instance (item) ready to run again, and reset its failure counts."""
+        item = task.items[attempt.item]
+        item.state = advance(ITEM, item.state, "WorkflowReopened", f"{live.row.handle}/{attempt.task}[{attempt.item}]")
+        item.user_failures = item.infra_failures = 0
+        item.user_failures_at_progress = item.infra_failures_at_progress = item.recoveries_count = 0
+        item.since_at_ms = at_ms
+        item.round = max(item.round, task.row.again_round)
+        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+
+    def _priority_changed(self, e: ev.PriorityChanged, at_ms: TimestampMs) -> None:
+        live = self._touch(e.workflow)
+        live.row.priority = e.priority
+        self.allocations.gpu_version += 1  # the workflow's attempts may have become preemptible
+        self.allocations.track_priority(live)
+        self._requeue(live)
+        self.ready_queue.recheck_preemption_for(live.tenant)
+
+    # ------------------------------------------------------------------------------------------------------ tasks
+
+    def _transition_task(self, workflow: int, name: str, trigger: str) -> tuple[LiveWorkflow, LiveTask]:
+        live = self.workflows[workflow]
+        task = live.tasks[name]
+        row = task.row
+        if row is WAITING:
+            row = task.row = Task()
+        row.state = TASK.get((row.state, trigger)) or advance(TASK, row.state, trigger, f"{live.row.handle}/{name}")
+        if self.keeps_rows:
+            self._dirty_tasks[(workflow, name)] = row
+        return live, task
+
+    def _approval_asked(self, e: ev.ApprovalAsked, at_ms: TimestampMs) -> None:
+        _, task = self._transition_task(e.workflow, e.task, "ApprovalAsked")
+        row = task.row
+        row.asked_at_ms, row.approval = at_ms, None
+
+    def _task_approved(self, e: ev.TaskApproved, at_ms: TimestampMs) -> None:
+        row = self.workflows[e.workflow].tasks[e.task].row
+        row.approval, row.was_rejected = Approval(e.by, at_ms, e.reason), False
+        self._dirty_tasks[(e.workflow, e.task)] = row
+
+    def _task_opened(self, e: ev.TaskOpened, at_ms: TimestampMs) -> None:
+        count = e.item_count
+        live, task = self._transition_task(e.workflow, e.task, "TaskOpened")
+        row = task.row
+        if task.items:
+            row.opened_at_ms = at_ms
+            self._defer_item_retries(live, e.task)
+            return
+        row.foreach, row.item_count, row.opened_at_ms = e.foreach, count, at_ms
+        task.make_items(count)
+        task.left = count
+        self._count_live_items(live.row, max(1, count) - 1)
+        self._queue(live, e.task, range(count))
+
+    def _task_ended(self, e: ev.TaskEnded, at_ms: TimestampMs) -> None:
+        live, task = self._transition_task(e.workflow, e.task, TASK_ENDED[e.state])
+        task.row.ended_at_ms, task.row.cause, task.row.blocked = at_ms, e.cause, e.blocked
+        self._count_ended_task(live, task)
+        if e.state == "failed" and e.cause and live.row.cause is None and not live.dag.is_failure_allowed(e.task):
+            self._touch(e.workflow).row.cause = replace(e.cause, task=e.task)  # the workflow reports its first failure
+
+    # -------------------------------------------------------------------------------------------- items, attempts
+
+    def _transition_item(self, attempt: AttemptId, trigger: str, at_ms: TimestampMs) -> ItemLookup:
+        found = self.find(attempt)
+        assert found is not None, attempt.label()
+        _, task, item = found
+        if item.state in PENDING_STATES:
+            item.times = after_wait(item, task.row.opened_at_ms, at_ms)
+        item.state = ITEM.get((item.state, trigger)) or advance(ITEM, item.state, trigger, attempt.label())
+        item.since_at_ms = at_ms
+        if self.keeps_rows:
+            self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+        return found
+
+    def _item_admitted(self, e: ev.ItemAdmitted, at_ms: TimestampMs) -> None:
+        attempt, places = e.attempt, e.places
+        name = attempt.task
+        live, task, item = self._transition_item(attempt, "ItemAdmitted", at_ms)
+        if attempt.attempt > item.number + 1 and attempt.workflow < self.restored_below:
+            attempts_skipped(self, attempt, task, item)
+        item.number, item.queued_at_ms, vertex = attempt.attempt, -1, task.vertex_of(attempt.item)
+        request = self.resources_of(attempt, live) if self.lane_overrides else vertex.ask
+        models = self.models_of(places, request)
+        exited = {} if len(places) > 1 else NO_EXITS
+        item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
+        item.live.queued_ms = e.queued_ms
+        if e.waited_ms > item.longest_wait_ms:
+            item.longest_wait_ms = e.waited_ms
+        if self.tenancy.rules_count:
+            item.live.max_run_ms = max_run_ms(live.tenant)
+        self.allocations.add(attempt, live)
+        self._require_full_gang(live, name, attempt.item)
+        if item.recovery is not None:
+            set_recovery(self, attempt, None)
+        self.ready_queue.record_admission(live.tenant, live.tenant.path if self.is_fair else "")
+        self.capacity.allocate(places, request)
+        self.capacity.mix.observe(request, len(places))
+        held = amounts_on(request, len(places), models) if self.lane_overrides else vertex.held(len(places), models)
+        self.tenancy.charge(live.tenant, held)
+
+    def _attempt_launching(self, e: ev.AttemptLaunching, at_ms: TimestampMs) -> None:
+        self._transition_item(e.attempt, "AttemptLaunching", at_ms)
+        self.allocations.changed(e.attempt)  # the attempt can now be preempted
+
+    def _live_attempt(self, attempt: AttemptId) -> Attempt:
+        found = self.current(attempt)
+        assert found is not None, attempt.label()
+        _, _, item, running = found
+        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+        return running
+
+    def _replica_started(self, e: ev.ReplicaStarted, at_ms: TimestampMs) -> None:
+        live = self._live_attempt(e.attempt)
+        live.started = tuple(sorted((*live.started, e.rank)))
+
+    def _replica_moved(self, e: ev.ReplicaMoved, at_ms: TimestampMs) -> None:
+        attempt, rank = self._live_attempt(e.attempt), e.rank
+        live = self.workflows[e.attempt.workflow]
+        vertex = live.tasks[e.attempt.task].vertex_of(e.attempt.item)
+        request, count = resources_of_rank(vertex.ask, rank), len(attempt.places)
+        models = self.models_after_move(attempt, rank, e.place, vertex.ask)
+        self.capacity.release((attempt.places[rank],), request)
+        self.capacity.allocate((e.place,), request)
+        self.tenancy.discharge(live.tenant, vertex.held(count, attempt.models))
+        self.tenancy.charge(live.tenant, vertex.held(count, models))
+        attempt.places = (*attempt.places[:rank], e.place, *attempt.places[rank + 1 :])
+        attempt.models = models
+        self.allocations.changed(e.attempt)
+
+    def _attempt_running(self, e: ev.AttemptRunning, at_ms: TimestampMs) -> None:
+        _, _, item = self._transition_item(e.attempt, "AttemptRunning", at_ms)
+        assert item.live is not None
+        item.live.running_at_ms = at_ms
+        item.live.started = ()
+
+    def _replica_ended(self, e: ev.ReplicaEnded, at_ms: TimestampMs) -> None:
+        live = self._live_attempt(e.attempt)
+        assert live.exited is not NO_EXITS, e.attempt.label()
+        live.exited[e.rank] = e.exit_code
+        if e.root_cause is not None:
+            live.stop_cause = e.root_cause
+        if e.root_cause is not None or e.failed_at_ms:
+            live.failed_at_ms = e.failed_at_ms
+
+    def _attempt_stopping(self, e: ev.AttemptStopping, at_ms: TimestampMs) -> None:
+        _, _, item = self._transition_item(e.attempt, "AttemptStopping", at_ms)
+        assert item.live is not None
+        item.live.stop_cause = e.cause
+        item.live.stop_grace_ms = e.grace_ms
+        self.allocations.stop(e.attempt)
+        if any(
+            e.attempt in reservation.counts_on for reservation in self.reservations.values() if not reservation.victims
+        ):
+            self.ready_queue.is_dirty = True  # a reservation that depends on this attempt may start earlier
+
+    def _attempt_ended(self, e: ev.AttemptEnded, at_ms: TimestampMs) -> None:
+        attempt_id = e.attempt
+        found = self.find(attempt_id)
+        stopped_at_ms = found[2].since_at_ms if found is not None else 0
+        live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
+        name, attempt, vertex = attempt_id.task, item.live, task.vertex_of(attempt_id.item)
+        assert attempt is not None
+        if e.outputs:
+            attempt.outputs = {**attempt.outputs, **e.outputs}
+        places = attempt.places
+        failure = e.cause if e.outcome == "failed" else None
+        times = totals_of(item)
+        item.times = after_attempt(times, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
+        if attempt_id in self.allocations.with_gpus:
+            row, waited_ms = live.row, times.last_wait_ms
+            self.usage.charge(row.project, row.by, vertex.spec, attempt, failure, stopped_at_ms, at_ms, waited_ms)
+        self.allocations.remove(attempt_id)
+        self.capacity.release(places, vertex.ask)
+        self.tenancy.discharge(live.tenant, vertex.held(len(places), attempt.models))
+        self._release_slot(live, name, attempt_id.item)
+        is_success = e.outcome == "succeeded"
+        if is_success and attempt.running_at_ms and (e.teaches or not vertex.spec.timeouts.run_ms):
+            self._record_duration(live, vertex.spec, at_ms - attempt.running_at_ms)
+        if not is_success or self.failures.nodes:
+            self._dirty_meta.update(self.failures.observe(attempt_id, attempt, e.outcome, e.cause, at_ms))
+        item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 if it never ran
+        item.cause = e.cause
+        if e.cause is not None and e.cause.kind == "oom" and vertex.spec.request_fields:
+            item.oom_count += 1
+        item.outputs = attempt.outputs if is_success else None
+        item.warnings, item.use = e.warnings, e.use
+        item.live = None
+        if e.outcome == "failed":
+            self.failed_attempts[attempt_id] = attempt
+
+    def _record_duration(self, live: LiveWorkflow, task: TaskSpec, ran_ms: int) -> None:
+        """Add a run time to the task's duration estimate.
+
+        The queue order and the backfill reservations depend on the estimate, so a significant change updates them too.
+        """
+        update = self.duration_estimates.observe(live.series, task, ran_ms)
+        if update is None:
+            return
+        slot, estimate = update
+        _sequence, name, sample_count, _mean = estimate
+        if self.keeps_rows:
+            self._dirty_meta[f"learnt/{slot}"] = _encode(estimate)
+            if task.timeouts.run_ms:
+                self._dirty_meta[f"run-time/{slot}"] = _encode((name, self.duration_estimates.run_times[name]))
+        if self.duration_estimates.refresh_queue_mean(live.series, name.rpartition("/")[2]):
+            self._reorder_queue(live, task.name)
+            self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
+
+    def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: TimestampMs) -> None:
+        _, _, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
+        item.retry_at_ms = e.retry_at_ms
+        if e.infra:
+            item.infra_failures += 1
+        else:
+            item.user_failures += 1
+
+    def _item_ready(self, e: ev.ItemReady, at_ms: TimestampMs) -> None:
+        found = self.find(e.attempt)
+        assert found is not None, e.attempt.label()
+        live, task, item = found
+        if task.awaits_retry(item):
+            self._reopen_item(live, task, e.attempt, at_ms)
+        else:
+            self._transition_item(e.attempt, "ItemReady", at_ms)
+            item.retry_at_ms = 0
+        self._queue(live, e.attempt.task, (e.attempt.item,))
+
+    def _requests_computed(self, e: ev.RequestsComputed, at_ms: TimestampMs) -> None:
+        task = self.workflows[e.workflow].tasks[e.task]
+        task.set_requests(e.added, e.first, e.numbers)
+        self._dirty_tasks[(e.workflow, e.task)] = task.row
+
+    def _item_queued(self, e: ev.ItemQueued, at_ms: TimestampMs) -> None:
+        attempt = e.attempt
+        item = self.workflows[attempt.workflow].tasks[attempt.task].mutable_item(attempt.item)
+        item.queued_at_ms = at_ms
+        self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+
+    def _item_ended(self, e: ev.ItemEnded, at_ms: TimestampMs) -> None:
+        attempt, state, cause = e.attempt, e.state, e.cause
+        live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
+        item.cause, item.queued_at_ms = cause, -1
+        item.failure_artifacts = () if state == "succeeded" else item.failure_artifacts
+        if item.recovery is not None:
+            set_recovery(self, attempt, None)
+        if e.result is not None:
+            item.origin, item.outputs, item.warnings = e.result.origin, e.result.outputs, e.result.warnings
+        self._count_ended_item(task, state)
+        self._release_slot(live, attempt.task, attempt.item)  # an item that ends while queued still holds its slot
+        self._require_full_gang(live, attempt.task, attempt.item)
+        self.ready_queue.mark_dirty()  # the item may have been first in its lane
+        if state == "failed" and cause and task.row.cause is None:
+            task.row.cause = replace(cause, item=attempt.item, attempt=attempt.attempt)  # keep only the first failure
+            self._dirty_tasks[(attempt.workflow, attempt.task)] = task.row
+
+    def _inputs_read(self, e: ev.InputsRead, at_ms: TimestampMs) -> None:
+        self._live_attempt(e.attempt)
+        self.workflows[e.attempt.workflow].tasks[e.attempt.task].items[e.attempt.item].has_inputs = True
+
+    def _result_kept(self, e: ev.ResultKept, at_ms: TimestampMs) -> None:
+        found = self.find(e.attempt)
+        assert found is not None, e.attempt.label()
+        (live, task, item), attempt = found, e.attempt
+        self._drop_results(e.dropped)
+        number = attempt.item if task.vertex.spec.is_fanout else -1
+        origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)
+        result = Result(origin, item.outputs or {}, item.warnings)
+        self._dirty_meta[f"result/{e.key}"] = self.result_cache.keep(e.key, result, e.team, e.project, e.expires_at_ms)
+
+    def _results_dropped(self, e: ev.ResultsDropped, at_ms: TimestampMs) -> None:
+        self._drop_results(e.keys)
+
+    def _drop_results(self, keys: tuple[str, ...]) -> None:
+        for key in keys:
+            self.result_cache.drop(key)
+            self._dirty_meta[f"result/{key}"] = REMOVED
+
+
+APPLY: dict[type, Callable[[State, Any, int], None]] = {
+    ev.SpecAdded: State._spec_added,
+    ev.KeyRemembered: State._key_remembered,
+    ev.WorkflowAccepted: State._workflow_accepted,
+    ev.WorkflowStarted: State._workflow_started,
+    ev.WorkflowSuspended: State._workflow_suspended,
+    ev.WorkflowResumed: State._workflow_resumed,
+    ev.WorkflowDoomed: State._workflow_doomed,
+    ev.WorkflowFinalizing: State._workflow_finalizing,
+    ev.WorkflowEnded: State._workflow_ended,
+    ev.WorkflowForgotten: State._workflow_forgotten,
+    ev.WorkflowReopened: State._workflow_reopened,
+    ev.PriorityChanged: State._priority_changed,
+    ev.ApprovalAsked: State._approval_asked,
+    ev.TaskApproved: State._task_approved,
+    ev.TaskOpened: State._task_opened,
+    ev.TaskEnded: State._task_ended,
+    ev.ItemAdmitted: State._item_admitted,
+    ev.AttemptLaunching: State._attempt_launching,
+    ev.ReplicaStarted: State._replica_started,
+    ev.AttemptRunning: State._attempt_running,
+    ev.ReplicaEnded: State._replica_ended,
+    ev.AttemptStopping: State._attempt_stopping,
+    ev.OutputsSet: apply_recovery.outputs_set,
+    ev.CheckpointSaved: apply_recovery.checkpoint_saved,
+    ev.FailureArtifactsStored: apply_recovery.failure_artifacts_stored,
+    ev.AttemptEnded: State._attempt_ended,
+    ev.ProgressMade: apply_recovery.progress_made,
+    ev.RecoveryStarted: apply_recovery.recovery_started,
+    ev.RecoveryEnded: apply_recovery.recovery_ended,
+    ev.ItemBackedOff: State._item_backed_off,
+    ev.ItemReady: State._item_ready,
+    ev.RequestsComputed: State._requests_computed,
+    ev.ItemQueued: State._item_queued,
+    ev.ItemEnded: State._item_ended,
+    ev.ResultKept: State._result_kept,
+    ev.ResultsDropped: State._results_dropped,
+    ev.InputsRead: State._inputs_read,
+    ev.NodesChanged: State._nodes_changed,
+    ev.NodeCordoned: State._node_cordoned,
+    ev.NodeUncordoned: State._node_uncordoned,
+    ev.NodeFailed: State._node_failed,
+    ev.NodeQuarantined: State._node_quarantined,
+    ev.NodeOnProbation: State._node_on_probation,
+    ev.NodeProven: State._node_proven,
+    ev.TenantChanged: State._tenant_changed,
+    ev.TenantRulesChanged: State._tenant_rules_changed,
+    ev.NodeDrainScheduled: State._node_drain_scheduled,
+    ev.TenantMoved: State._tenant_moved,
+    ev.TenantRemoved: State._tenant_removed,
+    ev.QuotaChanged: State._quota_changed,
+    ev.UsageNoted: State._usage_noted,
+    ev.NumbersSkipped: numbers_skipped,
+    ev.RunNumbersFound: run_numbers_found,
+    ev.NamesUnloaded: names_unloaded,
+    ev.StoreIdentified: State._store_identified,
+    ev.ReplicaMoved: State._replica_moved,
+    ev.NodesUpdated: State._nodes_updated,
+    ev.SchedulePaused: lambda state, event, at_ms: None,  # the schedule is a record
+}

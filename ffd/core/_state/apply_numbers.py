@@ -1,0 +1,56 @@
+"""Apply the events about workflow IDs, run numbers and skipped attempts. `_state.apply` calls these functions."""
+
+from __future__ import annotations
+
+from msgspec.msgpack import encode
+
+from ffd.core import events as ev
+from ffd.core._state.persistence import PersistentState
+from ffd.core._workflow.live import LiveTask
+from ffd.core._workflow.skipped_attempts import with_skip
+from ffd.core.model import REMOVED, AttemptId, Item, _Skip
+
+
+def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) -> None:
+    state.next_workflow, state.first_number = e.next_workflow, e.first_number
+    state._dirty_meta["next_workflow"] = encode(state.next_workflow)
+    if e.first_number:
+        state._dirty_meta["first_number"] = encode(e.first_number)
+    if e.attempt_floor:
+        state.set_restore(e.next_workflow, e.attempt_floor, e.survivors)
+        state._dirty_meta["restore"] = encode((e.next_workflow, e.attempt_floor, e.survivors))
+
+
+def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[_Skip, ...]:
+    """Return the task's skips, including that of the latest restore if the workflow is older."""
+    floor = state.attempt_floor if workflow < state.restored_below else 0
+    return with_skip(task, floor, state.survivors.get((workflow, task.vertex.spec.name), ()))
+
+
+def attempts_skipped(state: PersistentState, attempt: AttemptId, task: LiveTask, item: Item) -> None:
+    """Record that an item's new attempt is its first after a restore."""
+    task.row.skips = skips_of(state, attempt.workflow, task)
+    state._dirty_tasks[attempt.workflow, attempt.task] = task.row
+    checkpoint = task.vertex.spec.checkpoint
+    if checkpoint is None or attempt.item in task.row.skips[-1].survivors:
+        return
+    path = checkpoint.path
+    if not (isinstance(path, str) and (path.startswith("/") or "://" in path)):
+        item.checkpoint = None  # it describes files in the earlier checkpoint directory
+
+
+def run_numbers_found(state: PersistentState, e: ev.RunNumbersFound, at_ms: int) -> None:
+    for label, number in e.numbers.items():
+        state.numbers[label] = number
+        state._dirty_meta[f"number/{label}"] = encode(number)
+
+
+def names_unloaded(state: PersistentState, e: ev.NamesUnloaded, at_ms: int) -> None:
+    """Replace the names' rows with records, which recovery does not load (see `plugins._interfaces.records`)."""
+    for label in e.labels:
+        if label in state.numbers:  # a replay lacks the names of deleted workflows
+            project, _, name = label.rpartition("/")
+            state._dirty_meta[f"~number/{name}:{project}"] = encode(state.numbers.pop(label))
+            state._dirty_meta[f"number/{label}"] = REMOVED
+    state.unload_count = e.count
+    state._dirty_meta["unload_count"] = encode(e.count)

@@ -1,0 +1,71 @@
+"""Apply the events about an item's outputs, saved work, progress and recovery hold, for `_state.apply`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ffd.core import events as ev
+from ffd.core._state.persistence import PersistentState
+from ffd.core.model import AttemptId, Item, Recovery
+
+KEPT_ATTEMPTS_COUNT: Final = 3  # per artifact, so that a retry that fails at once does not displace a trained model
+
+
+def outputs_set(state: PersistentState, e: ev.OutputsSet, at_ms: int) -> None:
+    live = _changed_item(state, e.attempt).live
+    assert live is not None
+    live.outputs = {**live.outputs, **e.outputs}
+    if e.metric_values:
+        live.metric_values = {**(live.metric_values or {}), **e.metric_values}
+    if live.warnings or e.warnings:  # a valid value clears an earlier warning for the same output
+        before = {name: warning for name, warning in (live.warnings or {}).items() if name not in e.outputs}
+        live.warnings = {**before, **(e.warnings or {})}
+
+
+def checkpoint_saved(state: PersistentState, e: ev.CheckpointSaved, at_ms: int) -> None:
+    item = _changed_item(state, e.attempt)
+    assert item.live is not None
+    item.live.saved_at_ms, item.checkpoint = at_ms, e.value
+
+
+def failure_artifacts_stored(state: PersistentState, e: ev.FailureArtifactsStored, at_ms: int) -> None:
+    item = _changed_item(state, e.attempt)
+    artifacts = (*item.failure_artifacts, *e.artifacts)
+    for added in e.artifacts:
+        oldest = sorted({each.attempt for each in artifacts if each.name == added.name})[-KEPT_ATTEMPTS_COUNT:][0]
+        artifacts = tuple([each for each in artifacts if each.name != added.name or each.attempt >= oldest])
+    item.failure_artifacts = artifacts
+
+
+def progress_made(state: PersistentState, e: ev.ProgressMade, at_ms: int) -> None:
+    item = _changed_item(state, e.attempt)
+    item.user_failures_at_progress, item.infra_failures_at_progress = item.user_failures, item.infra_failures
+    item.recoveries_count = 0
+
+
+def recovery_started(state: PersistentState, e: ev.RecoveryStarted, at_ms: int) -> None:
+    set_recovery(state, e.attempt, e.recovery).recoveries_count += 1
+
+
+def recovery_ended(state: PersistentState, e: ev.RecoveryEnded, at_ms: int) -> None:
+    if set_recovery(state, e.attempt, None).state == "ready":
+        state._change_lane(state.workflows[e.attempt.workflow], e.attempt.task, e.attempt.item)
+
+
+def set_recovery(state: PersistentState, attempt: AttemptId, recovery: Recovery | None) -> Item:
+    """Give an item a recovery hold, or end its hold if `recovery` is None. Return the item."""
+    item = _changed_item(state, attempt)
+    key = attempt.workflow, state.workflows[attempt.workflow].dag.vertices[attempt.task].order, attempt.item
+    item.recovery = recovery
+    if recovery is None:
+        del state.recovering[key]
+    else:
+        state.recovering[key] = None
+    state.ready_queue.mark_dirty()
+    return item
+
+
+def _changed_item(state: PersistentState, attempt: AttemptId) -> Item:
+    item = state.workflows[attempt.workflow].tasks[attempt.task].items[attempt.item]
+    state._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
+    return item

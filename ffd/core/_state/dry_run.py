@@ -1,0 +1,131 @@
+"""Dry runs: change the real state temporarily, run the scheduler on it, and undo all changes.
+
+Example:
+    with DryRun(state) as dry_run:
+        dry_run.add_nodes(nodes)          # the hypothetical change
+        dry_run.admit(attempt, places)    # an admission that the scheduler proposed
+
+A dry run does not copy the cluster. The allocation, capacity, tenant and queue indexes each roll back their own
+changes, and `DryRun` keeps an undo log for the rest. `_explain.what_if` performs dry runs between steps of the state
+machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from copy import copy
+from types import TracebackType
+from typing import Self
+
+from ffd.core import events as ev
+from ffd.core._queue.groups import (
+    Lane,
+    item_key,
+)
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import AttemptId, Node, Place
+from ffd.core.spec import Task
+
+
+class DryRun:
+    """A context manager that undoes hypothetical changes to the state on exit. Dry runs cannot be nested."""
+
+    def __init__(self, state: State) -> None:
+        self.state = state
+        self._undo: list[Callable[[], None]] = []
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        state = self.state
+        for trial in (
+            state.allocations.trial(),
+            state.capacity.trial(),
+            state.tenancy.trial(),
+            state.ready_queue.trial(),
+        ):
+            self._stack.enter_context(trial)
+        capacity, mix, nodes, reservations = state.capacity, state.capacity.mix, state.nodes, dict(state.reservations)
+        capacity.mix = mix.frozen()
+        recovering = dict(state.recovering)
+
+        def undo() -> None:
+            state.capacity, state.nodes, state.reservations, state.lane_overrides = capacity, nodes, reservations, {}
+            capacity.mix, state.recovering = mix, recovering
+
+        self._undo.append(undo)
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        for undo in reversed(self._undo):
+            undo()
+        self._stack.close()
+
+    def admit(self, attempt: AttemptId, places: tuple[Place, ...]) -> None:
+        """Allocate the nodes and GPUs in `places` to an attempt until the dry run ends."""
+        state = self.state
+        found = state.find(attempt)
+        assert found is not None
+        live, _, item = found
+        queue_key, row_key = (
+            (attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item),
+            (attempt.workflow, attempt.task, attempt.item),
+        )
+        saved = {field: getattr(item, field) for field in item.__struct_fields__}
+        is_small, is_dirty = queue_key in state.ready_queue.small, row_key in state._dirty_items
+
+        def undo() -> None:
+            for field, value in saved.items():
+                setattr(item, field, value)
+            state.allocations.remove(attempt)
+            if is_small:
+                state.ready_queue.small.add(queue_key)
+            if not is_dirty:
+                state._dirty_items.pop(row_key, None)
+
+        self._undo.append(undo)
+        item.times = copy(item.times)  # The admission adds to these totals in place.
+        state.apply(ev.ItemAdmitted(attempt, places), state.now_ms)
+
+    def move(self, live: LiveWorkflow, task: Task, numbers: Sequence[int], is_small: bool) -> Lane:
+        """Requeue pending task instances (items) with the hypothetical definition `task`, e.g. one with fewer GPUs.
+
+        `numbers` holds the item indices in ascending order. `is_small` lets an elastic gang start with fewer replicas.
+        Return the sub-queue (lane) that now holds the items.
+        """
+        state, order = self.state, live.dag.vertices[task.name].order
+        lane = state.lane_for(live, task, is_small, state.lane_owner(live, task.name, numbers[0]) if numbers else None)
+        for number in numbers:
+            state.lane_overrides[live.row.id, order, number] = lane
+        state._push_to(live, task.name, numbers, lane)
+        for shape, reservation in list(state.reservations.items()):
+            if item_key(reservation.entry) in state.lane_overrides:
+                del state.reservations[shape]
+        return lane
+
+    def set_priority(self, live: LiveWorkflow, priority: int) -> None:
+        """Change a workflow's priority for the duration of the dry run, and requeue its pending items accordingly."""
+        state, saved = self.state, live.row.priority
+
+        def undo() -> None:
+            live.row.priority = saved
+
+        self._undo.append(undo)
+        live.row.priority = priority
+        state.allocations.track_priority(live)  # The bound only ever falls, so it stays valid after the dry run.
+        for name, task in live.tasks.items():
+            if task.row.state == "open":
+                ready = [n for n, item in enumerate(task.items) if item.state == "ready" and live.holds_slot(name, n)]
+                if ready:
+                    state._push(live, [(name, ready)])
+
+    def add_nodes(self, nodes: tuple[Node, ...]) -> None:
+        """Add nodes to the cluster for the duration of the dry run."""
+        state = self.state
+        state.nodes = (*state.nodes, *nodes)
+        state.capacity = state.capacity.with_extra_nodes(nodes)
+        self._stack.enter_context(state.capacity.trial())
+        state.tenancy.override_nodes(state.nodes)

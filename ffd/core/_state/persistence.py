@@ -1,0 +1,342 @@
+"""Convert between the in-memory state and stored rows.
+
+After each step, `take_rows` encodes the rows that changed. After a restart, or when a finished workflow is needed
+again, `load` decodes the rows and rebuilds all indexes from them. The row types are defined in `core.model`.
+"""
+
+from __future__ import annotations
+
+from typing import Self
+
+import msgspec
+
+from ffd.core._cluster.node_health import NodeMark
+from ffd.core._limits import Limits
+from ffd.core._policy import Policy
+from ffd.core._quota.teams import team_of
+from ffd.core._resources import amounts_on
+from ffd.core._state.indexes import IndexedState
+from ffd.core._workflow.dag import Dag
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.spec_rows import decode_spec
+from ffd.core.model import TERMINAL, AttemptId, DurationEstimate, Item, Listing, Node, Rows, Task, TenantRow, Workflow
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_workflow = msgspec.msgpack.Decoder(Workflow).decode
+_decode_task = msgspec.msgpack.Decoder(Task).decode
+_decode_item = msgspec.msgpack.Decoder(Item).decode
+_decode_nodes = msgspec.msgpack.Decoder(tuple[Node, ...] | int).decode
+_decode_node = msgspec.msgpack.Decoder(Node).decode
+_decode_mark = msgspec.msgpack.Decoder(NodeMark).decode
+_decode_estimate = msgspec.msgpack.Decoder(DurationEstimate).decode
+_decode_run_time = msgspec.msgpack.Decoder(tuple[str, tuple[int, int]]).decode
+_decode_tenant = msgspec.msgpack.Decoder(TenantRow | None).decode  # None marks a removed tenant
+_decode_past_usage = msgspec.msgpack.Decoder(tuple[int, dict[str, dict[str, int]]]).decode
+_decode_key = msgspec.msgpack.Decoder(tuple[int, str, str, int]).decode
+
+
+class PersistentState(IndexedState):
+    """State that can be loaded from stored rows and tracks which rows have changed."""
+
+    def __init__(self, limits: Limits | None = None, policy: Policy | None = None) -> None:
+        super().__init__(limits, policy)
+        self._dirty_workflows: dict[int, LiveWorkflow] = {}
+        self._dirty_tasks: dict[tuple[int, str], Task] = {}
+        self._dirty_items: dict[tuple[int, str, int], Item] = {}
+        self._dirty_specs: dict[str, bytes] = {}
+        self._dirty_meta: dict[str, bytes] = {}
+
+    # ----------------------------------------------------------------------------------------------------------- saving
+
+    def take_rows(self) -> tuple[Rows, list[Listing]]:
+        """Return what must be written to the store since the last call, and reset the change tracking.
+
+        The result is (rows, listings). The rows are the encoded records that changed. There is one listing per changed
+        workflow, with the fields that the store can search by, such as the project, name and state.
+        """
+        rows = Rows(
+            workflows={key: _encode(live.row) for key, live in self._dirty_workflows.items()},
+            tasks={key: _encode(row) for key, row in self._dirty_tasks.items()},
+            items={key: _encode(item) for key, item in self._dirty_items.items()},
+            specs=self._dirty_specs,
+            meta=self._dirty_meta | self.usage.take_rows(),
+        )
+        listings = [listing(live) for live in self._dirty_workflows.values()]
+        self.drop_rows()
+        return rows, listings
+
+    def drop_rows(self) -> tuple[Rows, list[Listing]]:
+        """Forget which rows have changed, and return an empty result.
+
+        Callers without a store, such as simulations, use this instead of `take_rows` to avoid encoding the rows.
+        """
+        self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
+        self._dirty_specs, self._dirty_meta = {}, {}
+        self.usage.drop_rows()
+        self.slot_grants, self.failed_attempts = [], {}
+        self.deferred_frees.free()
+        return Rows(), []
+
+    def rows_of(self, workflow: int) -> Rows:
+        """Return all rows of a workflow as they should be stored, omitting tasks and items in their initial state."""
+        live = self.workflows[workflow]
+        rows = Rows(workflows={workflow: _encode(live.row)})
+        for name, task in live.tasks.items():
+            if task.row != Task():
+                rows.tasks[(workflow, name)] = _encode(task.row)
+            untouched = task.untouched()
+            for number, item in enumerate(task.items):
+                if item != untouched:
+                    rows.items[(workflow, name, number)] = _encode(item)
+        rows.specs[live.row.spec] = _encode(self.dags[live.row.spec].spec)
+        return rows
+
+    # --------------------------------------------------------------------------------------------------------- loading
+
+    @classmethod
+    def load(cls, rows: Rows, limits: Limits | None = None, policy: Policy | None = None) -> Self:
+        """Build a state from stored rows. Raise `msgspec.DecodeError` if a row is invalid."""
+        state = cls(limits, policy)
+        for name, blob in rows.meta.items():
+            state._load_meta(name, blob)
+        if not state.nodes:
+            inventory = [name for name in sorted(rows.meta) if name.startswith("inventory/") and rows.meta[name]]
+            state.nodes = tuple(_decode_node(rows.meta[name]) for name in inventory)
+        keys = [(_decode_key(blob), name) for name, blob in rows.meta.items() if name.startswith("key/")]
+        for (sequence, scope, payload_digest, workflow), name in sorted(keys):
+            state._add_idempotency_key(sequence, scope, payload_digest, workflow, int(name.removeprefix("key/")))
+        for estimate in sorted(
+            _decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")
+        ):
+            state.duration_estimates.load(estimate)
+        for name in sorted(name for name in rows.meta if name.startswith("run-time/")):
+            state.duration_estimates.load_run_time(*_decode_run_time(rows.meta[name]))
+        results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
+        state.result_cache.load({name.removeprefix("result/"): blob for name, blob in results.items()})
+        state.adopt(rows)
+        state._restore_allocations()
+        state._set_nodes(state.nodes)
+        for attempt_id, attempt, live in state.active_attempts():
+            request = state.resources_of(attempt_id, live)
+            state.capacity.mix.observe(request, len(attempt.places))
+            state.tenancy.charge(live.tenant, amounts_on(request, len(attempt.places), attempt.models))
+        tenants = [name for name in sorted(rows.meta) if name.startswith("tenant/")]
+        declared = {name.removeprefix("tenant/"): _decode_tenant(rows.meta[name]) for name in tenants}
+        state.tenancy.declare({path: row for path, row in declared.items() if row is not None})
+        if "past" in rows.meta:
+            state.tenancy.load_decay_snapshot(*_decode_past_usage(rows.meta["past"]))
+        state.ready_queue.rebuild()
+        return state
+
+    def _load_meta(self, name: str, blob: bytes) -> None:
+        kind, _, rest = name.partition("/")
+        if kind == "next_workflow":
+            self.next_workflow = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "first_number":
+            self.first_number = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "restore":
+            self.set_restore(*msgspec.msgpack.decode(blob, type=tuple[int, int, tuple[AttemptId, ...]]))
+        elif kind == "store":
+            self.store_identity = msgspec.msgpack.decode(blob, type=tuple[str, int])
+        elif kind == "number":
+            self.numbers[rest] = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "unload_count":
+            self.unload_count = msgspec.msgpack.decode(blob, type=int)
+        elif kind == "nodes":
+            decoded = _decode_nodes(blob)
+            if isinstance(decoded, int):
+                self.updated_count = decoded
+            else:
+                self.nodes, self.has_node_rows = decoded, False
+        elif kind == "node":
+            self.health.set(rest, _decode_mark(blob))
+            self._sync_node_health(rest)
+        elif kind == "usage":
+            self.usage.load(rest, blob)
+        elif kind == "failures":
+            self.failures.load(rest, blob)
+
+    def set_restore(self, restored_below: int, attempt_floor: int, survivors: tuple[AttemptId, ...]) -> None:
+        self.restored_below, self.attempt_floor = restored_below, attempt_floor
+        items: dict[tuple[int, str], list[int]] = {}
+        for attempt in survivors:
+            items.setdefault((attempt.workflow, attempt.task), []).append(attempt.item)
+        self.survivors = {task: tuple(numbers) for task, numbers in items.items()}
+
+    def adopt(self, rows: Rows) -> None:
+        """Load stored workflows into memory, during recovery or to retry a finished workflow."""
+        self.adopt_tasks(rows)
+        self.adopt_items(rows.items)
+        for workflow in sorted(rows.workflows):
+            live = self.workflows[workflow]
+            self._recount(live)
+            if live.row.state not in TERMINAL:
+                self._restore_deferred_work(live)
+
+    def adopt_tasks(self, rows: Rows) -> None:
+        """Load the workflow definitions, workflows and tasks in `rows`. Call `adopt_items` next to load the items."""
+        for digest, blob in rows.specs.items():
+            if digest not in self.dags:
+                self.dags[digest] = Dag(decode_spec(blob))
+        for workflow in sorted(rows.workflows):
+            self._add_workflow(_decode_workflow(rows.workflows[workflow]))
+        for (workflow, name), blob in rows.tasks.items():
+            if name not in self.workflows[workflow].tasks:
+                continue  # an updated workflow file removed this task
+            task = self.workflows[workflow].tasks[name]
+            task.row = _decode_task(blob)
+            task.make_items(task.row.item_count)
+            self._count_live_items(self.workflows[workflow].row, max(1, len(task.items)) - 1)
+
+    def adopt_items(self, rows: dict[tuple[int, str, int], bytes]) -> None:
+        for (workflow, name, number), blob in rows.items():
+            if name not in self.workflows[workflow].tasks:
+                continue
+            task, item = self.workflows[workflow].tasks[name], _decode_item(blob)
+            is_obsolete = item.number < task.row.attempts_before or item.round < task.row.since_round
+            if number < len(task.items) and not is_obsolete:
+                task.set_item(number, item)
+
+    def take_over(self, workflow: int, loaded: PersistentState) -> LiveWorkflow:
+        """Move a finished workflow into this state so that it can be retried.
+
+        `loaded` is the temporary state into which the workflow was read from the store (see `core._state.reload`).
+        """
+        other = loaded.workflows.pop(workflow)
+        row, tasks = other.row, other.tasks
+        dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
+        if not row.mended and dag is not other.dag:  # share the DAG that is already in memory
+            for name, task in tasks.items():
+                task.vertex = dag.vertices[name]
+        self._count_live_items(row, loaded.item_count - len(tasks))
+        live = self._add_workflow(row, tasks)
+        self._recount_dependencies(live)
+        return live
+
+    def unload_workflow(self, workflow: int) -> None:
+        """Remove a finished workflow from memory."""
+        self._clear_lookup_cache()
+        live = self.workflows.pop(workflow)
+        series = self.series[live.series]
+        del series[workflow]
+        if not series:
+            del self.series[live.series]
+        self.deferred_work.pop(workflow, None)
+        self.team_workflows.add(team_of(live.row.project), -1)
+        self._count_live_items(live.row, -sum([len(task.items) or 1 for task in live.tasks.values()]))
+        for task in live.tasks.values():
+            if len(task.items) > 1:
+                self.deferred_frees.add(task.items)
+        self.deferred_frees.add(tuple(live.tasks.values()))
+        digest = live.row.spec
+        self.dag_users[digest] -= 1
+        if not self.dag_users[digest]:
+            dag = self.dags.pop(digest)
+            del self.dag_users[digest]
+            self.deferred_frees.add(tuple(dag.vertices.values()))
+            self.deferred_frees.add(tuple(dag.tasks.values()))
+
+    def _recount(self, live: LiveWorkflow) -> None:
+        """Rebuild a loaded workflow's counters and enqueue its ready items. None of them may be in the queue yet."""
+        self._recount_dependencies(live)
+        for name, task in live.tasks.items():
+            self.count_items(live, name, task)
+        ready = {
+            name: [n for n, item in enumerate(task.items) if item.state == "ready"] for name, task in live.tasks.items()
+        }
+        if live.dag.has_bounds:
+            ready = {name: self._restore_slots(live, name, numbers) for name, numbers in ready.items()}
+        for name, numbers in ready.items():
+            if numbers:
+                self._queue(live, name, numbers)
+
+    def _recount_dependencies(self, live: LiveWorkflow) -> None:
+        """Recompute a workflow's counts of unfinished tasks and unmet dependencies. Reset its `max_parallel` usage."""
+        live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
+        live.clear_slots()
+        live.fingerprints = None
+        for task in live.tasks.values():
+            task.unfinished_needs = task.unmet = len(task.vertex.spec.needs)
+        for task in live.tasks.values():
+            if task.row.state in TERMINAL:
+                self._count_ended_task(live, task)
+
+    def count_items(self, live: LiveWorkflow, name: str, task: LiveTask) -> None:
+        task.left, task.failed, task.cancelled = len(task.items), 0, 0
+        for number, item in enumerate(task.items):
+            if item.state in TERMINAL:
+                if not task.awaits_retry(item):
+                    self._count_ended_item(task, item.state)
+            elif item.live is not None:
+                live.take_slot(name, number)
+
+    def _restore_slots(self, live: LiveWorkflow, name: str, numbers: list[int]) -> list[int]:
+        """Requeue the task instances (items) that `max_parallel` had already let into the queue before a restart.
+
+        Return the indices of the other items in `numbers`, which must still wait for their turn.
+        """
+        remaining = []
+        for number in numbers:
+            if live.tasks[name].items[number].queued_at_ms >= 0 and live.has_free_slot(name):
+                live.take_slot(name, number)
+                self._push(live, [(name, [number])])
+            else:
+                remaining.append(number)
+        return remaining
+
+    def _restore_deferred_work(self, live: LiveWorkflow) -> None:
+        """Rebuild a loaded workflow's list of postponed work, because that list is not stored.
+
+        Large workflows are processed in batches, so a restart can interrupt these operations:
+
+        * Requeueing task instances after a manual retry.
+        * Starting or skipping tasks whose dependencies have ended.
+        * Cancelling the remaining tasks of an aborted workflow.
+        """
+        tasks = live.tasks
+        resolved: dict[str, None] = {}
+        for name, task in tasks.items():
+            if task.row.state == "open" and task.row.again_round == live.row.round:
+                self.deferred_work_for(live).retries.append((name, 0))
+            if task.row.state in TERMINAL:
+                resolved.update((child, None) for child, ends in task.vertex.children if task.outcome not in ends)
+            elif not task.unmet:
+                resolved[name] = None
+        waiting = [name for name in resolved if tasks[name].row.state == "waiting" and not live.is_aborted(name)]
+        to_evaluate = [name for name in waiting if live.row.finalizing or not live.is_finally(name)]
+        if to_evaluate:
+            self.deferred_work_for(live).evaluations.extend(to_evaluate)
+        if any(live.is_aborted(name) and task.row.state not in TERMINAL for name, task in tasks.items()):
+            self.deferred_work_for(live).finalize_from = (0, 0)
+
+    def _restore_allocations(self) -> None:
+        """Rebuild the indexes of the attempts that hold resources and of the recovering gangs, after a restart."""
+        for workflow, live in self.workflows.items():
+            for name, task in live.tasks.items():
+                for number, item in enumerate(task.items):
+                    if item.live is not None:
+                        attempt = AttemptId(workflow, name, number, item.number)
+                        self.allocations.add(attempt, live)
+                        if item.state == "stopping":
+                            self.allocations.stop(attempt)
+                    elif item.recovery is not None:
+                        self.recovering[workflow, task.vertex.order, number] = None
+
+
+def listing(live: LiveWorkflow) -> Listing:
+    """Return the workflow fields that the store can search by, such as the project, name and state."""
+    row, spec = live.row, live.dag.spec
+    ended = row.state in TERMINAL
+    keep_ms = spec.ttl_success_ms if row.state == "succeeded" else spec.ttl_failure_ms
+    return Listing(
+        row.id,
+        row.project,
+        row.name,
+        row.number,
+        row.state,
+        row.by,
+        not ended,
+        row.accepted_at_ms,
+        row.ended_at_ms,
+        keep_ms if ended else 0,
+    )

@@ -1,0 +1,266 @@
+"""The core's entry point, `step`, and the three dispatch tables that define its control flow.
+
+* `HANDLE` maps each command or report to its handler. A missing entry is a programming error.
+* `REACT` maps an event to the handler that emits its follow-up events.
+* `EFFECT` maps an event to the handler that emits its effects for the daemon.
+
+The inputs are commands (user requests) and reports (observations, such as a process exit). `step` handles them in
+order, and processes all follow-up events after each one. It then runs the scheduler. Large workflows are processed in
+batches across several steps. `step` performs no I/O (design rule 2).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from ffd.core import commands, effects, reports
+from ffd.core import events as ev
+from ffd.core._decision import Decision
+from ffd.core._expr import Meter
+from ffd.core._handlers import cache_lookup, completion, control, launch, nodes, queue_timeouts, report_handlers
+from ffd.core._handlers.cancel_item import cancel_item
+from ffd.core._handlers.drop_results import drop_results
+from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
+from ffd.core._handlers.idle_gpus import gpus_idle
+from ffd.core._handlers.lost_progress import progress_unsaved
+from ffd.core._handlers.nvlink_warning import nvlink_unavailable
+from ffd.core._handlers.pause_schedule import pause_schedule
+from ffd.core._handlers.recovery import review_recoveries, update_after
+from ffd.core._handlers.restore import commits_lost
+from ffd.core._handlers.run_numbers import names_found, unload_names
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._handlers.submit import submit
+from ffd.core._handlers.tenants import note_usage, remove_tenant, set_quota, set_tenant
+from ffd.core._queue.groups import NEVER
+from ffd.core._scheduler.backfill import fulfil, register_preemption
+from ffd.core._scheduler.cycle import Cycle
+from ffd.core._scheduler.preemption import grace_ms, record_preemption
+from ffd.core._scheduler.proposal import Proposal, verify
+from ffd.core._scheduler.review import SCHEDULE_TIMER, next_check_ms, review_if_due
+from ffd.core._state.apply import State
+from ffd.core.model import AttemptId
+
+Stage = Callable[[StepContext, Any], None]
+
+HANDLE: dict[type, Stage] = {
+    commands.Submit: submit,
+    commands.Cancel: control.cancel,
+    commands.CancelItem: cancel_item,
+    commands.Suspend: control.suspend,
+    commands.Resume: control.resume,
+    commands.Retry: control.retry,
+    commands.SetPriority: control.set_priority,
+    commands.Approve: control.approve,
+    commands.Cordon: nodes.cordon,
+    commands.Uncordon: nodes.uncordon,
+    commands.Drain: nodes.drain,
+    commands.SetTenant: set_tenant,
+    commands.SetQuota: set_quota,
+    commands.RemoveTenant: remove_tenant,
+    commands.DropResults: drop_results,
+    commands.PauseSchedule: pause_schedule,
+    reports.ReplicaStarted: report_handlers.replica_started,
+    reports.ReplicaSetUp: report_handlers.replica_set_up,
+    reports._ProgressUnsaved: progress_unsaved,
+    reports._NvlinkUnavailable: nvlink_unavailable,
+    reports._ProgramFailed: program_failed,
+    reports._FailureArtifactsStored: artifacts_stored,
+    reports.ReplicaExited: report_handlers.replica_exited,
+    reports.LaunchFailed: report_handlers.launch_failed,
+    reports.InventoryReported: report_handlers.inventory_reported,
+    reports.NodePoolsReported: queue_timeouts.node_pools_reported,
+    reports._BatchPoolsReported: queue_timeouts.batch_pools_reported,
+    reports.QuotaAwaited: queue_timeouts.quota_awaited,
+    reports.TimerFired: report_handlers.timer_fired,
+    reports._GpusIdle: gpus_idle,
+    reports.OutputsReported: report_handlers.outputs_reported,
+    reports.CheckpointReported: report_handlers.checkpoint_reported,
+    reports.InputsRead: report_handlers.inputs_read,
+    reports.ArtifactsChecked: cache_lookup.artifacts_checked,
+    reports._CommitsLost: commits_lost,
+    reports.Recovered: launch.recovered,
+    reports._TooManyNames: unload_names,
+    reports._NamesFound: names_found,
+    reports.Poke: report_handlers.poked,
+    reports.RecordsQueued: report_handlers.records_queued,
+}
+
+REACT: dict[type, Stage] = {
+    ev.WorkflowStarted: completion.start_workflow,
+    ev.WorkflowReopened: completion.reopen_workflow,
+    ev.WorkflowDoomed: completion.abort_workflow,
+    ev.WorkflowFinalizing: completion.finalize,
+    ev.WorkflowEnded: completion.forget,
+    ev.TaskApproved: completion.task_approved,
+    ev.TaskOpened: queue_timeouts.check_task_feasibility,
+    ev.TaskEnded: completion.task_ended,
+    ev.ItemAdmitted: launch.begin,
+    ev.AttemptEnded: completion.attempt_ended,
+    ev.ItemEnded: completion.item_ended,
+    ev.NodeFailed: nodes.node_failed,
+    ev.NodesChanged: queue_timeouts.recheck_feasibility,
+    ev.TenantMoved: queue_timeouts.recheck_feasibility,
+    ev.TenantRemoved: queue_timeouts.recheck_feasibility,
+    ev.QuotaChanged: queue_timeouts.recheck_feasibility,
+}
+
+EFFECT: dict[type, Stage] = {
+    ev.WorkflowStarted: launch.watch_workflow,
+    ev.WorkflowResumed: queue_timeouts.watch_again,
+    ev.WorkflowDoomed: queue_timeouts.watch_again,
+    ev.WorkflowReopened: launch.watch_reopened,
+    ev.WorkflowForgotten: launch.forget,
+    ev.TaskOpened: queue_timeouts.watch_opened,
+    ev.AttemptLaunching: launch.start,
+    ev.AttemptRunning: launch.watch_run,
+    ev.AttemptStopping: launch.stop,
+    ev.AttemptEnded: launch.acknowledge_exit,
+    ev.ItemBackedOff: launch.wait_backoff,
+    ev.ItemReady: queue_timeouts.watch_ready,
+    ev.ItemQueued: queue_timeouts.watch_ready,
+    ev.NodeQuarantined: nodes.watch_quarantine,
+    ev.NodeUncordoned: nodes.forget_quarantine,
+}
+
+
+def step(
+    state: State,
+    inputs: Sequence[commands.AnyCommand | reports.AnyReport],
+    now_ms: int,
+    *,
+    keeps_rows: bool = True,
+    _has_backlog: bool = False,
+    _on_scheduling: Callable[[], None] | None = None,
+) -> Decision:
+    """Process `inputs` at time `now_ms`, update `state`, and return the resulting events, effects and responses.
+
+    Callers that store nothing, such as simulations, can pass `keeps_rows=False` to skip tracking and encoding rows.
+    `_has_backlog` says that further inputs are already waiting, so that most searches for victims are postponed.
+    `_on_scheduling` is called before and after the scheduler runs, so that the caller can time it.
+
+    `IllegalTransition` or `KeyError` indicates a bug in ffd. After either exception, discard `state` and reload it.
+    """
+    work = StepContext(state, now_ms)
+    state.keeps_rows = keeps_rows
+    state.ready_queue.has_input_backlog = _has_backlog
+    if now_ms < state.now_ms:  # The clock was set back, so no time passes in the state until it has caught up.
+        state.ready_queue.front_search_rate.refill()
+        state.ready_queue.check_search_rate.refill()
+    state.now_ms = max(state.now_ms, now_ms)
+    state.tenancy.advance(state.now_ms)
+    for work.input_index, message in enumerate(inputs):
+        work.meter = Meter()
+        HANDLE[type(message)](work, message)
+        _dispatch_events(work)
+    work.input_index = -1
+    while state.deferred_work or state.deferred_frees:
+        completion.resume_deferred_work(work)
+        _dispatch_events(work)
+        if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
+            break  # the loop repeats only when cache hits lead to further cache lookups
+    if _on_scheduling is not None:
+        _on_scheduling()
+    if state.recovering or state.ready_queue.recovery_holds:
+        review_recoveries(work)
+    review_if_due(state)
+    is_done = _schedule(work)
+    _set_schedule_timer(work)
+    if _on_scheduling is not None:
+        _on_scheduling()
+    if state.slot_grants:
+        queue_timeouts.mark_queued_items(work)
+        _dispatch_events(work)
+    if not is_done or state.deferred_work or state.deferred_frees:
+        work.effect(effects.Again())
+    note_usage(work)
+    rows, listings = state.take_rows() if keeps_rows else state.drop_rows()
+    return Decision(work.events, work.effects, work.answers, rows, listings)
+
+
+def _dispatch_events(work: StepContext) -> None:
+    """Dispatch events to their handlers until no unprocessed events remain.
+
+    Each event can produce effects (actions for the daemon) and further events. Its effects are emitted first, so an
+    attempt's `Launch` effect always comes before a `Stop` that a later event causes.
+    """
+    events, effect, react = work.events, EFFECT.get, REACT.get
+    while work.done_count < len(events):
+        event = events[work.done_count]
+        work.done_count += 1
+        kind = type(event)
+        handler = effect(kind)
+        if handler is not None:
+            handler(work, event)
+        handler = react(kind)
+        if handler is not None:
+            handler(work, event)
+
+
+def _schedule(work: StepContext) -> bool:
+    """Run the scheduler. Return False if it reached its work limit before examining all pending tasks.
+
+    One scheduling cycle is normally enough. Another cycle is needed if a task fails as soon as it is scheduled, because
+    that frees its resources again. Once the cycles together have reached the work limit, the next step runs the rest.
+
+    Each scheduling decision is verified before it is applied. An invalid decision indicates a bug. It is discarded, and
+    no further cycle runs in this step, because the scheduler could repeat the same decision forever.
+    """
+    state = work.state
+    all_verified, work_count = True, 0
+    while all_verified and state.wants_cycle():
+        if work_count >= state.limits.cycle_work_count:
+            return False
+        state.ready_queue.is_dirty = False
+        state.ready_queue.seen_version = state.capacity.version
+        # `state.now_ms` never decreases, so overdue reservations stay overdue if the clock moves backward.
+        cycle = Cycle(state, state.now_ms)
+        while (proposal := cycle.next()) is not None:
+            if verify(state, proposal):
+                _apply_proposal(work, proposal)
+                if proposal.changes_holds:
+                    update_after(work, proposal)
+            else:
+                cycle.refuse(proposal)
+                all_verified = False
+        _dispatch_events(work)
+        if state.recovering or state.ready_queue.recovery_holds:
+            review_recoveries(work)
+        state.ready_queue.drop_empty()
+        if cycle.needs_rerun or any(not shape.kinds_count for shape in state.reservations):
+            state.ready_queue.is_dirty = True  # dropping an unneeded reservation may allow a new one
+        if not cycle.is_done:
+            state.ready_queue.is_dirty = True  # the next step continues where this cycle stopped
+            state.ready_queue.preemption_checks.update(cycle.postponed_lanes())
+            return False
+        state.ready_queue.preemption_checks = cycle.postponed_lanes()
+        work_count += cycle._work_done()
+    if not all_verified or state.ready_queue.preemption_checks:
+        state.ready_queue.is_dirty = True  # the next step handles the remaining items
+    return True
+
+
+def _set_schedule_timer(work: StepContext) -> None:
+    """Make sure that a step runs when the scheduler next has to decide about a preemption or a recovery hold."""
+    queue, at_ms = work.state.ready_queue, next_check_ms(work.state)
+    if at_ms is not None and (queue.timer_at_ms == NEVER or at_ms < queue.timer_at_ms):
+        queue.timer_at_ms = at_ms
+        work.effect(effects.SetTimer(SCHEDULE_TIMER, at_ms))
+
+
+def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
+    state = work.state
+    if proposal.reservation is not None:
+        register_preemption(state, proposal.reservation)
+        for victim, rule in zip(proposal.victims, proposal.reservation.rules, strict=True):
+            cause = record_preemption(state, proposal.attempt, victim, rule)
+            work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))
+    if proposal.reservation is None:
+        fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
+        attempt, places = proposal.attempt, proposal.places
+        is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
+        waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
+        queued_ms = queue_timeouts.queued_ms(work, attempt)
+        if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
+            attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
+        work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms))

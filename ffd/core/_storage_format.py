@@ -1,0 +1,49 @@
+"""The storage format version, and the procedure for schema migrations from earlier versions.
+
+Format versions:
+
+1. All nodes are stored in one row, `nodes`.
+2. Each node has a row, `inventory/NAME`, and the `nodes` row counts the node changes since the last full list. The
+   events `NodesUpdated` and `ReplicaMoved` are added. When a manual retry resets a task, the task records the retry's
+   round number (`since_round`), and its item rows from earlier rounds are ignored. A retry of many items names only
+   their tasks in its event (`WorkflowReopened.later`).
+3. Cached results are stored as `result/KEY`, and items can succeed without an attempt (`ResultKept`, `InputsRead`).
+   Tasks can wait for approval (`ApprovalAsked`, `TaskApproved`). Rows in format 2 need no migration.
+4. Adds the rows `usage/…` (GPU accounting), `failures/…` (where attempts failed), `run-time/…` and `store` (the
+   database's ID), and events for tenant rules, scheduled drains and artifact checks. Workflows record their
+   sub-workflow copies and which params a user set. Rows in format 3 need no migration.
+5. Adds records (rows named `~…`, see `plugins._interfaces.records`) and commits without events. Workflows can have a
+   code snapshot, Python environments, inputs, stored artifacts and resources per item. Rows in format 4 need no
+   migration.
+6. Adds the events `ProgressMade`, `RecoveryStarted`, `RecoveryEnded` and `ResultsDropped`. Items record their progress,
+   recovery hold and time totals, usage rows have goodput totals, and cached results have a project and an expiry time.
+   A large definition stores each repeated value once (`_workflow.spec_rows`). Rows in format 5 need no migration.
+7. Run numbers can move to records (`NamesUnloaded`, `~number/…`). The SQL stores keep audit entries and the archive
+   index in tables, and index labels and end times (`plugins._store.history`). The leader fills these tables from the
+   data of earlier formats in small transactions, and reads use both places until it has finished.
+   The newest bytes of cold logs can be in a journal (`plugins._logs.journal`), and a series' segments can overlap.
+   Resource requests can include a sidecar's share, and a log that a sidecar sends has its own kind of `.position` file.
+   After a restore, commit numbers and attempt numbers jump (the rows `restore` and `~lineage`, `Task.skips`), and
+   archived workflows are indexed again (`RunNumbersFound`).
+   Adds the event `SchedulePaused`, and records for blocked users (`~blocked/…`) and for the claims of the CI job that
+   set a schedule (`~schedule-owner/…`). `~groups/…` has more fields, and workflows record who retried them.
+   Adds the event `FailureArtifactsStored`, and items record the artifacts that unsuccessful attempts stored.
+   Items and `AttemptEnded` record measured use, whose series are stored under the task name `TASK-use`.
+   Tasks can have gang roles (`Gang.roles`, `Task.role_programs`) and `launcher: ray`.
+
+A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
+`FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
+
+1. Make `State.load` read both formats and record that it found old rows.
+2. Make `_handlers.launch.recovered`, the first handler that a new leader runs, emit an event that rewrites the rows.
+
+A migration is therefore an ordinary atomic commit, the first one that a new leader makes. Only the leader can write it,
+because the store rejects writes from the previous leader. If the daemon dies before the commit is durable, the next
+leader repeats the migration. The event log is never rewritten, so old events must stay readable.
+
+A store (`ports.Store`) saves `Batch.format` in the commit's transaction if it is higher than the stored version. It
+refuses to open a database whose version is higher than `FORMAT`, so an older release exits with a clear error instead
+of damaging the data. This version does not cover a store's table layout.
+"""
+
+FORMAT = 7

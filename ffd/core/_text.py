@@ -1,0 +1,82 @@
+"""Format counts, lists, durations and spelling suggestions for messages.
+
+The CLI loads this module at startup, so it must stay cheap to import.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterable
+
+LOST_PROGRESS = "a restart loses progress"  # the key of that warning, and the start of its text
+NO_NVLINK = "no NVLink between nodes"  # likewise
+
+
+def counted(count: int, word: str) -> str:
+    """Format a count with a regular English noun, e.g. `1 gang` or `2 gangs`."""
+    return f"{count} {word}" + ("" if count == 1 else "s")
+
+
+def some(names: Iterable[str], most: int = 3) -> str:
+    """List up to `most` distinct names and count the rest, e.g. `n1, n2 and 7 more`."""
+    unique = list(dict.fromkeys(names))
+    more = f" and {len(unique) - most} more" if len(unique) > most else ""
+    return ", ".join(unique[:most]) + more
+
+
+def duration_text(ms: int) -> str:
+    """Format a duration exactly, in the syntax of workflow files, e.g. `1h30m` or `500ms`."""
+    parts = []
+    for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)):
+        count, ms = divmod(ms, size)
+        if count:
+            parts.append(f"{count}{unit}")
+    return "".join(parts) or "0s"
+
+
+def utc_text(at_ms: int) -> str:
+    """Format a Unix time in RFC 3339, e.g. `2027-01-31T08:00:00+00:00`. The core may not import `datetime`."""
+    days, seconds = divmod(max(at_ms, 0) // 1_000, 86_400)
+    year, month = 1970, 1
+    while True:
+        is_leap = year % 4 == 0 and (year % 100 != 0 or year % 400 == 0)
+        length = 28 + is_leap if month == 2 else 30 if month in (4, 6, 9, 11) else 31
+        if days < length:
+            time = f"{seconds // 3_600:02d}:{seconds // 60 % 60:02d}:{seconds % 60:02d}"
+            return f"{year}-{month:02d}-{days + 1:02d}T{time}+00:00"
+        days, year, month = days - length, year + month // 12, month % 12 + 1
+
+
+def short_duration(ms: int) -> str:
+    """Format a duration with at most two units, rounding down, e.g. `850ms`, `12s`, `3m05s` or `4d03h`."""
+    if ms < 1_000:
+        return f"{max(ms, 0)}ms"
+    minutes, seconds = divmod(ms // 1_000, 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days}d{hours:02d}h"
+    if hours:
+        return f"{hours}h{minutes:02d}m"
+    return f"{minutes}m{seconds:02d}s" if minutes else f"{seconds}s"
+
+
+def did_you_mean(word: str, known: Iterable[str], *, template: str = "{}", most: int = 1) -> str:
+    """Suggest up to `most` known names that resemble `word`, e.g. "did you mean train?".
+
+    Each name is formatted with `template`, which can add quotes or a prefix. Return an empty string if no name is
+    similar. The cost grows with the number of known names, so callers should truncate very long lists.
+    """
+    import difflib  # Imported lazily because only error paths need it.
+
+    matches = difflib.get_close_matches(word, known, n=most)
+    return f"did you mean {' or '.join(map(template.format, matches))}?" if matches else ""
+
+
+def exit_status_text(exit_code: int, signal_number: int) -> str:
+    if signal_number:
+        try:
+            return f"killed by {signal.Signals(signal_number).name}"
+        except ValueError:
+            return f"killed by signal {signal_number}"
+    return f"exit code {exit_code}" if exit_code >= 0 else "exit status unknown"

@@ -1,0 +1,41 @@
+"""Describe where an attempt keeps its files, also after it has ended, for `ffd cp`."""
+
+from __future__ import annotations
+
+from ffd.core._cache.cache_key import render_task
+from ffd.core._expr import ExprError
+from ffd.core._state.apply import State
+from ffd.core._workflow.skipped_attempts import checkpoint_generation
+from ffd.core.effects import Launch, Staging
+from ffd.core.model import AttemptId
+from ffd.core.spec import INPUT
+from ffd.errors import Refusal
+
+
+def directories_of(state: State, attempt: AttemptId) -> tuple[Launch, bool]:
+    """Return a launch request without a program, and whether a manual retry has reset the task since the attempt."""
+    live = state.workflows[attempt.workflow]
+    task = live.tasks[attempt.task]
+    spec = task.vertex.spec
+    try:
+        *_, workdir, checkpoint_path = render_task(live, task, attempt.item, {})
+    except ExprError as error:
+        raise Refusal(f"the task has no directories, because it cannot start: {error}", code="not_found") from None
+    staging = Staging(live.row.code, {name.removeprefix(INPUT): "" for name in spec.env if name.startswith(INPUT)})
+    launch = Launch(
+        attempt,
+        live.handle,
+        live.row.project,
+        (),
+        workdir=workdir,
+        base_dir="" if staging.is_private else live.row.base_dir,
+        image=spec.image,
+        resources=spec.resources,
+        keeps_checkpoint=spec.checkpoint is not None,
+        checkpoint_path=checkpoint_path,
+        forgotten_count=checkpoint_generation(task, attempt.item),
+        volumes=spec.volumes,
+        template=spec.template,
+        staging=staging,
+    )
+    return launch, attempt.attempt <= task.row.attempts_before

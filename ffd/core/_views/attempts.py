@@ -1,0 +1,77 @@
+"""Reconstruct the attempt history of task instances (items) from the event log.
+
+The row of a finished item keeps only its last cause and outputs. The nodes, timing and outcome of each attempt come
+from the event log, which the caller reads in batches:
+
+    histories = Histories("train", range(0, 100))
+    for entry in entries: histories.note(entry.at_ms, entry.events)
+    histories.added_to(page)  # the item's page, including its attempts
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core._views.measured_use import values_of
+from ffd.core.model import AttemptId
+from ffd.core.pages import AttemptPage, ItemPage
+
+STATES = {ev.AttemptLaunching: "launching", ev.AttemptRunning: "running", ev.AttemptStopping: "stopping"}
+
+
+class Histories:
+    """The attempt histories for a range of one task's instances (items), built from the event log."""
+
+    def __init__(self, task: str, items: range) -> None:
+        self.task = task
+        self.items = items
+        self._attempts: dict[int, dict[int, AttemptPage]] = {}  # by item index, then by attempt number
+        self._nodes: dict[AttemptId, list[str]] = {}  # by rank
+        self._code = ""  # the code snapshot of the current round
+
+    def note(self, at_ms: int, events: Iterable[ev.AnyEvent]) -> None:
+        """Update the histories with the next events from the log, which all have the timestamp `at_ms`."""
+        for event in events:
+            if isinstance(event, (ev.WorkflowAccepted, ev.WorkflowReopened)):
+                self._code = event.code or self._code
+            attempt = getattr(event, "attempt", None)
+            if attempt is None or attempt.task != self.task or attempt.item not in self.items:
+                continue
+            attempts = self._attempts.setdefault(attempt.item, {})
+            page = attempts.get(attempt.attempt)
+            if isinstance(event, ev.ItemAdmitted):
+                nodes = self._nodes[attempt] = [place.node for place in event.places]
+                attempts[attempt.attempt] = AttemptPage(
+                    attempt=attempt.attempt,
+                    state="admitted",
+                    nodes=tuple(dict.fromkeys(nodes)),
+                    admitted_at_ms=at_ms,
+                    code=self._code,
+                    replicas=len(nodes),
+                )
+            elif page is not None and isinstance(event, ev.ReplicaMoved):
+                nodes = self._nodes[attempt]
+                nodes[event.rank] = event.place.node
+                attempts[attempt.attempt] = replace(page, nodes=tuple(dict.fromkeys(nodes)))
+            elif page is not None and type(event) in STATES:
+                started_at_ms = at_ms if isinstance(event, ev.AttemptRunning) else page.started_at_ms
+                attempts[attempt.attempt] = replace(page, state=STATES[type(event)], started_at_ms=started_at_ms)
+            elif page is not None and isinstance(event, ev.AttemptEnded):
+                use = values_of(event.use) if event.use else None
+                attempts[attempt.attempt] = replace(
+                    page, state=event.outcome, ended_at_ms=at_ms, cause=event.cause, progress=event.metrics, use=use
+                )
+
+    def added_to(self, page: ItemPage) -> ItemPage:
+        """Return a task instance's API response (`page`) with its attempts added, oldest first.
+
+        If the response has no nodes or progress, they are filled in from the last attempt.
+        """
+        attempts = tuple(self._attempts.get(page.item, {}).values())
+        if not attempts:
+            return page
+        nodes, progress = page.nodes or attempts[-1].nodes, page.progress or attempts[-1].progress
+        return replace(page, attempts=attempts, nodes=nodes, progress=progress)

@@ -1,0 +1,370 @@
+"""Build the API responses for nodes, GPU models, the queue and drain previews.
+
+These views are computed on demand and leave the state unchanged. They do not check permissions: `_api.access` hides the
+names that a user may not see.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping
+from functools import partial
+
+from ffd.core._cluster.capacity import Trial
+from ffd.core._cluster.node_capacity import NodeCapacity, condition_text
+from ffd.core._cluster.node_health import (
+    NodeMark,
+    closed_text,
+    failures_text,
+    planned_drain_text,
+    quarantined_gpus_text,
+)
+from ffd.core._explain.checks import brief_reason
+from ffd.core._explain.recovery import held_gpu_millis, node_notes
+from ffd.core._explain.shortfall import is_reservation_intact
+from ffd.core._handlers.drain import Victim, victims
+from ffd.core._handlers.nodes import select
+from ffd.core._queue.groups import (
+    ENTRY_ITEM,
+    ENTRY_TASK,
+    ENTRY_WORKFLOW,
+)
+from ffd.core._quota.tenant_rules import project_of
+from ffd.core._resources import GPU_MILLIS
+from ffd.core._role_request import ask_of, on_nodes, parts_of
+from ffd.core._scheduler.backfill import Reservation, is_usable_by
+from ffd.core._scheduler.end_times import FOREVER_MS
+from ffd.core._scheduler.fit.fit_index import fit_index_of
+from ffd.core._scheduler.fit.node_groups import Variant
+from ffd.core._scheduler.fit.placement import find_places
+from ffd.core._scheduler.pending_item import gang_text, subject_of
+from ffd.core._scheduler.queue_order import Candidate, head_of, in_order
+from ffd.core._scheduler.recovery_holds import active_holds, occupy
+from ffd.core._state.apply import State
+from ffd.core.model import Node
+from ffd.core.pages import DrainPage, GpuPage, HoldPage, NodeDetail, NodePage, QueuePage, StopPage
+from ffd.core.spec import Gang, Resources
+from ffd.errors import Refusal
+
+MAX_QUEUE_LANES = 1_000  # maximum number of lanes listed individually
+
+# ------------------------------------------------------------------------------------------------------------- nodes
+
+
+def node_pages(state: State, after: str = "", limit: int = 1000) -> list[NodePage]:
+    """List up to `limit` nodes in name order, starting after the name `after`.
+
+    Nodes that have left the inventory are included as long as they are cordoned or quarantined.
+    """
+    order, marks = state.capacity.order, state.health.marks
+    first = bisect_right(order, after, key=lambda node_capacity: node_capacity.node.name) if after else 0
+    notes = node_notes(state)
+    pages = [_node_page(state, node_capacity, notes) for node_capacity in order[first : first + limit]]
+    lost = [name for name in marks if name > after and name not in state.capacity.nodes and marks[name].is_closed]
+    return sorted((*pages, *(_lost_page(state, name) for name in lost)), key=lambda page: page.name)[:limit]
+
+
+def node_detail(state: State, name: str) -> NodeDetail:
+    """Describe a node and the attempts that hold resources on it.
+
+    If the node does not exist, raise a `not_found` `Refusal` that suggests a similar name.
+    """
+    selection = select(state, (name,), {})
+    if isinstance(selection, Refusal):
+        raise selection
+    node_capacity = state.capacity.nodes.get(name)
+    page = _node_page(state, node_capacity, node_notes(state)) if node_capacity is not None else _lost_page(state, name)
+    holds = []
+    for attempt, running, live in state.active_attempts():
+        places = [place for place in running.places if place.node == name]
+        if places:
+            holds.append(
+                HoldPage(
+                    workflow=live.row.handle,
+                    project=live.row.project,
+                    task=attempt.task,
+                    item=attempt.item,
+                    attempt=attempt.attempt,
+                    state=live.tasks[attempt.task].items[attempt.item].state,
+                    replica_count=len(places),
+                    gpus=tuple(sorted(gpu for place in places for gpu in place.gpus)),
+                    since_at_ms=running.admitted_at_ms,
+                )
+            )
+    return NodeDetail(node=page, holds=tuple(sorted(holds, key=lambda hold: hold.since_at_ms)))
+
+
+def _node_page(state: State, node_capacity: NodeCapacity, notes: Mapping[str, str]) -> NodePage:
+    node, others, mark = node_capacity.node, node_capacity.node.others, state.health.mark(node_capacity.node.name)
+    used_slots = node.slot_count - node_capacity.slots
+    reasons = _mark_reason(mark), quarantined_gpus_text(mark), condition_text(node), notes.get(node.name)
+    return NodePage(
+        name=node.name,
+        gpu_type=node.gpu_type,
+        gpu_count=node.gpu_count,
+        gpu_used_count=node.gpu_count - node_capacity.whole_count - _idle_quarantined_count(node_capacity, mark),
+        cpu_millis=node.cpu_millis,
+        cpu_used_millis=node.cpu_millis - node_capacity.cpu_millis,
+        memory_bytes=node.memory_bytes,
+        memory_used_bytes=node.memory_bytes - node_capacity.memory_bytes,
+        slot_count=node.slot_count,
+        slot_used_count=used_slots,
+        labels=node.labels,
+        state=node_state(mark, used_slots > others.slot_count, node),
+        why="; ".join(filter(None, (*reasons, planned_drain_text(mark)))),
+        until_at_ms=mark.until_at_ms,
+        gpu_free_millis=tuple(node_capacity.gpu_millis),
+        mig=node.mig,
+        mig_free={profile: node_capacity.free_slices_count(profile) for profile in sorted(node_capacity.mig)},
+        numa=node.numa,
+        taints=node.taints,
+        others_gpu_count=others.gpu_count,
+        others_cpu_millis=others.cpu_millis,
+        others_memory_bytes=others.memory_bytes,
+        others_slot_count=others.slot_count,
+        ends_at_ms=node.ends_at_ms,
+        conditions=tuple(node.conditions),
+        drain_at_ms=mark.planned_drain.at_ms if mark.planned_drain else 0,
+        gpu_product=node.gpu_product,
+        gpu_memory_bytes=node.gpu_memory_bytes,
+    )
+
+
+def _idle_quarantined_count(node_capacity: NodeCapacity, mark: NodeMark) -> int:
+    """Count the quarantined GPUs that run nothing. One that is still in use has a negative free capacity."""
+    free = node_capacity.gpu_millis
+    return sum(index < len(free) and not free[index] for index in mark.quarantined_gpus) if mark.gpus else 0
+
+
+def _lost_page(state: State, name: str) -> NodePage:
+    mark = state.health.mark(name)
+    return NodePage(name=name, state="lost", why=_mark_reason(mark), until_at_ms=mark.until_at_ms)
+
+
+def node_state(mark: NodeMark, is_used: bool, node: Node) -> str:
+    if mark.cordoned:
+        return "draining" if mark.draining and is_used else "cordoned"
+    if node.conditions:
+        return "lost" if any(text.startswith("lost") for text in node.conditions.values()) else "cordoned"
+    if mark.quarantine:
+        return "quarantined" if mark.quarantine == "closed" else "probation"
+    return "ready"
+
+
+def _mark_reason(mark: NodeMark) -> str:
+    if mark.quarantine == "probation" and not mark.cordoned:
+        return f"was quarantined after {failures_text(mark)}"
+    return closed_text(mark)
+
+
+# -------------------------------------------------------------------------------------------------------------- GPUs
+
+
+def gpu_pages(state: State) -> list[GpuPage]:
+    """Summarize the usage of each GPU model, sorted by model name. The cost is linear in the number of nodes."""
+    by_model: dict[str, list[NodeCapacity]] = {}
+    for node_capacity in state.capacity.order:
+        if node_capacity.node.gpu_count:
+            by_model.setdefault(node_capacity.node.gpu_type, []).append(node_capacity)
+    return [_gpu_page(state, model, by_model[model]) for model in sorted(by_model)]
+
+
+def _gpu_page(state: State, model: str, node_capacities: list[NodeCapacity]) -> GpuPage:
+    held = held_gpu_millis(state)
+    total = free = kept = fragmented = cordoned = quarantined = 0
+    finder = fit_index_of(state.capacity)
+    empty: dict[tuple[int, Variant], list[Node]] = {}  # schedulable nodes whose GPUs are all free, by count and variant
+    for node_capacity in node_capacities:
+        count, whole = node_capacity.node.gpu_count, max(node_capacity.whole_count, 0)
+        total += count
+        mark = state.health.mark(node_capacity.node.name)
+        quarantined += _idle_quarantined_count(node_capacity, mark)
+        if mark.cordoned or node_capacity.node.conditions:
+            cordoned += whole
+        elif mark.is_closed:
+            quarantined += whole
+        else:
+            free += whole
+            kept += min(whole, held.get(node_capacity.node.name, 0) // GPU_MILLIS)
+            fragmented += whole if whole < count else 0
+            if whole == count and node_capacity.slots > 0 and node_capacity.node.name not in held:
+                variant = finder.groups.variants[finder.arrays.kind_of[node_capacity.index]]
+                empty.setdefault((count, variant), []).append(node_capacity.node)
+    size, variant = max(empty, key=lambda key: (key[0] * len(empty[key]), key), default=(0, ()))
+    nodes = empty.get((size, variant), [])
+    return GpuPage(
+        model=model,
+        node_count=len(node_capacities),
+        total_count=total,
+        used_count=total - free - cordoned - quarantined,
+        free_count=free,
+        fragmented_count=fragmented,
+        cordoned_count=cordoned,
+        quarantined_count=quarantined,
+        gang_replicas=len(nodes),
+        gang_gpus_count=size,
+        domains=_largest_domains(state, nodes),
+        held_count=kept,
+    )
+
+
+def _largest_domains(state: State, nodes: list[Node]) -> dict[str, int]:
+    """Count how many of `nodes` are in the fullest domain of each topology level, e.g. `{"rack": 4, "zone": 12}`.
+
+    Levels that do not divide the cluster into groups are omitted.
+    """
+    largest: dict[str, int] = {}
+    for level in state.capacity.topology.useful():
+        counts: dict[int, int] = {}
+        for node in nodes:
+            domain = int(level.ids[state.capacity.nodes[node.name].index])
+            counts[domain] = counts.get(domain, 0) + 1
+        largest[level.word] = max(counts.values(), default=0)
+    return largest
+
+
+# ------------------------------------------------------------------------------------------------------------- queue
+
+
+def queue_pages(state: State, project: str = "") -> list[QueuePage]:
+    """List the lanes (groups of similar pending gangs) of the ready queue, for one project or for all.
+
+    Lanes are sorted by the scheduling order of their first items. After `MAX_QUEUE_LANES` lanes, a final entry counts
+    the remaining gangs. The cost depends on the number of lanes listed, not on the number of pending items.
+    """
+    pages: list[QueuePage] = []
+    position = shown_count = 0
+    reserved = dict(state.reservations)  # each reservation is shown on the first lane that can use it
+    for lanes in in_order(state):
+        if project and project_of(lanes[0].project) not in (
+            "",
+            project,
+        ):  # with fifo and sjf, shared lanes have project ""
+            position += len(lanes)
+            for lane in lanes:
+                if lane.kind.shape in reserved and is_usable_by(reserved[lane.kind.shape], lane):
+                    del reserved[lane.kind.shape]
+            continue
+        heads = (head_of(state, lane) for lane in lanes)
+        for candidate in sorted((head for head in heads if head is not None), key=lambda head: head.urgency):
+            position += 1
+            shape, reservation = candidate.lane.kind.shape, reserved.get(candidate.lane.kind.shape)
+            own = reserved.pop(shape) if reservation is not None and is_usable_by(reservation, candidate.lane) else None
+            page = _queue_page(state, candidate, position, own)
+            if not project or page.project == project:
+                pages.append(page)
+                shown_count += page.waiting_count
+            if len(pages) == MAX_QUEUE_LANES:
+                return [*pages, *_overflow_pages(state, project, position, shown_count)]
+    return pages
+
+
+def _overflow_pages(state: State, project: str, position: int, shown_count: int) -> list[QueuePage]:
+    """Return one entry that counts the pending gangs that were not listed, or an empty list if all were listed."""
+    lanes = state.ready_queue.lanes.values()
+    count = sum(lane.count for lane in lanes if not project or project_of(lane.project) in ("", project)) - shown_count
+    reason = "later gangs are not listed" + ("" if project else "; filter by project to see more")
+    rest = QueuePage(position=position + 1, project=project, gang="", waiting_count=count, head="", reason=reason)
+    return [rest] if count > 0 else []
+
+
+def _queue_page(state: State, candidate: Candidate, position: int, reservation: Reservation | None) -> QueuePage:
+    lane, entry = candidate.lane, candidate.entry
+    live = state.workflows[entry[ENTRY_WORKFLOW]]
+    name = live.dag.names[entry[ENTRY_TASK]]
+    return QueuePage(
+        position=position,
+        project=live.row.project,
+        gang=gang_text(live.spec_of(name, entry[ENTRY_ITEM])),
+        waiting_count=lane.count,
+        head=f"{live.row.handle}/{name}[{entry[ENTRY_ITEM]}]",
+        reason=brief_reason(state, subject_of(state, live, name, entry[ENTRY_ITEM]), state.now_ms),
+        expected_at_ms=_expected_at_ms(state, reservation) if reservation is not None else 0,
+    )
+
+
+def _expected_at_ms(state: State, reservation: Reservation) -> int:
+    """Return the reservation's expected start time, or 0 if it is unknown or no longer achievable."""
+    is_known = reservation.start_at_ms < FOREVER_MS and (
+        reservation.victims or is_reservation_intact(state, reservation, state.now_ms)
+    )
+    return reservation.start_at_ms if is_known else 0
+
+
+# ------------------------------------------------------------------------------------------------- preview of a drain
+
+
+def drain_page(
+    state: State, nodes: Iterable[str], labels: Mapping[str, str], grace_ms: int | None, now_ms: int
+) -> DrainPage:
+    """Preview which attempts a drain would stop and where they could restart.
+
+    The attempts are selected by the same function as in a real drain. They are placed one at a time in queue order,
+    ignoring other pending work. An invalid node selection raises the same `Refusal` as a real drain.
+    """
+    names = select(state, nodes, labels)
+    if isinstance(names, Refusal):
+        raise names
+    closed = frozenset(names)  # membership tests only
+    evicted = sorted(victims(state, names), key=lambda victim: (-victim.live.row.priority, victim.attempt))
+    with state.capacity.trial() as trial:
+        for hold in active_holds(state):
+            occupy(state, hold)
+        for name in names:
+            trial.close(name, "drained")
+        for victim in evicted:
+            places = victim.running.places
+            remaining = {place.node for place in places} - closed  # membership tests only
+            trial.release(*on_nodes(state.resources_of(victim.attempt, victim.live), places, remaining))
+        elsewhere = _new_placements(state, trial, evicted)
+    stops = tuple(map(partial(_stop_page, state, grace_ms, now_ms), evicted, elsewhere))
+    return DrainPage(
+        nodes=names,
+        stops=stops,
+        replica_count=sum(stop.replica_count for stop in stops),
+        gpu_millis=sum(stop.gpu_millis for stop in stops),
+        lost_gpu_ms=sum(stop.lost_ms * stop.gpu_millis for stop in stops) // 1000,
+        waiting_count=sum(not stop.elsewhere for stop in stops),
+    )
+
+
+def _new_placements(state: State, trial: Trial, evicted: list[Victim]) -> list[tuple[str, ...]]:
+    """Predict the nodes on which each attempt that a drain stops could restart. Use `()` for one that would not fit.
+
+    The attempts are placed in order, and their resources are allocated temporarily in `trial`. Free capacity only
+    shrinks along the way, so a resource request that failed to fit is not tried again.
+    """
+    nodes: list[tuple[str, ...]] = []
+    unplaceable: set[tuple[Resources, Gang]] = set()  # membership tests only
+    for victim in evicted:
+        task = victim.live.spec_of(victim.attempt.task, victim.attempt.item)
+        ask, places = ask_of(task), None
+        if (ask, task.gang) not in unplaceable:
+            places = find_places(state.capacity, ask, task.gang, task.gang.replicas)
+        if places is None:
+            unplaceable.add((ask, task.gang))
+        else:
+            trial.allocate(places, ask)
+        nodes.append(tuple(dict.fromkeys(place.node for place in places or ())))
+    return nodes
+
+
+def _stop_page(state: State, grace_ms: int | None, now_ms: int, victim: Victim, elsewhere: tuple[str, ...]) -> StopPage:
+    attempt, running, live = victim.attempt, victim.running, victim.live
+    task = live.spec_of(attempt.task, attempt.item)
+    began_at_ms = max(running.running_at_ms, running.saved_at_ms)
+    own_ms = task.checkpoint.grace_ms if task.checkpoint else state.limits.stop_grace_ms
+    default_ms = min(own_ms, state.policy.max_grace_ms)
+    return StopPage(
+        workflow=live.row.handle,
+        project=live.row.project,
+        task=attempt.task,
+        item=attempt.item,
+        attempt=attempt.attempt,
+        replica_count=len(running.places),
+        gpu_millis=sum(ask.held_gpu_millis * count for ask, count in parts_of(ask_of(task), len(running.places))),
+        lost_ms=max(now_ms - began_at_ms, 0) if running.running_at_ms else 0,
+        has_checkpoint=running.saved_at_ms > 0,
+        grace_ms=default_ms if grace_ms is None else grace_ms,
+        elsewhere=elsewhere,
+    )

@@ -1,0 +1,162 @@
+"""Build the dashboard's summary of the cluster: tenant usage, pending work and alerts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+
+from ffd.core._cluster.node_capacity import condition_text
+from ffd.core._cluster.node_health import closed_text, quarantined_gpus_text
+from ffd.core._quota.tenant_rules import USER_SEPARATOR
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._state.apply import State
+from ffd.core._text import counted, some
+from ffd.core._views.cluster import node_state
+from ffd.core._views.pending import pending_groups
+from ffd.core.overview_pages import Alert, OverviewPage, PendingGroup, TenantUse, TrendPoint
+
+TREND_STEP_MS, TREND_POINTS_COUNT = 30_000, 60
+RECENT_POINTS_COUNT = 10  # the last five minutes are compared with the time before
+MIN_FAILURES_COUNT, FAILURE_FACTOR = 10, 3  # failures are rising if there are this many, at this multiple of the rate
+MIN_QUEUE_GROWTH_COUNT, QUEUE_FACTOR = 100, 2  # the queue is growing if it gained this many tasks, to this multiple
+MAX_TENANTS = 100
+MAX_NODE_ALERTS = 3  # more nodes in the same state share one alert
+MAX_ALERT_CHARS = 300
+
+
+def main_resource(state: State) -> str:
+    return "gpus" if state.tenancy.capacity.get("gpus") else "cpus"
+
+
+def overview_page(
+    state: State, is_visible: Callable[[str], bool], trends: Sequence[TrendPoint], degraded: str
+) -> OverviewPage:
+    """Summarize the cluster for a caller who may read the projects that `is_visible` accepts.
+
+    `degraded` is the daemon's own problem, if it has one.
+    """
+    resource, is_visible = main_resource(state), cache(is_visible)
+    tenants = _tenant_uses(state, resource, is_visible)
+    pending = pending_groups(state, is_visible)
+    alerts = [*_stuck_alerts(pending), *trend_alerts(trends), *_node_alerts(state)]
+    if degraded:
+        alerts.insert(0, Alert(key="daemon", severity="error", text=f"the daemon is degraded: {degraded}"))
+    return OverviewPage(
+        resource=resource,
+        total_millis=state.tenancy.capacity.get(resource, 0),
+        used_millis=state.tenancy.root.usage.get(resource, 0),
+        tenants=tuple(tenants[:MAX_TENANTS]),
+        omitted_tenants_count=max(0, len(tenants) - MAX_TENANTS),
+        pending=tuple(pending),
+        alerts=tuple(sorted(alerts, key=lambda alert: alert.severity != "error")),
+        trends=tuple(trends),
+        trend_step_ms=TREND_STEP_MS,
+    )
+
+
+# ------------------------------------------------------------------------------------------------------------ tenants
+
+
+def _tenant_uses(state: State, resource: str, is_visible: Callable[[str], bool]) -> list[TenantUse]:
+    """List the visible tenants that have unfinished workflows of their own or a quota.
+
+    Each tenant divides its entitlement between its active children by weight. For example, with 8,000 GPUs:
+
+        research (weight 3)  4,800  ->  llm (weight 3) 3,600,  vision (weight 1) 1,200
+        products (weight 2)  3,200
+        interns  (idle)          0
+
+    As in `ffd quota ls`, a caller also sees the totals of the ancestors of its projects.
+    """
+    visible = {level.path for path, node in state.tenancy.nodes.items() if is_visible(path) for level in node.chain()}
+    uses = []
+    stack: list[tuple[Tenant, int]] = [(state.tenancy.root, state.tenancy.capacity.get(resource, 0))]
+    while stack:
+        tenant, entitled = stack.pop()
+        children = [child for child in tenant.children.values() if USER_SEPARATOR not in child.path]
+        has_own_work = _workflow_count(tenant) > sum(map(_workflow_count, children))
+        weights = sum(child.row.weight_millis for child in children if _workflow_count(child))
+        weights += tenant.row.weight_millis * has_own_work
+        stack += [
+            (child, entitled * child.row.weight_millis // weights if _workflow_count(child) else 0)
+            for child in children
+            if child.path in visible
+        ]
+        quota = tenant.row.quotas.get(resource)
+        if quota is not None or (has_own_work and is_visible(tenant.path)):
+            uses.append(
+                TenantUse(
+                    tenant=tenant.label,
+                    used_millis=tenant.usage.get(resource, 0),
+                    entitled_millis=entitled if state.is_fair else None,
+                    quota_millis=None if quota is None else quota.nominal,
+                    borrowed_millis=tenant.borrowed(resource),
+                )
+            )
+    return sorted(uses, key=lambda use: (-use.used_millis, use.tenant))
+
+
+def _workflow_count(tenant: Tenant) -> int:
+    return tenant.usage.get("workflows", 0)
+
+
+# ------------------------------------------------------------------------------------------------------------- alerts
+
+
+def _stuck_alerts(pending: Sequence[PendingGroup]) -> Iterator[Alert]:
+    for group in pending:
+        if group.is_stuck:
+            text = f"{counted(group.task_count, 'task')} {group.cause}, e.g. {group.example_label}"
+            yield Alert(key=group.cause, severity="error", text=text, ref=group.example)
+
+
+def trend_alerts(trends: Sequence[TrendPoint]) -> Iterator[Alert]:
+    """Report what is much worse in the last five minutes than before. This needs ten minutes of data."""
+    before, recent = trends[:-RECENT_POINTS_COUNT], trends[-RECENT_POINTS_COUNT:]
+    if len(before) < RECENT_POINTS_COUNT:
+        return
+    failed = sum(point.failed_count for point in recent)
+    usual = sum(point.failed_count for point in before) * len(recent) / len(before)
+    if failed >= max(MIN_FAILURES_COUNT, FAILURE_FACTOR * usual):
+        text = f"failures are rising: {failed:,} in the last 5 minutes, up from {usual:,.0f}"
+        yield Alert(key="failures", severity="warning", text=text)
+    queued = min(recent[-1].queued_count, sum(point.queued_count for point in recent) / len(recent))
+    usual = sum(point.queued_count for point in before) / len(before)
+    if queued >= max(usual + MIN_QUEUE_GROWTH_COUNT, QUEUE_FACTOR * usual):
+        text = f"the queue is growing: {recent[-1].queued_count:,} tasks, up from {usual:,.0f}"
+        yield Alert(key="queue", severity="warning", text=text)
+
+
+def _node_alerts(state: State) -> Iterator[Alert]:
+    """Report the nodes that are lost, quarantined or cordoned, or that have quarantined GPUs."""
+    nodes, health = state.capacity.nodes, state.health
+    by_state: dict[str, list[Alert]] = {}
+    for name in sorted({*health.marks, *(name for name, capacity in nodes.items() if capacity.node.conditions)}):
+        mark, capacity = health.mark(name), nodes.get(name)
+        if capacity is None:
+            # A node that left while it was healthy may have been removed on purpose, e.g. by an autoscaler.
+            is_recent = state.now_ms - mark.lost_at_ms < TREND_STEP_MS * TREND_POINTS_COUNT
+            condition, why = "lost" if mark.lost_at_ms and is_recent else "", "lost while it was running tasks"
+        else:
+            condition = node_state(mark, False, capacity.node)
+            reasons = (closed_text(mark), quarantined_gpus_text(mark), condition_text(capacity.node))
+            why = "; ".join(filter(None, reasons))
+            if condition in ("ready", "probation"):
+                condition = "partly quarantined" if why else ""
+        if condition:
+            by_state.setdefault(condition, []).append(
+                Alert(
+                    key=f"node/{name}",
+                    severity="warning" if condition == "cordoned" else "error",
+                    text=f"{name}: {why}"[:MAX_ALERT_CHARS],
+                    since_at_ms={"cordoned": mark.cordoned_at_ms, "lost": mark.lost_at_ms}.get(condition, 0),
+                    node=name if capacity is not None else "",
+                )
+            )
+    for condition, alerts in by_state.items():
+        if len(alerts) <= MAX_NODE_ALERTS:
+            yield from alerts
+        else:
+            names = some(alert.key.removeprefix("node/") for alert in alerts)
+            text = f"{len(alerts):,} nodes are {condition}: {names}"
+            yield Alert(key=f"nodes/{condition}", severity=alerts[0].severity, text=text)

@@ -1,0 +1,182 @@
+"""Group the pending task instances by the cause of their wait.
+
+A task instance is pending if its dependencies are satisfied but it has no resources. Instances that wait for a retry's
+backoff are not included. The cause comes from the checks of `ffd why`, which run once for each group of similar gangs
+in the queue (lane). Limits on the number of lanes, queue entries and tasks keep the cost small for any amount of work.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from ffd.core._explain.checks import brief_checks
+from ffd.core._queue.groups import Lane, Shape, item_key
+from ffd.core._resources import GPU_MILLIS, amounts
+from ffd.core._role_request import ask_of, parts_of
+from ffd.core._scheduler.pending_item import subject_of
+from ffd.core._scheduler.queue_order import head_of
+from ffd.core._state.apply import State
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core.overview_pages import PendingGroup
+
+MAX_CHECKED_LANES = 200  # only the longest lanes get a cause
+MAX_COUNTED_ENTRIES = 5_000  # a longer queue is sampled
+MIN_SAMPLE_COUNT = 20  # entries sampled from each checked lane, at least
+MAX_SCANNED_TASKS = 50_000
+MAX_GROUPS = 50
+
+HIDDEN = "in projects that you cannot read"
+UNCHECKED = "other causes (see `ffd queue`)"
+CAUSES = {  # by the name of the check that explains the wait
+    "workflow": "the workflow is suspended",
+    "max_parallel": "the workflow is at its max_parallel limit",
+    "tenant": "the tenant is disabled",
+    "approval": "waiting for approval",
+    "cluster": "needs nodes that are closed or not yet added",
+    "reservation": "would delay a gang that is ahead in the queue",
+    "preemption": "waiting for preempted gangs to stop",
+    "": "starting in the next scheduling cycle",
+}
+
+
+def pending_groups(state: State, is_visible: Callable[[str], bool]) -> list[PendingGroup]:
+    """List the causes, with the one that holds back the most GPUs first.
+
+    Of the projects that `is_visible` rejects, only the number of queued tasks is shown, as in `ffd queue`.
+    """
+    merged: dict[str, PendingGroup] = {}
+    for group in chain(_queued(state, is_visible), _not_queued(state, is_visible)):
+        _add(merged, group)
+    ordered = sorted(merged.values(), key=lambda group: (-group.gpu_millis, -group.task_count, group.cause))
+    merged = {}
+    for index, group in enumerate(ordered):
+        _add(merged, group if index < MAX_GROUPS else replace(group, cause=UNCHECKED, is_stuck=False))
+    return list(merged.values())
+
+
+def _add(merged: dict[str, PendingGroup], group: PendingGroup) -> None:
+    if (first := merged.get(group.cause)) is not None:
+        group = replace(
+            first,
+            task_count=first.task_count + group.task_count,
+            gpu_millis=first.gpu_millis + group.gpu_millis,
+            is_estimate=first.is_estimate or group.is_estimate,
+        )
+    merged[group.cause] = group
+
+
+def _group(cause: str, live: LiveWorkflow, name: str, item: int, count: int, is_estimate: bool) -> PendingGroup:
+    """Describe `count` instances that are like the instance `item` of the task `name`. -1 stands for the whole task."""
+    task = live.spec_of(name, item) if item >= 0 else live.dag.tasks[name]
+    suffix = f"/{name}[{item}]" if item >= 0 and task.is_fanout else f"/{name}"
+    return PendingGroup(
+        cause=cause,
+        task_count=count,
+        gpu_millis=count * amounts(ask_of(task), task.gang.replicas).get("gpus", 0),
+        example=f"{live.row.id}{suffix}",
+        example_label=f"{live.handle}{suffix}",
+        is_estimate=is_estimate,
+    )
+
+
+# ------------------------------------------------------------------------------------------------------- in the queue
+
+
+def _queued(state: State, is_visible: Callable[[str], bool]) -> Iterator[PendingGroup]:
+    lanes = sorted((lane for lane in state.ready_queue.lanes.values() if lane.count), key=lambda lane: -lane.count)
+    checked = lanes[:MAX_CHECKED_LANES]
+    is_long = sum(lane.count for lane in checked) > MAX_COUNTED_ENTRIES
+    sample_count = max(MIN_SAMPLE_COUNT, MAX_COUNTED_ENTRIES // len(checked)) if is_long else MAX_COUNTED_ENTRIES
+    free_millis = GPU_MILLIS * sum(max(node.whole_count, 0) for node in state.capacity.order if not node.is_closed)
+    for lane in checked:
+        stride = max(1, -(-lane.count // sample_count))
+        for project, (key, count) in _count_by_project(state, lane, stride).items():
+            if not is_visible(project):
+                yield PendingGroup(cause=HIDDEN, task_count=count, is_estimate=stride > 1)
+                continue
+            live = state.workflows[key[0]]
+            name = live.dag.names[key[1]]
+            cause, is_stuck = _cause(state, live, name, key[2], lane.kind.shape, free_millis)
+            yield replace(_group(cause, live, name, key[2], count, stride > 1), is_stuck=is_stuck)
+    if rest := sum(lane.count for lane in lanes[MAX_CHECKED_LANES:]):
+        yield PendingGroup(cause=UNCHECKED, task_count=rest, is_estimate=True)
+
+
+def _count_by_project(state: State, lane: Lane, stride: int) -> dict[str, tuple[tuple[int, int, int], int]]:
+    """Count a lane's valid entries by project, looking at one in `stride`. Also return each project's first item.
+
+    `Lane.count` would include the entries of cancelled and suspended work. A lane has several projects only if the
+    queue is not ordered by fair share.
+    """
+    head = head_of(state, lane)
+    if head is None:
+        return {}
+    sample = chain.from_iterable(heap[::stride] for heap in lane.levels.values())
+    keys = dict.fromkeys(item_key(entry) for entry in chain((head.entry,), sample) if state.is_eligible(entry, lane))
+    counts: Counter[str] = Counter()
+    first: dict[str, tuple[int, int, int]] = {}
+    for key in keys:
+        project = state.workflows[key[0]].row.project
+        counts[project] += stride
+        first.setdefault(project, key)
+    return {project: (first[project], min(count, lane.count)) for project, count in counts.items()}
+
+
+def _cause(state: State, live: LiveWorkflow, name: str, item: int, shape: Shape, free_millis: int) -> tuple[str, bool]:
+    """Return why a queued task instance has not started, and whether it never will."""
+    results, block = brief_checks(state, subject_of(state, live, name, item), state.now_ms)
+    check = results.check(results.reason)
+    is_stuck = check is not None and check.verdict == "fail"
+    if results.reason == "quota":
+        if is_stuck:
+            return "can never run within the tenant's quota", True
+        quota = f"{block.resource} quota of {block.tenant or 'the root tenant'}" if block else "quota"
+        return f"the {quota} is used up", False
+    if is_stuck:
+        return "can never run on this cluster's nodes", True
+    if shape.owner is not None and results.reason in ("space", "cluster"):
+        return "recovering from a failure, and waiting for a replacement node", False
+    if results.findings.is_behind_recovery and results.reason == "reservation":
+        return "the resources are kept for a recovering gang", False
+    if results.reason != "space":
+        return CAUSES.get(results.reason, UNCHECKED), False
+    parts = parts_of(shape.ask, shape.sizes()[-1])
+    if sum(ask.held_gpu_millis * count for ask, count in parts if ask.gpu_millis == GPU_MILLIS) > free_millis:
+        return "not enough free GPUs", False
+    if shape.gang.replicas == 1:
+        return "no suitable node has enough free resources", False
+    level = shape.gang.topology.removeprefix("same-")
+    if level in ("any", "compact") or not shape.gang.topology_required:
+        return "too few suitable nodes have room for the gang", False
+    return f"no single {level} has room for the gang", False
+
+
+# -------------------------------------------------------------------------------------------------- outside the queue
+
+
+def _not_queued(state: State, is_visible: Callable[[str], bool]) -> Iterator[PendingGroup]:
+    """Yield the tasks that may not enter the queue yet."""
+    visible = [live for live in state.workflows.values() if is_visible(live.row.project)]
+    is_estimate = sum(len(live.tasks) for live in visible) > MAX_SCANNED_TASKS
+    remaining = MAX_SCANNED_TASKS
+    for live in visible:
+        is_held = live.row.state == "suspended" or not live.tenant.is_open
+        for name, task in islice(live.tasks.items(), remaining):
+            task_state = task.row.state
+            if task_state == "unapproved":
+                yield _group(CAUSES["approval"], live, name, -1, 1, is_estimate)
+            elif task_state == "open" and (is_held or task.backlog) and not live.is_aborted(name):
+                reason = "workflow" if live.row.state == "suspended" else "tenant" if is_held else "max_parallel"
+                if count := _ready_count(task) if is_held else len(task.backlog or ()):
+                    is_large = is_held and task.left > MAX_COUNTED_ENTRIES
+                    yield _group(CAUSES[reason], live, name, -1, count, is_estimate or is_large)
+        remaining = max(0, remaining - len(live.tasks))
+
+
+def _ready_count(task: LiveTask) -> int:
+    """Count a task's ready instances. For a large fan-out, count all unfinished ones instead."""
+    return task.left if task.left > MAX_COUNTED_ENTRIES else task.counts().get("ready", 0)

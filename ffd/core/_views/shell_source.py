@@ -1,0 +1,124 @@
+"""Describe the task instance that `ffd shell REF/TASK` reproduces, with all of its expressions evaluated.
+
+A shell's task has its settings as JSON in the entry `spec._SHELL` of its `env`. Only the API can set this entry.
+
+    idle_s, idle              the idle period, in seconds and as text
+    source                    the reference of the original task; this and the following are absent for a new shell
+    source_program, env       the original program, and the variables with the paths of its artifacts
+    checkpoint_dir            the original's directory, relative to the runtime's directory for checkpoints
+    checkpoint_path           the original's `checkpoint.path`, unless it is a link to that directory
+    run_workflow, run_subdir  identify the original's $FFD_RUN_DIR, which the shell shares
+    files                     the URI of the stored files, if the original is itself a shell
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core._cache.cache_key import render_task
+from ffd.core._expr import ExprError
+from ffd.core._roles import lead_task
+from ffd.core._text import some
+from ffd.core._workflow.checkpoint_owner import checkpoint_owner
+from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.skipped_attempts import checkpoint_generation
+from ffd.core._workflow.subworkflows import run_subdir
+from ffd.core.spec import _SHELL, ARTIFACT, INPUT, PYTHON_LOCK, Checkpoint, Task
+from ffd.errors import Refusal
+
+LISTED_COUNT = 5
+INHERITED = ("source_program", "env", "run_workflow", "run_subdir")  # from a shell to the one that continues it
+
+
+class ShellSource(msgspec.Struct, frozen=True):
+    """A task instance as a shell needs it. `task` has no expressions, and `settings` are described above."""
+
+    task: Task
+    settings: dict[str, Any]
+    base_dir: str
+    state: str
+    role: str = ""  # the gang role that `task` describes, which is the lead role
+
+
+def shell_source(live: LiveWorkflow, name: str, item: int) -> ShellSource:
+    """Describe an item of the task `name`. The default task ("") and item (-1) are the only ones that failed."""
+    name = name or _only_task(live)
+    task, ref = live.tasks[name], f"{live.row.handle}/{name}"
+    if not task.items or task.vertex.spec.is_workflow:
+        hint = f"run `ffd why {ref}`, and choose a task that has run"
+        raise Refusal(f"{ref} has no program or inputs to open a shell with", code="conflict", hint=hint)
+    if item < 0:
+        item = _only_item(ref, [each.state for each in task.items])
+    if item >= len(task.items):
+        raise Refusal(f"{ref} has no item {item}", code="not_found", field="item")
+    ref += f"[{item}]" if task.vertex.spec.is_fanout else ""
+    try:
+        argv, with_, env, files, workdir, path = render_task(live, task, item, {})
+    except ExprError as error:
+        raise Refusal(f"cannot evaluate the expressions of {ref}: {error}", code="conflict") from None
+    whole, generation = live.spec_of(name, item), checkpoint_generation(task, item)
+    spec, role = lead_task(whole), whole.gang.role_of(whole.gang.lead_rank)
+    is_managed = checkpoint_owner(live, name) == "ffd"
+    program = {"script": spec.script, "argv": argv, "function": spec.function, "with": with_}
+    outputs = [output for output in spec.outputs if not spec.is_artifact(output)]
+    settings = {
+        "source": ref,
+        "source_program": {**program, "outputs": outputs, "launcher": spec.gang.launcher},
+        "env": {variable: value for variable, value in env.items() if variable.startswith(ARTIFACT)},
+        "checkpoint_dir": f"{live.row.id}/{name}.{item}.checkpoint{f'.{generation}' if generation else ''}",
+        "checkpoint_path": "" if is_managed else path,
+        "run_workflow": live.row.id,
+        "run_subdir": run_subdir(live.dag, name),
+    }
+    if _SHELL in env:
+        earlier = msgspec.json.decode(env[_SHELL])
+        settings = {key: value for key, value in settings.items() if key not in INHERITED}
+        settings |= {key: earlier[key] for key in INHERITED if key in earlier}
+        settings["files"] = _stored_files(live, name) or earlier.get("files", "")
+    literal = replace(
+        spec,
+        env={variable: value for variable, value in env.items() if _is_kept(variable)},
+        files=dict(files),
+        workdir=workdir,
+        checkpoint=spec.checkpoint and Checkpoint(path if is_managed else ""),
+    )
+    return ShellSource(literal, settings, live.row.base_dir, task.items[item].state, role.name if role else "")
+
+
+def _is_kept(variable: str) -> bool:
+    """Return whether an entry of `env` applies to the shell. Names with a colon are instructions for the wrapper."""
+    if ":" in variable:
+        return variable.startswith(INPUT) or variable == PYTHON_LOCK
+    return not variable.startswith(ARTIFACT)
+
+
+def _stored_files(live: LiveWorkflow, name: str) -> str:
+    """Return the URI of the files that a shell stored last, or ""."""
+    item = live.tasks[name].items[0]
+    if item.outputs and "files" in item.outputs:
+        return str(item.outputs["files"]["uri"])
+    return item.failure_artifacts[-1].uri if item.failure_artifacts else ""
+
+
+def _only_task(live: LiveWorkflow) -> str:
+    names = [name for name, task in live.tasks.items() if not task.vertex.spec.is_workflow]
+    failed = [name for name in names if any(item.state == "failed" for item in live.tasks[name].items)]
+    own = [name for name in names if not live.dag.tasks[name].resolves_python]
+    choices = own if len(own) == 1 else failed or own
+    if len(choices) != 1:
+        problem = "several failed tasks" if failed else "several tasks, and none has failed"
+        hint = f"choose one: {some([f'{live.row.handle}/{name}' for name in choices], LISTED_COUNT)}"
+        raise Refusal(f"{live.row.handle} has {problem}", field="task", hint=hint)
+    return choices[0]
+
+
+def _only_item(ref: str, states: list[str]) -> int:
+    choices = [index for index, state in enumerate(states) if state == "failed"] or list(range(len(states)))
+    if len(choices) > 1:
+        hint = f"choose one, as in '{ref}[{choices[0]}]'; `ffd items {ref}` lists them"
+        problem = "several failed items" if "failed" in states else "several items, and none has failed"
+        raise Refusal(f"{ref} has {problem}", field="item", hint=hint)
+    return choices[0]

@@ -1,0 +1,73 @@
+"""Build the API responses that list tenants, quotas and fair shares.
+
+The root tenant is shown as `/`. Amounts use display units: GPUs and CPUs with up to three decimals, sizes in bytes, and
+plain counts.
+"""
+
+from __future__ import annotations
+
+from ffd.core._quota.fair_share import BILLION, dominant_resource, share_billionths
+from ffd.core._quota.tenant_rules import TENANT_RULES
+from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._resources import in_units
+from ffd.core._state.apply import State
+from ffd.core.pages import QuotaPage, SharePage, TenantPage
+
+
+def tenant_pages(state: State) -> list[TenantPage]:
+    """List all tenants in path order, starting with the root."""
+    return [
+        TenantPage(
+            tenant=node.label,
+            parent=node.parent.label if node.parent else "",
+            weight=node.row.weight_millis / 1_000,
+            enabled=node.row.enabled,
+            admits=node.is_open,
+            declared=node.declared,
+            workflow_count=node.usage.get("workflows", 0),
+            pod_count=node.usage.get("pods", 0),
+            **{name: getattr(node.row, name) for name in TENANT_RULES},
+        )
+        for node in _sorted(state)
+    ]
+
+
+def quota_pages(state: State) -> list[QuotaPage]:
+    """List each resource that a tenant uses or has a quota for, sorted by tenant path and resource."""
+    return [
+        _quota_page(state, node, resource)
+        for node in _sorted(state)
+        for resource in sorted({**node.row.quotas, **node.usage})
+    ]
+
+
+def _quota_page(state: State, node: Tenant, resource: str) -> QuotaPage:
+    quota, capacity = node.row.quotas.get(resource), state.tenancy.capacity.get(resource)
+    return QuotaPage(
+        tenant=node.label,
+        resource=resource,
+        used=in_units(resource, node.usage.get(resource, 0)),
+        borrowed=in_units(resource, node.borrowed(resource)),
+        nominal=None if quota is None else in_units(resource, quota.nominal),
+        borrow_max=None if quota is None or quota.borrow_max is None else in_units(resource, quota.borrow_max),
+        lend_max=None if quota is None or quota.lend_max is None else in_units(resource, quota.lend_max),
+        capacity=None if capacity is None else in_units(resource, capacity),
+    )
+
+
+def share_pages(state: State) -> list[SharePage]:
+    """List the fair share of every tenant, in path order."""
+    return [
+        SharePage(
+            tenant=node.label,
+            parent=node.parent.label if node.parent else "",
+            weight=node.row.weight_millis / 1_000,
+            dominant=dominant_resource(state.tenancy, node),
+            share=share_billionths(state.tenancy, node) / BILLION,
+        )
+        for node in _sorted(state)
+    ]
+
+
+def _sorted(state: State) -> list[Tenant]:
+    return [node for _, node in sorted(state.tenancy.nodes.items())]

@@ -1,0 +1,444 @@
+"""Build the API responses for workflows, tasks, items and events.
+
+These views are computed on demand and leave the state unchanged. They also work for a finished workflow, which the
+caller loads into a separate `State`.
+"""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
+from typing import Any, get_args
+
+import msgspec
+from msgspec.structs import asdict
+
+from ffd.core import events as ev
+from ffd.core._event_text import any_of, event_text, warning_text
+from ffd.core._handlers.preconditions import no_task as no_task  # re-exported
+from ffd.core._quota.goodput import time_page
+from ffd.core._scheduler.pending_item import gang_text
+from ffd.core._state.apply import State
+from ffd.core._text import LOST_PROGRESS, NO_NVLINK
+from ffd.core._views.gang_roles import role_pages
+from ffd.core._views.measured_use import last_uses
+from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
+from ffd.core._workflow.fanout import binding
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.retry_plan import not_finished_error
+from ffd.core._workflow.retry_review import review_retry
+from ffd.core._workflow.skipped_attempts import attempt_numbers
+from ffd.core._workflow.subworkflows import failed_inner_task
+from ffd.core.commands import Retry
+from ffd.core.model import STATE_PRECEDENCE, TERMINAL, Approval, AttemptId, Cause, Item, Summary, Workflow
+from ffd.core.pages import (
+    MAX_RETRY_PREVIEW_TASKS,
+    ApprovalPage,
+    EventPage,
+    FailureArtifactPage,
+    ItemPage,
+    RetryPage,
+    RetryTaskPage,
+    TaskPage,
+    WorkflowPage,
+)
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Spec
+
+_MAX_WARNED_ITEMS = 1_000  # A larger unfinished fan-out shows warnings only for its items, to keep task lists cheap.
+
+
+def workflow_page(state: State, workflow: int, number: int = 0) -> WorkflowPage:
+    """Build the API response for one workflow. `number` identifies the latest commit that `state` includes."""
+    live = state.workflows[workflow]
+    return page_of(live.row, live.summary(), number)
+
+
+def page_of(row: Workflow, summary: Summary, number: int = 0) -> WorkflowPage:
+    """Describe a workflow from its stored row and a summary of its tasks."""
+    return WorkflowPage(
+        id=row.id,
+        handle=row.handle,
+        name=row.name,
+        project=row.project,
+        state=row.state,
+        verdict=row.verdict,
+        priority=row.priority,
+        by=row.by,
+        round=row.round,
+        description=summary.description,
+        labels=row.labels,
+        params=row.params,
+        task_count=summary.task_count,
+        counts=summary.counts,
+        accepted_at_ms=row.accepted_at_ms,
+        started_at_ms=row.started_at_ms,
+        ended_at_ms=row.ended_at_ms,
+        cause=row.cause,
+        number=number,
+        code=row.code,
+        code_commit=row.code_commit,
+        retried_by=row.retried_by,
+    )
+
+
+ORDERS: Mapping[str, Callable[[Workflow], Any]] = {
+    "oldest": lambda row: row.id,
+    "priority": lambda row: (-row.priority, row.id),
+    "name": lambda row: (row.name, row.project, row.number),
+    "project": lambda row: (row.project, row.name, row.number),
+    "state": lambda row: (row.state, row.id),
+}
+
+
+def live_workflow_pages(
+    state: State, keep: Callable[[Workflow], bool], order: str, skip: int, limit: int
+) -> list[WorkflowPage]:
+    """List the in-memory workflows that match the predicate `keep`.
+
+    `order` is a key of `ORDERS`. The first `skip` matches are omitted, and at most `limit` are returned.
+    """
+    rows = (live.row for live in state.workflows.values() if keep(live.row))
+    ordered = heapq.nsmallest(skip + limit, rows, key=ORDERS[order])
+    return [workflow_page(state, row.id) for row in ordered[skip:]]
+
+
+def task_display_state(task: LiveTask, counts: dict[str, int]) -> str:
+    """Return the state to display for a task.
+
+    The instances of a task in progress can be in different states. `STATE_PRECEDENCE` then decides which is shown.
+    """
+    return task.row.state if task.row.state != "open" else next(state for state in STATE_PRECEDENCE if state in counts)
+
+
+def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000, now_ms: int = 0) -> list[TaskPage]:
+    """List a workflow's tasks in definition order, with `finally` tasks last, starting after the task `after`."""
+    live = state.workflows[workflow]
+    start = live.dag.vertices[after].order + 1 if after in live.dag.vertices else 0
+    return [_task_page(state, live, name, now_ms or state.now_ms) for name in live.dag.names[start : start + limit]]
+
+
+def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> TaskPage:
+    task, spec = live.tasks[name], live.dag.tasks[name]
+    counts = task.counts()
+    task_state = task_display_state(task, counts)
+    only_item = task.items[0] if len(task.items) == 1 else None
+    cause = task.row.cause or (only_item.cause if only_item else None)
+    if failed := failed_inner_task(live, name):
+        task_state, counts, cause = "failed", {"failed": 1}, Cause("need", f"{failed} failed", task=failed)
+    origins = [] if spec.cache is None else [item.origin for item in task.items if item.origin is not None]
+    is_plain = only_item is not None and not spec.is_fanout
+    sizes = {request.gang.replicas for request in task.row.requests} or {spec.gang.replicas}
+    return TaskPage(
+        workflow=live.row.handle,
+        name=name,
+        state=task_state,
+        finally_=live.is_finally(name),
+        item_count=len(task.items) if task.items else int(task.row.state != "succeeded"),
+        fanout=spec.is_fanout,
+        counts=counts,
+        needs=tuple(need.task for need in spec.needs),
+        replicas=max(sizes),
+        attempt=only_item.number if only_item else 0,
+        nodes=nodes_of(only_item) if only_item else (),
+        reason=_short_reason(state, live, name, task_state),
+        outputs=output_values(live, name) if task.row.state == "succeeded" else {},
+        opened_at_ms=task.row.opened_at_ms,
+        started_at_ms=_started_at_ms(task),
+        ended_at_ms=task.row.ended_at_ms,
+        cause=cause,
+        warning=_first_warning(task),
+        reused_from=origins[0].ref if origins else "",
+        reused_count=len(origins),
+        approval=_approval_page(task) if task.row.asked_at_ms >= 0 else None,
+        time=time_page(task.items, task.row.opened_at_ms, now_ms),
+        use=last_uses(task, 0).get("") if is_plain else None,
+        roles=role_pages(task, 0 if is_plain else None) if spec.gang.roles else (),
+        fewest_replicas=min(sizes) if spec.is_fanout and len(sizes) > 1 else 0,
+    )
+
+
+def _approval_page(task: LiveTask) -> ApprovalPage:
+    row = task.row
+    approval = row.approval or Approval("", 0)
+    return ApprovalPage(
+        approvers=task.vertex.spec.approve,
+        asked_at_ms=row.asked_at_ms,
+        by=approval.by,
+        at_ms=approval.at_ms,
+        reason=approval.reason,
+    )
+
+
+def _first_warning(task: LiveTask) -> str:
+    """Return the warnings of a task, or "" if it has none.
+
+    For a fan-out, return the warnings of the first item that has any, followed by e.g. `(and 2 more items)`.
+    """
+    has_succeeded = task.row.state == "succeeded"
+    if not has_succeeded and not (task.row.state in ("open", "failed") and len(task.items) <= _MAX_WARNED_ITEMS):
+        return ""
+    warned = [item for item in task.items if (item.warnings if has_succeeded else _early_warning(item))]
+    more = f" (and {len(warned) - 1} more items)" if len(warned) > 1 else ""
+    return (warning_text(warned[0].warnings) if has_succeeded else _early_warning(warned[0])) + more if warned else ""
+
+
+def _early_warning(item: Item) -> str:
+    """Return the warnings that are shown before the item has succeeded, or "" if there are none."""
+    warnings = {**(item.warnings or {}), **((item.live.warnings if item.live else None) or {})}
+    return "; ".join([warnings[key] for key in (LOST_PROGRESS, NO_NVLINK) if key in warnings]) if warnings else ""
+
+
+def _started_at_ms(task: LiveTask) -> int:
+    """Return when the task's latest attempt started running, or 0 if it has not run.
+
+    For a fan-out, return the time at which its items became ready.
+    """
+    if len(task.items) != 1:
+        return task.row.opened_at_ms if any(item.number for item in task.items) else 0
+    item = task.items[0]
+    if item.live:
+        return item.live.running_at_ms
+    return item.since_at_ms - item.ran_ms if item.ran_ms and item.state in TERMINAL else 0
+
+
+def nodes_of(item: Item) -> tuple[str, ...]:
+    """Return the nodes of the item's active attempt, or `()` if it has none."""
+    return tuple(dict.fromkeys(place.node for place in item.live.places)) if item.live else ()
+
+
+def _short_reason(state: State, live: LiveWorkflow, name: str, task_state: str) -> str:
+    """Explain in one line why a task is not running. To stay cheap, this uses only cached scheduling results."""
+    if task_state == "waiting":
+        return waits_for(live, name)
+    if task_state == "unapproved":
+        return f"waiting for approval from {any_of(live.dag.tasks[name].approve)}"
+    if task_state == "ready":
+        if live.row.state == "suspended":
+            return "the workflow is suspended"
+        items = enumerate(live.tasks[name].items if live.tasks[name].row.requests else ())
+        number = next((number for number, item in items if item.state == "ready"), 0)
+        if state.lane_of(live, name, False, number).kind.shape.blocked_at == state.capacity.version:
+            return f"waiting for resources: {gang_text(live.spec_of(name, number))}"
+        return "in the queue"
+    return ""
+
+
+def waits_for(live: LiveWorkflow, name: str) -> str:
+    """Describe the unfinished dependencies of a waiting task, or return "" if there are none."""
+    if live.is_finally(name) and not live.row.finalizing:
+        return "runs after all main tasks have ended"
+    unfinished = [n.task for n in live.dag.tasks[name].needs if live.tasks[n.task].row.state not in TERMINAL]
+    more = f" and {len(unfinished) - 3} more" if len(unfinished) > 3 else ""
+    return f"waiting for {', '.join(unfinished[:3])}{more}" if unfinished else ""
+
+
+def item_pages(
+    state: State,
+    workflow: int,
+    task: str,
+    after: int = -1,
+    limit: int = 1000,
+    progress: dict[AttemptId, dict[str, Any]] | None = None,
+    now_ms: int = 0,
+    only_state: str = "",
+) -> list[ItemPage]:
+    """List the items of a task in order, starting after the index `after`.
+
+    `progress` holds the latest progress report of each running attempt.
+    """
+    live, spec = state.workflows[workflow], state.workflows[workflow].dag.tasks[task]
+    items, is_due = live.tasks[task].items, live.tasks[task].awaits_retry
+    foreach = foreach_values(live, spec)
+    numbers: Iterable[int] = range(after + 1, len(items))
+    if only_state:
+        numbers = (
+            number
+            for number in numbers
+            if (only_state == "ready" or items[number].state == only_state)  # spares most items the call
+            and ("ready" if is_due(items[number]) else items[number].state) == only_state
+        )
+    return [
+        ItemPage(
+            workflow=live.row.handle,
+            task=task,
+            item=number,
+            state="ready" if is_due(item) else item.state,
+            attempt=item.number,
+            user_failures=item.user_failures,
+            infra_failures=item.infra_failures,
+            nodes=nodes_of(item),
+            since_at_ms=item.since_at_ms or live.tasks[task].row.opened_at_ms,
+            ran_ms=item.ran_ms,
+            retry_at_ms=item.retry_at_ms,
+            outputs=item.outputs or (item.live.outputs if item.live else {}),
+            progress=(progress or {}).get(AttemptId(workflow, task, number, item.number), {}),
+            cause=item.cause,
+            values=binding(spec, foreach, number),
+            warning=warning_text(item.warnings) or _early_warning(item),
+            reused_from=item.origin.ref if item.origin else "",
+            time=time_page((item,), live.tasks[task].row.opened_at_ms, now_ms or state.now_ms),
+            use=last_uses(live.tasks[task], number).get(""),
+            roles=role_pages(live.tasks[task], number) if spec.gang.roles else (),
+            failure_artifacts=tuple([FailureArtifactPage(**asdict(each)) for each in item.failure_artifacts]),
+        )
+        for number, item in ((number, items[number]) for number in islice(numbers, limit))
+    ]
+
+
+def retry_page(live: LiveWorkflow, updated: Spec | None = None, given: Mapping[str, Any] | None = None) -> RetryPage:
+    """Preview a retry with the `updated` definition and the params in `given`, assuming that no file has changed."""
+    row = live.row
+    return retry_preview(
+        live, Retry(workflow=row.id, mended=updated, given=dict(given or {}), file_digests=row.file_digests)
+    )
+
+
+def retry_preview(live: LiveWorkflow, command: Retry) -> RetryPage:
+    """Preview which tasks a `Retry` command would run again.
+
+    Raise `Refusal` if the workflow has not ended, a parameter has no value, or there is nothing to retry.
+    """
+    row = live.row
+    if row.state not in TERMINAL:
+        raise not_finished_error(row)
+    review = review_retry(live, command)
+    plan, existing, dag = review.plan, live.tasks, review.diff.dag
+    names, counts = plan.names(), dict(plan.partly)
+    shown = [name for name in dag.names if name in names][:MAX_RETRY_PREVIEW_TASKS]
+    pages = [
+        RetryTaskPage(
+            task=name,
+            state=existing[name].row.state,
+            item_count=counts.get(name, 0),
+            total_count=len(existing[name].items),
+        )
+        if name in existing
+        else RetryTaskPage(task=name)
+        for name in shown
+    ]
+    return RetryPage(
+        workflow=row.handle,
+        again=tuple(pages),
+        again_count=len(names),
+        kept_count=len(dag.names) - len(names),
+        lost=plan.lost[:MAX_RETRY_PREVIEW_TASKS],
+        lost_checkpoints=plan.lost_checkpoints[:MAX_RETRY_PREVIEW_TASKS],
+        resumable=review.resumable[:MAX_RETRY_PREVIEW_TASKS],
+        warnings=review.warnings,
+        older_code=review.older_code[:MAX_RETRY_PREVIEW_TASKS],
+    )
+
+
+def attempt_ids(state: State, workflow: int, task: str, item: int) -> list[AttemptId]:
+    """Return the IDs of all attempts of an item, oldest first."""
+    live_task = state.workflows[workflow].tasks[task]
+    last = live_task.items[item].number if 0 <= item < len(live_task.items) else 0
+    return [AttemptId(workflow, task, item, number) for number in attempt_numbers(live_task, item, 1, last)]
+
+
+def event_page(number: int, index: int, at_ms: int, event: ev.AnyEvent, handle: str = "") -> EventPage:
+    """Describe an event as both text and structured data. `handle` names its workflow (e.g. `llm.4`), if known."""
+    subject = ev.subject_of(event)
+    fields = {} if isinstance(event, ev.SpecAdded) else _fields(event)
+    return EventPage(
+        number=number,
+        index=index,
+        at_ms=at_ms,
+        kind=type(event).__name__,
+        workflow=subject.workflow,
+        handle=handle,
+        task=subject.task,
+        item=subject.item,
+        attempt=subject.attempt,
+        text=event_text(event),
+        data=msgspec.to_builtins(fields) if fields else fields,
+    )
+
+
+_FIELDS = {
+    kind: tuple(name for name in kind.__struct_fields__ if name not in ("attempt", "workflow", "task", "mended"))
+    for kind in get_args(ev.AnyEvent)
+}
+
+
+def _fields(event: ev.AnyEvent) -> dict[str, Any]:
+    return {name: getattr(event, name) for name in _FIELDS[type(event)]}
+
+
+def is_first_input_read(state: State, attempt: AttemptId) -> bool:
+    """Return whether the daemon must send an `InputsRead` report before it gives the attempt its inputs.
+
+    Inputs that are read through the SDK count for the cache key and for a manual retry. The report is therefore needed
+    if the attempt is active and no such read has been recorded for the item yet.
+    """
+    current = state.current(attempt)
+    if current is None:
+        return False
+    _, _, item, _ = current
+    return not item.has_inputs
+
+
+def _subworkflow_prefixes(live: LiveWorkflow, name: str) -> list[str]:
+    """Return the name prefix of each sub-workflow that contains the task, outermost first.
+
+    For example, the task `train__fit` in the sub-workflow `train` has the prefix `train__`. The task's program refers
+    to parameters and other tasks without these prefixes.
+    """
+    prefixes, start, rest = [], "", ""
+    for part in name.split(SUBWORKFLOW_SEPARATOR)[:-1]:
+        is_subworkflow = _uses_workflow(live, start + part)
+        start, rest = start + part + SUBWORKFLOW_SEPARATOR, rest + part + SUBWORKFLOW_SEPARATOR
+        if is_subworkflow:
+            prefixes.append(rest)
+            rest = ""
+    return prefixes
+
+
+def _uses_workflow(live: LiveWorkflow, name: str) -> bool:
+    """Return whether `name` runs a sub-workflow, either as a task (`train`) or as one fan-out instance (`train_0`)."""
+    task = live.dag.tasks.get(name) or live.dag.tasks.get(name.rpartition("_")[0])
+    return task is not None and task.is_workflow
+
+
+def _is_subworkflow_param(live: LiveWorkflow, start: str, param: str) -> bool:
+    """Return whether `param` belongs to a nested sub-workflow, as `train__lr` belongs to the sub-workflow `train`.
+
+    `param` is relative to the enclosing sub-workflow, whose name prefix is `start`. The top level has an empty prefix.
+    """
+    parts = param.split(SUBWORKFLOW_SEPARATOR)
+    return any(
+        _uses_workflow(live, start + SUBWORKFLOW_SEPARATOR.join(parts[:count])) for count in range(1, len(parts))
+    )
+
+
+def _within(prefix: str, values: dict[str, Any]) -> dict[str, Any]:
+    return {name.removeprefix(prefix): value for name, value in values.items() if name.startswith(prefix)}
+
+
+def task_inputs(state: State, attempt: AttemptId) -> dict[str, Any]:
+    """Return the inputs that an attempt may read, as the fields of the API's `TaskInputs` message.
+
+    Raise `KeyError` if the attempt is not the item's current attempt.
+    """
+    current = state.current(attempt)
+    if current is None:
+        raise KeyError(attempt.label())
+    live, _, _, running = current
+    spec = live.dag.tasks[attempt.task]
+    visible = (*(live.dag.main_names if live.is_finally(attempt.task) else ()), *(need.task for need in spec.needs))
+    outputs = {name: output_values(live, name) for name in visible if live.tasks[name].row.state == "succeeded"}
+    params, start = live.row.params, ""
+    for prefix in _subworkflow_prefixes(live, attempt.task):
+        outputs = {**outputs, **_within(prefix, outputs)}
+        params, start = _within(prefix, params), start + prefix
+    params = {name: value for name, value in params.items() if not _is_subworkflow_param(live, start, name)}
+    return {
+        "workflow": live.row.id,
+        "handle": live.row.handle,
+        "project": live.row.project,
+        "params": params | late_params(live, attempt.task),
+        "outputs": outputs,
+        "binding": ExprContext(live, spec, attempt.item).binding(),
+        "checkpoint": running.restored,
+    }

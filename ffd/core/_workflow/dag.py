@@ -1,0 +1,339 @@
+"""The dependency graph (DAG) of a workflow definition, with critical paths and other derived data.
+
+All workflows with the same spec share one read-only `Dag`, so it must not hold the state of any particular run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+
+import msgspec
+
+from ffd.core._expr import Expect, Program, Scope, compile_expr
+from ffd.core._resources import Amounts, amounts_on
+from ffd.core._role_request import ask_of
+from ffd.core._roles import role_tasks
+from ffd.core._workflow.duration_estimates import estimate_key, estimate_ms
+from ffd.core._workflow.interruptible import interruptible
+from ffd.core._workflow.outcomes import SATISFYING_OUTCOMES
+from ffd.core._workflow.spec_rows import decode_spec
+from ffd.core.spec import (
+    INTERN_CACHE_SIZE,
+    Gang,
+    Need,
+    Request,
+    Resources,
+    Spec,
+    SubworkflowCopy,
+    Task,
+    Template,
+    share_parts,
+)
+
+Edges = tuple[tuple[str, frozenset[str]], ...]
+
+
+class Vertex:
+    """A task and its position in the dependency graph.
+
+    Attributes:
+        order: The task's index in the workflow file, with `finally` tasks last.
+        ask: The request that the scheduler uses for the task's gang (see `_role_request`).
+        children: The tasks that depend directly on this task, each with the outcomes that satisfy the dependency. Edges
+            never connect main tasks and `finally` tasks.
+        is_final: Whether this is a `finally` task.
+        is_timed: Whether the task can have a timer while it is queued or running.
+        has_expressions: Whether launching the task requires evaluating expressions.
+        awaits_all_needs: Whether the task can be skipped only after all its dependencies have ended. This is set if a
+            downstream task has a `not-failed` dependency. That dependency rejects a skip caused by a failure, and any
+            unfinished dependency could still fail.
+    """
+
+    __slots__ = (
+        "_held",
+        "_models",
+        "_replicas",
+        "_variants",
+        "ask",
+        "awaits_all_needs",
+        "children",
+        "has_expressions",
+        "is_final",
+        "is_staged",
+        "is_timed",
+        "order",
+        "spec",
+    )
+
+    def __init__(self, spec: Task, order: int, children: Edges, is_final: bool) -> None:
+        self.spec = spec
+        self.ask = ask_of(spec)
+        self.order = order
+        self.children = children
+        self.is_final = is_final
+        self.is_timed = is_timed(spec)
+        self.is_staged = spec.is_staged
+        self.has_expressions = not is_literal(spec)
+        self.awaits_all_needs = False
+        self._held: Amounts | None = None  # cached result of the last `held` call
+        self._replicas = 0
+        self._models: tuple[str, ...] = ()
+        self._variants: dict[Request, Vertex] | None = None
+
+    def variant(self, request: Request) -> Vertex:
+        """Return a copy of this vertex whose task has the resources and the gang of one item."""
+        if self._variants is None or len(self._variants) > INTERN_CACHE_SIZE:
+            self._variants = {}
+        variant = self._variants.get(request)
+        if variant is None:
+            spec = msgspec.structs.replace(self.spec, resources=request.resources, gang=request.gang)
+            variant = self._variants[request] = Vertex(spec, self.order, self.children, self.is_final)
+        return variant
+
+    def held(self, replicas: int, models: tuple[str, ...]) -> Amounts:
+        """Return the total resources that `replicas` replicas of this task use on GPUs of the given `models`.
+
+        The result is cached and shared, so do not modify it.
+        """
+        held = self._held
+        if held is None or replicas != self._replicas or models != self._models:
+            held = self._held = _cached_amounts(self.ask, replicas, models)
+            self._replicas, self._models = replicas, models
+        return held
+
+
+@lru_cache(INTERN_CACHE_SIZE)
+def _cached_amounts(request: Resources, replicas: int, models: tuple[str, ...]) -> Amounts:
+    """Return a gang's total resources, cached so that tasks with the same request share one object."""
+    return amounts_on(request, replicas, models)
+
+
+class Dag:
+    """The dependency graph of a workflow definition.
+
+    Attributes:
+        tasks: The definitions of all main and `finally` tasks, keyed by name.
+        vertices: The graph vertex of each task, keyed by name.
+        enclosing: For each task of a sub-workflow, the sub-workflow copies that contain it, outermost first.
+        followers: For each task, the tasks that must be placed in the same topology domain (`with`).
+        has_bounds: Whether the workflow or any of its tasks sets `max_parallel`.
+        has_item_requests: Whether any task computes its resource request per item.
+    """
+
+    __slots__ = (
+        "_after_failure",
+        "_critical_paths",
+        "_first_after_failure",
+        "_programs",
+        "_requests",
+        "_reverse_order",
+        "_scope",
+        "enclosing",
+        "finally_names",
+        "followers",
+        "has_bounds",
+        "has_item_requests",
+        "main_names",
+        "names",
+        "spec",
+        "tasks",
+        "vertices",
+    )
+
+    def __init__(self, spec: Spec) -> None:
+        self.spec = spec
+        self.tasks: dict[str, Task] = {t.name: t for t in (*spec.tasks, *spec.finally_tasks)}
+        share_parts(interruptible(self.tasks.values()))
+        self.names: tuple[str, ...] = tuple(self.tasks)
+        self.main_names: tuple[str, ...] = self.names[: len(spec.tasks)]
+        self.finally_names: tuple[str, ...] = self.names[len(spec.tasks) :]
+        self.vertices: dict[str, Vertex] = self._vertices()
+        self.enclosing: dict[str, list[SubworkflowCopy]] = {}
+        for copy in spec.subworkflows:
+            for name in copy.tasks:
+                self.enclosing.setdefault(name, []).append(copy)
+        self.followers: dict[str, list[Task]] = {}
+        for task in self.tasks.values():
+            for name in task.gang.topology_with:
+                self.followers.setdefault(name, []).append(task)
+        self.has_bounds = bool(spec.max_parallel) or any(task.max_parallel for task in self.tasks.values())
+        self.has_item_requests = any(task.request_fields for task in self.tasks.values())
+        self._after_failure: dict[str, frozenset[str]] = {}
+        self._first_after_failure: dict[str, int] = {}
+        self._requests: dict[tuple[Resources, Gang], list[Task]] = {}
+        self._scope: Scope | None = None
+        self._critical_paths: list[int] | None = None
+        self._reverse_order: list[tuple[int, str, int, tuple[int, ...]]] | None = None
+        self._programs: dict[tuple[str, str, bool, Expect], Program] = {}
+
+    def program(self, task: Task, source: str, *, once: bool, expect: Expect) -> Program:
+        """Compile an expression, and cache the result for the lifetime of the DAG.
+
+        Set `once` for `when` and `foreach` expressions. They are evaluated before the task fans out, so they cannot use
+        the `item` and `matrix` variables.
+        """
+        key = (task.name, source, once, expect)
+        program = self._programs.get(key)
+        if program is None:
+            self._scope = self._scope or msgspec.structs.replace(Scope.of_spec(self.spec), is_request=True)
+            is_final = self.vertices[task.name].is_final
+            base = self._scope
+            scope = base.for_task_once(is_final=is_final) if once else base.for_task(task, is_final=is_final)
+            program = self._programs[key] = compile_expr(source, scope, expect=expect)
+        return program
+
+    def requests(self) -> Iterator[tuple[Resources, Gang, list[Task]]]:
+        """Group the tasks by resource request and gang settings. Yield (request, gang, tasks) in file order."""
+        if not self._requests:
+            for task in interruptible(self.tasks.values()):
+                self._requests.setdefault((task.resources, task.gang), []).append(task)
+        return ((request, gang, tasks) for (request, gang), tasks in self._requests.items())
+
+    def _vertices(self) -> dict[str, Vertex]:
+        edges: dict[str, list[tuple[str, frozenset[str]]]] = {}
+        for task in interruptible(self.tasks.values()):
+            for need in task.needs:
+                edges.setdefault(need.task, []).append((task.name, SATISFYING_OUTCOMES[need.outcome]))
+        main_count = len(self.main_names)
+        vertices = {
+            name: Vertex(task, order, tuple(edges.get(name, ())), order >= main_count)
+            for order, (name, task) in enumerate(interruptible(self.tasks.items()))
+        }
+        stack = [need.task for task in self.tasks.values() for need in task.needs if need.outcome == "not-failed"]
+        while stack:
+            vertex = vertices[stack.pop()]
+            if not vertex.awaits_all_needs:
+                vertex.awaits_all_needs = True
+                stack.extend(need.task for need in vertex.spec.needs)
+        return vertices
+
+    def critical_paths(self) -> list[int]:
+        """Return the critical path length from each task in milliseconds, using run timeouts as task durations.
+
+        A task's critical path is the longest chain of dependent tasks that starts with it.
+        """
+        if self._critical_paths is None:
+            self._critical_paths = self.estimated_critical_paths({})
+        return self._critical_paths
+
+    def estimated_critical_paths(self, learnt: dict[str, int]) -> list[int]:
+        """Return the critical path length from each task in milliseconds, indexed by `Vertex.order`.
+
+        A task's critical path is the longest chain of dependent tasks that starts with it. Within a workflow, tasks
+        with longer paths are scheduled first ("highest level first": Hu, Oper. Res. 1961).
+
+        Task durations are estimated from the run timeouts and from the averages of earlier runs in `learnt` (see
+        `DurationEstimates.queue_means`). An unknown duration counts as 1 ms, so without estimates the chain with the
+        most tasks is the longest.
+        """
+        if self._reverse_order is None:
+            self._reverse_order = list(self._reverse_topological())
+        tails = [0] * len(self.names)
+        for order, name, declared_ms, children in interruptible(self._reverse_order):
+            downstream_ms = 0
+            for child in children:
+                downstream_ms = max(downstream_ms, tails[child])
+            mean = learnt.get(estimate_key(name, declared_ms), 0) if learnt else 0
+            tails[order] = downstream_ms + (estimate_ms(declared_ms, mean) or 1)
+        return tails
+
+    def _reverse_topological(self) -> Iterator[tuple[int, str, int, tuple[int, ...]]]:
+        """Yield (index, name, run timeout, child indices) for each task, in reverse topological order."""
+        vertices = self.vertices
+        unvisited = {name: len(vertex.children) for name, vertex in vertices.items()}
+        stack = [name for name in self.names if not unvisited[name]]
+        while stack:
+            vertex = vertices[stack.pop()]
+            task = vertex.spec
+            yield vertex.order, task.name, task.timeouts.run_ms, tuple(vertices[c].order for c, _ in vertex.children)
+            for need in task.needs:
+                unvisited[need.task] -= 1
+                if not unvisited[need.task]:
+                    stack.append(need.task)
+
+    def is_failure_allowed(self, name: str) -> bool:
+        """Return whether the workflow can succeed even if this task fails.
+
+        The task's `allow_failure` field normally decides this. Workflows submitted to older releases (`Spec.rules` is
+        1) keep the old rule: a task may fail if another task depends on it with the condition `failed` or `done`.
+        """
+        if self.spec.rules == 1:
+            return any("failed" in ends for _, ends in self.vertices[name].children)
+        return self.tasks[name].allow_failure
+
+    def after_failure(self, name: str) -> frozenset[str]:
+        """Return the tasks that still run when a failure of this task aborts the workflow.
+
+        These are the tasks with a `failed` or `done` dependency on it, their downstream tasks, and the tasks that
+        resolve the Python environments of all of those.
+        """
+        if name not in self._after_failure:
+            reached = dict.fromkeys(child for child, ends in self.vertices[name].children if "failed" in ends)
+            self.add_downstream(reached)
+            needs = (need.task for task in reached for need in self.tasks[task].needs)
+            self._after_failure[name] = frozenset((*reached, *(n for n in needs if self.tasks[n].resolves_python)))
+        return self._after_failure[name]
+
+    def add_downstream(self, names: dict[str, None]) -> None:
+        """Add every task that depends on one of `names`, directly or indirectly, to `names`."""
+        stack = list(names)
+        while stack:
+            children = [child for child, _ in self.vertices[stack.pop()].children if child not in names]
+            names.update(dict.fromkeys(children))
+            stack.extend(children)
+
+    def first_after_failure(self, name: str) -> int:
+        """Return the index of the first task, in file order, that still runs after the task `name` fails.
+
+        There must be at least one such task (see `after_failure`).
+        """
+        if name not in self._first_after_failure:
+            self._first_after_failure[name] = min(self.vertices[task].order for task in self.after_failure(name))
+        return self._first_after_failure[name]
+
+    def roots(self, names: tuple[str, ...]) -> list[str]:
+        """Return the tasks in `names` that have no dependencies, in the same order."""
+        return [name for name in names if not self.tasks[name].needs]
+
+
+def dag_of(spec: bytes) -> Dag:
+    """Decode an encoded `Spec` and build its dependency graph."""
+    return Dag(decode_spec(spec))
+
+
+def is_timed(task: Task) -> bool:
+    """Return whether the task may need timers: for a timeout, an elastic gang's `wait`, or the start of services."""
+    timeouts = task.timeouts
+    has_timeout = timeouts.run_ms or timeouts.queue_ms or timeouts.start_ms or timeouts.idle_ms
+    return bool(has_timeout or task.gang.min_replicas or task.gang.roles)
+
+
+def has_queue_timer(task: Task) -> bool:
+    """Return whether the task needs a timer while it is queued.
+
+    A timer enforces `timeout.queue`. An elastic gang also needs one to accept fewer replicas after `gang.wait`.
+    """
+    return bool(task.timeouts.queue_ms or task.gang.min_replicas)
+
+
+def is_literal(task: Task) -> bool:
+    """Return whether the task can be launched without evaluating any expression."""
+    if task.role_programs:
+        return all(map(is_literal, role_tasks(task)))
+    if (
+        task.bindings
+        or task.with_
+        or task.file_names
+        or (task.checkpoint is not None and isinstance(task.checkpoint.path, Template))
+    ):
+        return False
+    texts = [*task.argv, task.workdir]
+    if task.env or task.files:
+        texts += (*task.env.values(), *task.files.values())
+    return Template not in map(type, texts)
+
+
+def is_met(need: Need, end: str) -> bool:
+    """Return whether the upstream outcome `end` satisfies the dependency (see `outcomes.task_outcome`)."""
+    return end in SATISFYING_OUTCOMES[need.outcome]

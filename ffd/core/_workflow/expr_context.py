@@ -1,0 +1,361 @@
+"""Evaluate expressions for a task or item, using params, upstream outputs, fan-out values and run metadata.
+
+Only the variables that an expression uses are looked up. Evaluation never changes the state. A failed evaluation raises
+`ExprError` with a message for the user.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import Any
+
+from ffd.core._document.scalars import is_file_path
+from ffd.core._expr import (
+    LIMITS,
+    Expect,
+    ExprError,
+    Meter,
+    NoValue,
+    evaluate,
+    references,
+    render_content,
+    render_string,
+    render_text,
+)
+from ffd.core._text import utc_text
+from ffd.core._workflow.fanout import binding, item_count
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.skipped_attempts import attempt_numbers
+from ffd.core._workflow.subworkflows import run_state
+from ffd.core._workflow.succeeded_items import succeeded_items
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
+
+
+def _too_long_error(sources: tuple[str, ...]) -> ExprError:
+    """Build the error for a value that is too long for a command line, suggesting other ways to pass it."""
+    expressions = " and ".join(f"`{source}`" for source in sources)
+    reference = re.search(r"tasks\.(\w+)\.outputs\.(\w+)", expressions)
+    sdk_hint = f', or read it with ffd.get_input("{reference[1]}.{reference[2]}")' if reference else ""
+    limit = f"the text_bytes limit is {LIMITS.text_bytes:,} bytes"
+    return ExprError(
+        f"{expressions} is too long for a command, environment variable or path ({limit}): "
+        f"write it to a file with `files`, or pass it to a function with `call` and `with`{sdk_hint}",
+        field="text_bytes",
+    )
+
+
+def _depends_on_item(text: Template) -> bool:
+    """Return whether the template uses `item` or `matrix`, whose values differ between the instances of a fan-out."""
+    names = (name for source in text.expressions for name in references(source))
+    return any(name.startswith(("item", "matrix")) for name in names)
+
+
+class ExprContext(Mapping[str, Any]):
+    """A lazy mapping of expression variables, such as `params.x` or `tasks.t.outputs.o`, for one task instance.
+
+    `index` selects the instance within a fan-out. Use -1 for `when` and `foreach`, which are evaluated before any
+    instance exists. Variables that currently have no value are absent from the mapping.
+    """
+
+    def __init__(self, live: LiveWorkflow, task: Task, index: int = -1, meter: Meter | None = None) -> None:
+        self._live = live
+        self._task = task
+        self._index = index
+        self._meter = meter
+        self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
+
+    def __getitem__(self, name: str) -> Any:
+        root, _, rest = name.partition(".")
+        return _ROOTS[root](self, rest)
+
+    def __contains__(self, name: object) -> bool:
+        try:
+            self[str(name)]
+        except KeyError:
+            return False
+        return True
+
+    def __iter__(self) -> Iterator[str]:
+        raise TypeError("expression variables can be looked up by name but cannot be enumerated")
+
+    def __len__(self) -> int:
+        raise TypeError("expression variables can be looked up by name but cannot be enumerated")
+
+    def binding(self) -> dict[str, Any]:
+        return binding(self._task, foreach_values(self._live, self._task), self._index) if self._index >= 0 else {}
+
+    # ------------------------------------------------------------------------------------------------ evaluation
+
+    def evaluate_source(self, source: str, expect: Expect = "any") -> Any:
+        """Evaluate one CEL expression."""
+        program = self._live.dag.program(self._task, source, once=self._index < 0, expect=expect)
+        return evaluate(program, self, meter=self._meter)
+
+    def source_string(self, source: str) -> str:
+        return self.string(Template(("", source, "")))
+
+    def string(self, text: Text) -> str:
+        """Render a template as a string for a command argument or an environment variable."""
+        if isinstance(text, str):
+            return text
+        try:
+            return render_string(render_text(text, self.evaluate_source))
+        except ExprError as error:
+            if error.field != "text_bytes":
+                raise
+            raise _too_long_error(text.expressions) from None
+
+    def env_pieces(self, env: dict[str, str]) -> dict[str, tuple[str, ...]]:
+        """Tell apart written and substituted text in the evaluated variables `env`. See `effects.split_variables`."""
+        pieces: dict[str, tuple[str, ...]] = {}
+        for name, value in env.items():
+            if "$" not in value:
+                continue
+            text = self._task.env.get(name)
+            if text is None:  # the variable carries an expression of the script
+                pieces[name] = ("", value, "")
+            elif isinstance(text, Template):
+                parts = enumerate(text.parts)
+                pieces[name] = tuple([self.source_string(part) if index % 2 else part for index, part in parts])
+        return pieces
+
+    def files(self, shared: dict[str, str]) -> dict[str, str]:
+        """Evaluate the expressions in the task's `files`, and return the file contents keyed by path.
+
+        Files can be large, so content that is the same for all instances of a fan-out is rendered only once. `shared`
+        caches that content, keyed by the path as written in the workflow file.
+        """
+        contents: dict[str, str] = {}
+        remaining_bytes = LIMITS.files_bytes
+        for name, text in self._task.files.items():
+            path = self.string(self._task.file_names.get(name, name))
+            if not is_file_path(path):
+                raise ExprError(
+                    f"files: `{name}` evaluates to {path!r:.80}, which is not a path inside the working directory"
+                )
+            if path in contents:
+                raise ExprError(f"files: two entries evaluate to the same path {path!r:.80}")
+            contents[path] = shared[name] if name in shared else render_content(text, self.evaluate_source)
+            if isinstance(text, Template) and not _depends_on_item(text):
+                shared[name] = contents[path]
+            remaining_bytes -= len(contents[path].encode("utf-8", "replace"))
+            if remaining_bytes < 0:
+                limit = f"the files_bytes limit of {LIMITS.files_bytes:,} bytes"
+                raise ExprError(
+                    f"files: `{name}` brings the total size of the task's files above {limit}", field="files_bytes"
+                )
+        return contents
+
+    def render_json(self, value: Any) -> Any:
+        """Recursively evaluate the templates in a JSON value. A template is encoded as `{"$cel": [part, ...]}`."""
+        if isinstance(value, dict):
+            if set(value) == {"$cel"}:
+                return render_text(Template(tuple(value["$cel"])), self.evaluate_source)
+            return {key: self.render_json(child) for key, child in value.items()}
+        return [self.render_json(child) for child in value] if isinstance(value, list) else value
+
+    # ----------------------------------------------------------------------------------------------------------- lookup
+
+    def _param(self, name: str) -> Any:
+        return self._live.row.params[name]
+
+    def _task_field(self, rest: str) -> Any:
+        name, _, attribute = rest.partition(".")
+        task = self._live.tasks[name]
+        if attribute == "state":
+            return task.row.state
+        if attribute == "attempts":
+            if task.row.skips:
+                return max(
+                    (len(attempt_numbers(task, n, 1, each.number)) for n, each in enumerate(task.items)), default=0
+                )
+            return max((item.number for item in task.items), default=0)
+        if attribute.startswith("succeeded."):
+            return self._succeeded(name, attribute.removeprefix("succeeded."))
+        output, _, field = attribute.partition(".")[2].partition(".")
+        try:
+            value = output_value(self._live, name, output)
+        except KeyError:
+            reason = _why_unset(task, name, output)
+            if len(task.items) > 1:
+                reason += f"; to read only the items that have their outputs, use tasks.{name}.succeeded.{attribute}"
+            raise NoValue(reason) from None
+        return _artifact_field(value, field) if field else value
+
+    def _succeeded(self, name: str, attribute: str) -> Any:
+        """Return the list `tasks.<name>.succeeded.<attribute>`, which has one value per successful item."""
+        if name not in self._succeeded_items:
+            self._succeeded_items[name] = succeeded_items(self._live, name)
+        items = self._succeeded_items[name]
+        kind, _, key = attribute.partition(".")
+        if kind == "index":
+            return list(items)
+        if kind in ("item", "matrix"):
+            task = self._live.dag.tasks[name]
+            values = (binding(task, foreach_values(self._live, task), index)[kind] for index in items)
+            return [value[key] if key else value for value in values]
+        output, _, field = key.partition(".")
+        results = [outputs[output] for outputs in items.values()]
+        return [_artifact_field(result, field) for result in results] if field else results
+
+    def _item(self, rest: str) -> Any:
+        value: Any = self.binding()["item"]
+        for key in rest.split(".") if rest else ():
+            value = value[key]
+        return value
+
+    def _matrix(self, key: str) -> Any:
+        return self.binding()["matrix"][key]
+
+    def _run(self, field: str) -> Any:
+        if field == "state":
+            return run_state(self._live, self._task.name)
+        if field == "oom_count":
+            return self._live.tasks[self._task.name].items[self._index].oom_count
+        row = self._live.row
+        if field == "scheduled_at":
+            return row.scheduled_at or utc_text(row.accepted_at_ms)
+        return {
+            "id": str(row.id),
+            "handle": row.handle,
+            "name": row.name,
+            "project": row.project,
+            "attempt": row.round,
+        }[field]
+
+
+_ROOTS = {
+    "params": ExprContext._param,
+    "tasks": ExprContext._task_field,
+    "item": ExprContext._item,
+    "matrix": ExprContext._matrix,
+    "run": ExprContext._run,
+}
+
+
+def foreach_values(live: LiveWorkflow, task: Task) -> list[Any] | tuple[Any, ...] | None:
+    """Return the task's `foreach` list: either the literal list or the stored result of its expression."""
+    return task.foreach if isinstance(task.foreach, tuple) else live.tasks[task.name].row.foreach
+
+
+def late_params(live: LiveWorkflow, name: str) -> dict[str, Any]:
+    """Evaluate the params that a task's sub-workflow receives at run time, such as an output passed in `with`.
+
+    These params are not stored with the workflow's other params. Omit a param whose expression has no value.
+    """
+    copies = live.dag.enclosing.get(name)
+    context, values = ExprContext(live, live.dag.tasks[name]), {}
+    for param, source in copies[-1].late_params.items() if copies else ():
+        with suppress(ExprError):
+            values[param] = context.evaluate_source(source)
+    return values
+
+
+def output_value(live: LiveWorkflow, name: str, output: str) -> Any:
+    """Return one output of a successful task. For a fan-out, return a list with one value per instance.
+
+    Raise `KeyError` if the task did not succeed or if any instance did not set the output.
+    """
+    task = live.tasks[name]
+    if task.row.state != "succeeded":
+        raise KeyError(output)
+    values = [(item.outputs or {})[output] for item in task.items]
+    return values if live.dag.tasks[name].is_fanout else values[0]
+
+
+def _artifact_field(value: Any, field: str) -> Any:
+    """Return an artifact's `uri`, `size` or `sha256`. For a fan-out, return a list."""
+    values = [
+        artifact.get(field) if isinstance(artifact, dict) else None
+        for artifact in (value if isinstance(value, list) else [value])
+    ]
+    if None in values:
+        raise NoValue("this artifact field was not recorded; check the log of the task that produced the artifact")
+    return values if isinstance(value, list) else values[0]
+
+
+def _why_unset(task: LiveTask, name: str, output: str) -> str:
+    """Explain why an output has no value: its task did not succeed or did not set it. Return "" if unknown."""
+    if task.row.state != "succeeded":
+        count = sum(item.state == "succeeded" for item in task.items)
+        detail = f" ({count} of its {len(task.items)} items succeeded)" if len(task.items) > 1 else ""
+        ended = "failed" if task.row.state == "failed" else f"was {task.row.state}"
+        return f"{name} {ended}{detail}, and only successful tasks have outputs"
+    index, item = next((index, item) for index, item in enumerate(task.items) if output not in (item.outputs or {}))
+    warnings = item.warnings or {}
+    prefix = f"{name}[{index}]: " if len(task.items) > 1 else ""
+    return prefix + "; ".join(warnings[key] for key in (output, "") if key in warnings)
+
+
+def output_values(live: LiveWorkflow, name: str) -> dict[str, Any]:
+    """Return all outputs of a successful task, with undeclared outputs last.
+
+    For a sub-workflow, return the outputs of its tasks.
+    """
+    if live.dag.tasks[name].is_workflow:
+        return _subworkflow_outputs(live, name)
+    outputs: dict[str, Any] = {}
+    items = live.tasks[name].items
+    first_outputs = items[0].outputs or {} if items else {}
+    for output in dict.fromkeys((*live.dag.tasks[name].outputs, *first_outputs)):
+        try:
+            outputs[output] = output_value(live, name, output)
+        except KeyError:
+            continue
+    return outputs
+
+
+def _subworkflow_outputs(live: LiveWorkflow, name: str) -> dict[str, Any]:
+    """Collect the outputs of a sub-workflow's tasks, keyed by output name.
+
+    If the sub-workflow ran several times as a fan-out, each value is a list with one entry per run. An output is
+    omitted unless every run has set it.
+    """
+    copies: dict[str, dict[str, Any]] = {}  # task name prefix -> outputs, in reverse order
+    prefix_pattern = re.compile(rf"{name}(_\d+)?{SUBWORKFLOW_SEPARATOR}")
+    is_fanout = False
+    for order in range(live.dag.vertices[name].order - 1, -1, -1):  # the sub-workflow's tasks directly precede it
+        inner = live.dag.names[order]
+        start = prefix_pattern.match(inner)
+        if start is None:
+            break
+        is_fanout = start[1] is not None
+        outputs = copies.setdefault(start[0], {})
+        if live.tasks[inner].row.state == "succeeded" and not live.dag.tasks[inner].is_workflow:
+            copies[start[0]] = output_values(live, inner) | outputs
+    ordered = list(reversed(copies.values()))
+    if not is_fanout:
+        return ordered[0] if ordered else {}
+    return {
+        output: [copy[output] for copy in ordered] for output in ordered[0] if all(output in copy for copy in ordered)
+    }
+
+
+def evaluate_when(live: LiveWorkflow, task: Task, meter: Meter) -> bool:
+    """Evaluate the task's `when` condition."""
+    return bool(ExprContext(live, task, meter=meter).evaluate_source(task.when, "bool"))
+
+
+def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Meter) -> tuple[list[Any] | None, int]:
+    """Evaluate a task's fan-out, and return (`foreach` values, number of task instances).
+
+    The values are None unless `foreach` is an expression. Raise `ExprError` if the task has too many instances.
+
+    Args:
+        room: The number of instances that each daemon limit still allows, keyed by limit name.
+        meter: The counter that tracks the cost of evaluating expressions.
+    """
+    foreach: list[Any] | None = None
+    if isinstance(task.foreach, Template):
+        foreach = ExprContext(live, task, meter=meter).evaluate_source(task.foreach.parts[1], "list")
+    literal = task.foreach if isinstance(task.foreach, tuple) else None
+    count = item_count(task, foreach if literal is None else literal)
+    for limit, allowed in room.items():
+        if count > max(allowed, 1):  # one item always fits, because the task was counted at submission
+            raise ExprError(
+                f"the task has {count} items, but limits.{limit} leaves room for only {max(allowed, 0)}",
+                field=f"limits.{limit}",
+            )
+    return foreach, count

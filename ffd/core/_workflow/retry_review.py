@@ -1,0 +1,138 @@
+"""Work out everything that a `Retry` command would do, for both the command's handler and its preview.
+
+`spec_diff` finds the changed tasks and `retry_plan` selects the tasks to rerun. This module adds the consequences for
+approvals and checkpoints, and the warnings about results that the retry keeps although they may be out of date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core._text import some
+from ffd.core._workflow.approval_gates import outdated_approvals, weakened_gates
+from ffd.core._workflow.checkpoint_owner import checkpoint_owner
+from ffd.core._workflow.live import RETRYABLE_STATES, LiveWorkflow
+from ffd.core._workflow.retry_code import has_new_code, kept_from_older_code
+from ffd.core._workflow.retry_plan import (
+    RetryPlan,
+    has_checkpoints,
+    has_results,
+    loses_checkpoints,
+    plan_retry,
+    select_tasks,
+)
+from ffd.core._workflow.same_work import Inputs, has_same_checkpoint_path, has_same_files, has_same_items
+from ffd.core._workflow.spec_diff import SpecDiff, diff_spec
+from ffd.core.commands import Retry
+
+LISTED_COUNT = 10  # maximum number of task names in one warning
+SAME_CODE_WARNING = "the retry runs the code as it was submitted; to send your edits, use --with FILE"
+
+
+class RetryReview(msgspec.Struct, frozen=True):
+    """The consequences of a `Retry` command.
+
+    Attributes:
+        diff: The definition and params for the retry. Without an updated workflow file, they are the current ones.
+        resumable: The tasks in `plan.lost_checkpoints` that would resume with `Retry.keep_checkpoints`.
+        outdated_items: The tasks that keep successful items although their `cache.files` changed.
+        outdated_checkpoints: The tasks that resume from checkpoints although their work changed.
+        weakened_gates: The tasks whose approval the updated workflow file removes or weakens.
+        older_code: The tasks that keep results or checkpoints that an older code snapshot made.
+    """
+
+    diff: SpecDiff
+    plan: RetryPlan
+    resumable: tuple[str, ...]
+    outdated_items: tuple[str, ...]
+    outdated_checkpoints: tuple[str, ...]
+    weakened_gates: tuple[str, ...]
+    warnings: tuple[str, ...] = ()
+    older_code: tuple[str, ...] = ()
+
+
+def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
+    """Plan the retry of a finished workflow. Raise `Refusal` if the command is invalid or there is nothing to retry."""
+    row = live.row
+    if command.mended is None:
+        diff = SpecDiff(live.dag, row.params, frozenset(), (), row.given)
+    else:
+        diff = diff_spec(live, command.mended, command.given, command.file_digests)
+    old, new = Inputs(live.dag, row.params, row.file_digests), Inputs(diff.dag, diff.params, command.file_digests)
+    only, repeated = select_tasks(live, diff, command.task) if command.task else (None, ())
+    changed = diff.changed.union(repeated)
+    existing = [name for name in diff.dag.names if name in live.tasks]
+    is_new_code = has_new_code(row, command)
+    # An approval does not cover a new snapshot, with which every unsuccessful task runs in this or a later retry.
+    recoded = [name for name in existing if is_new_code and live.tasks[name].row.state in RETRYABLE_STATES]
+    reasked = outdated_approvals(live, diff.dag, changed.union(recoded))
+    resumable = [name for name in existing if name in diff.changed and _can_resume(live, name, old, new)]
+
+    def plan_with(resumed: list[str]) -> RetryPlan:
+        changes = replace(diff, changed=changed.difference(resumed).union(reasked), resumed=frozenset(resumed))
+        return plan_retry(live, changes, only)
+
+    plan = resuming_plan = plan_with(resumable if command.keep_checkpoints else [])
+    if resumable and not command.keep_checkpoints:
+        resuming_plan = plan_with(resumable)
+    not_reset = dict(resuming_plan.partly)  # a task cannot resume if an upstream task reruns
+    resumable = [name for name in resumable if name in not_reset]
+    reset, partly = set(plan.waiting), dict(plan.partly)
+    edited = [name for name in existing if name not in reset and not has_same_files(live.tasks[name], old, new)]
+    resumed = dict.fromkeys((*edited, *resumable) if command.keep_checkpoints else edited)
+    review = RetryReview(
+        diff,
+        plan,
+        () if command.keep_checkpoints else tuple(resumable),
+        tuple(name for name in edited if has_results(live.tasks[name])),
+        tuple(name for name in resumed if name in partly and has_checkpoints(live.tasks[name], in_any_path=True)),
+        tuple(weakened_gates(live.dag, diff.dag)) if command.mended else (),
+        older_code=kept_from_older_code(live, diff.dag, reset, is_new_code),
+    )
+    reminder = (SAME_CODE_WARNING,) if row.code and command.mended is None else ()
+    return replace(review, warnings=(*_warnings(live, review, reasked, old, new), *reminder))
+
+
+def _can_resume(live: LiveWorkflow, name: str, old: Inputs, new: Inputs) -> bool:
+    """Return whether a changed task can continue from its checkpoints, without keeping any result of its old work."""
+    task = live.tasks[name]
+    return (
+        task.row.state in RETRYABLE_STATES
+        and loses_checkpoints(live, name)
+        and not has_results(task)
+        and has_same_items(name, old, new)
+    )
+
+
+def _warnings(live: LiveWorkflow, review: RetryReview, reasked: list[str], old: Inputs, new: Inputs) -> Iterator[str]:
+    same_path = [
+        name
+        for name in review.plan.waiting
+        if name in live.tasks and live.tasks[name].highest_attempt and has_same_checkpoint_path(name, old, new)
+        if checkpoint_owner(live, name) != "ffd"
+    ]
+    for names, text in (
+        (review.weakened_gates, "the updated workflow file removes or weakens the approval of {}"),
+        (reasked, "{} must be approved again, because the approved work changes"),
+        (
+            review.outdated_items,
+            "the retry keeps results of {} that came from another version of `cache.files`; use --with to rerun them",
+        ),
+        (
+            review.older_code,
+            "the retry keeps results or checkpoints of {} that an older code snapshot made; "
+            "nothing that is computed from them will be cached",
+        ),
+        (review.outdated_checkpoints, "{} will resume from checkpoints of an earlier version, and will not be cached"),
+        (same_path, "{} may resume from old files in `checkpoint.path`; delete them or change the path to start over"),
+    ):
+        if names:
+            yield text.format(some(names, LISTED_COUNT))
+    if live.row.given is None and old.params != new.params:
+        yield (
+            "this workflow ran before an upgrade, so a task that read the changed params only through ffd.params() may "
+            "keep its result; rerun such a task with `ffd retry REF/TASK`"
+        )

@@ -1,0 +1,226 @@
+"""Define when two runs of a task do the same work, for both the result cache and `ffd retry --with`.
+
+A task's work is determined by:
+
+1. Its program: `PROGRAM_FIELDS` and the shape of its gang (`program`).
+2. The contents of the files in `cache.files` (`declared_files`).
+3. Its `TEMPLATE_FIELDS` and `cache.key`, with their expressions evaluated for each item.
+4. The params that its program reads through the SDK (`visible_params`).
+5. The results of its upstream tasks (`upstream_tasks`).
+
+The cache hashes these values when an item is ready to run (`core._cache.cache_key`). A retry must decide before
+anything runs, so `has_same_work` compares the expressions and the params in them instead of their values. The retry
+then reruns everything downstream of a changed task, which covers point 5.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from ffd.core._document.cache import outputs_read, requires_same_result, template_sources
+from ffd.core._expr import references
+from ffd.core._roles import role_tasks
+from ffd.core._workflow.dag import Dag
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template, Text, _GangRole
+
+# Every field of `Task` is in one of these groups, except for `gang`, `checkpoint` and `cache`, which count in part.
+# Each of `role_programs` counts like a task, with its `ports` but without `ready` and `restart_count`.
+PROGRAM_FIELDS: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
+TEMPLATE_FIELDS: Final = ("bindings", "argv", "with_", "env", "files", "file_names", "workdir")
+GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix")  # decide whether the task runs, and with which items
+# These fields affect only how a task is run. The exception is the GPU count of a gang (see `program`).
+EXECUTION_FIELDS: Final = (
+    "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "approve",
+    "preemptible", "request_fields", "resources_by_gpus", "stored_on_failure",
+)  # fmt: skip
+
+EDITED_FILES_WARNING: Final = "cache.files"  # the key in `Item.warnings` that marks a result of edited files
+_PATH = re.compile(r"/|\.[A-Za-z]\w{0,11}$")  # a slash, or a file name extension
+encode = msgspec.msgpack.Encoder(order="deterministic").encode
+
+
+class Inputs(NamedTuple):
+    """The definition and inputs of a workflow, before or after a manual retry."""
+
+    dag: Dag
+    params: Mapping[str, Any]
+    file_digests: Mapping[str, str]
+
+
+def program(task: Task, name: str) -> tuple[list[Any], tuple[Any, ...]]:
+    """Return the parts of a task that contain no expressions: (`PROGRAM_FIELDS`, the shape of its gang).
+
+    A gang starts one process per GPU, so its GPU count matters as much as its number of replicas. `name` replaces the
+    task's own name.
+    """
+    gang = task.gang
+    if gang.roles:
+        roles = [(role.name, role.is_service, task.role_programs[role.name].ports) for role in gang.roles]
+        return [program(each, name)[0] for each in role_tasks(task)], (roles, *map(_role_shape, gang.roles))
+    shape: tuple[Any, ...] = (gang.replicas, gang.min_replicas, gang.launcher, gang.success)
+    if task.resources.gpu_count and (gang.replicas > 1 or gang.launcher != "none"):
+        shape += (task.resources.gpu_count,)
+    return [name if field == "name" else getattr(task, field) for field in PROGRAM_FIELDS], shape
+
+
+def _role_shape(role: _GangRole) -> tuple[Any, ...]:
+    return role.replicas, role.launcher, role.resources.gpu_count
+
+
+def gang_templates(task: Task) -> dict[str, Text]:
+    """Return the per-item fields that determine the shape of the task's gang, and are therefore part of its work."""
+    fields, gang = task.request_fields, task.gang
+    if gang.roles:
+        return {key: text for key, text in fields.items() if key.endswith((".replicas", ".gpus"))}
+    is_gang = "replicas" in fields or gang.replicas > 1 or gang.launcher != "none"
+    return {field: fields[field] for field in ("replicas", "gpus") if is_gang and field in fields}
+
+
+def declared_files(task: Task, file_digests: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return (path, digest) for each entry of the task's `cache.files`. The digest is "" if it is unknown."""
+    return [(path, file_digests.get(path, "")) for path in sorted(task.cache.files)] if task.cache else []
+
+
+def visible_params(dag: Dag, params: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    """Return the stored params that the task can read with `ffd.params()`. A sub-workflow sees only its own."""
+    copies = dag.enclosing.get(name)
+    if not copies:
+        return params
+    prefix = copies[-1].prefix
+    return {param.removeprefix(prefix): value for param, value in params.items() if param.startswith(prefix)}
+
+
+def stable_name(dag: Dag, name: str) -> str:
+    """Return a name for the task that does not depend on its position in a sweep over a sub-workflow.
+
+    For example, `trial_2__fit` becomes `trial[<label>]__fit`, where the label identifies the values of that copy.
+    """
+    stable, prefix = "", ""
+    for copy in dag.enclosing.get(name, ()):
+        part = f"{copy.task}[{copy.label}]{SUBWORKFLOW_SEPARATOR}" if copy.label else copy.prefix
+        stable, prefix = stable + part.removeprefix(prefix), copy.prefix
+    return stable + name.removeprefix(prefix)
+
+
+# ------------------------------------------------------------------------------------------------------- upstream tasks
+
+
+def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
+    """Return the sorted names of the upstream tasks whose rerun would change the work of `task`.
+
+    A dependency without items, such as a skipped task, passes on its own dependencies. In `fetch -> augment -> train`,
+    `train` therefore depends on `fetch` when `augment` is skipped.
+    """
+    found: dict[str, None] = {}
+    stack = [(need, True) for need in task.needs]
+    while stack:
+        need, is_direct = stack.pop()
+        parent = live.tasks[need.task]
+        if parent.vertex.spec.resolves_python:
+            continue  # only the lock's content matters, and its checksum is in the task's `env`
+        if need.task in found or not (requires_same_result(need, task, live.dag.tasks) or _passes_path(parent, task)):
+            continue
+        found[need.task] = None
+        if not parent.items and not (is_direct and _depends_on_inner_task(live.dag, task, need)):
+            stack += ((earlier, False) for earlier in parent.vertex.spec.needs)
+    return sorted(found)
+
+
+def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
+    """Return whether `need` is a sub-workflow, and the compiler has made `task` depend on its relevant tasks."""
+    if not dag.tasks[need.task].is_workflow:
+        return False
+    inner = re.compile(rf"{need.task}(_\d+)?{SUBWORKFLOW_SEPARATOR}")
+    return any(inner.match(other.task) for other in task.needs)
+
+
+def _passes_path(parent: LiveTask, task: Task) -> bool:
+    """Return whether `task` reads an output of `parent` that looks like a path, whose data may have changed."""
+    outputs = outputs_read(task, parent.vertex.spec)
+    values = [item.outputs.get(output) for item in parent.items if item.outputs for output in outputs]
+    while values:
+        value = values.pop()
+        if isinstance(value, str) and _PATH.search(value):
+            return True
+        if isinstance(value, list | dict):
+            values += value.values() if isinstance(value, dict) else value
+    return False
+
+
+# --------------------------------------------------------------------------------------------------------- manual retry
+
+
+def has_same_work(task: LiveTask, old: Inputs, new: Inputs) -> bool:
+    """Return whether a task that ran with the `old` inputs would do the same work with the `new` inputs."""
+    name, reads_params = task.vertex.spec.name, any(item.has_inputs for item in task.items)
+    return (
+        has_same_items(name, old, new)
+        and has_same_files(task, old, new)
+        and encode(_work(name, old, reads_params)) == encode(_work(name, new, reads_params))
+    )
+
+
+def has_same_items(name: str, old: Inputs, new: Inputs) -> bool:
+    """Return whether the task has the same dependencies, condition and fan-out."""
+    return encode(_graph(name, old)) == encode(_graph(name, new))
+
+
+def has_same_files(task: LiveTask, old: Inputs, new: Inputs) -> bool:
+    """Return whether the task's results, if it has any, come from the `cache.files` of the `new` inputs."""
+    name = task.vertex.spec.name
+    return (
+        declared_files(old.dag.tasks[name], old.file_digests) == declared_files(new.dag.tasks[name], new.file_digests)
+        and not task.row.has_outdated_items
+        and not any(EDITED_FILES_WARNING in item.warnings for item in task.items if item.warnings)
+    )
+
+
+def has_same_checkpoint_path(name: str, old: Inputs, new: Inputs) -> bool:
+    """Return whether the task has a `checkpoint.path` that evaluates to the same location as before."""
+    paths = []
+    for inputs in (old, new):
+        checkpoint = inputs.dag.tasks[name].checkpoint
+        path = checkpoint.path if checkpoint else ""
+        paths.append((path, _params_in(path.expressions if isinstance(path, Template) else (), inputs)))
+    return bool(paths[0][0]) and paths[0] == paths[1]
+
+
+def _graph(name: str, inputs: Inputs) -> Any:
+    task = inputs.dag.tasks[name]
+    sources = (task.when, *(task.foreach.expressions if isinstance(task.foreach, Template) else ()))
+    fields = [getattr(task, field) for field in GRAPH_FIELDS]
+    # The order of the matrix keys determines the order of the items.
+    return fields, list(task.matrix), inputs.dag.vertices[name].is_final, _params_in(sources, inputs)
+
+
+def _work(name: str, inputs: Inputs, reads_params: bool) -> Any:
+    task, copies = inputs.dag.tasks[name], inputs.dag.enclosing.get(name)
+    key = task.cache.key if task.cache else ()
+    templates = (
+        [getattr(each, field) for each in role_tasks(task) for field in TEMPLATE_FIELDS],
+        task.checkpoint.path if task.checkpoint else "",
+        key,
+    )
+    sources = [
+        *template_sources(task),
+        *(part for text in key if isinstance(text, Template) for part in text.expressions),
+    ]
+    sdk_params: Any = None
+    if reads_params:
+        late = copies[-1].late_params if copies else {}
+        sdk_params = visible_params(inputs.dag, inputs.params, name), late
+        sources += late.values()
+    shape = gang_templates(task)
+    sources += (source for text in shape.values() if isinstance(text, Template) for source in text.expressions)
+    return program(task, name), shape, templates, sdk_params, _params_in(sources, inputs)
+
+
+def _params_in(sources: Iterable[str], inputs: Inputs) -> dict[str, Any]:
+    """Return the values of the params that the expressions in `sources` use."""
+    names = (name for source in sources if source for name in references(source))
+    return {name: inputs.params.get(name.removeprefix("params.")) for name in names if name.startswith("params.")}

@@ -1,0 +1,97 @@
+"""Determine what a task needs staged around its program: code and inputs before it, stored artifacts after it.
+
+The runtime passes the result to the task wrapper (`ffd._runner.wrapper`). Tasks that need no staging run without it.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core._document.metrics import directory_error
+from ffd.core._document.staging import uri_error
+from ffd.core._expr import ExprError
+from ffd.core._workflow.input_artifacts import referenced_tasks
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.metric_outputs import metric_outputs
+from ffd.core._workflow.s3_inputs import expected_checksums, possible_editors
+from ffd.core.effects import Launch, Staging
+from ffd.core.spec import _METRICS, _SHELL, INPUT, PYTHON_LOCK, PYTHON_REQUEST, STORE
+
+SHOWN_CHARS: Final = 200
+
+
+def needs_staging(live: LiveWorkflow, task: LiveTask) -> bool:
+    return task.vertex.is_staged or bool(live.row.code)
+
+
+def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
+    """Return the launch request with its `staging`, which takes over the reserved entries of its `env`.
+
+    Raise `ExprError` if an expression gave an invalid input or destination.
+    """
+    env, inputs, stored = {}, {}, {}
+    python: dict[str, Any] | None = None
+    for name, value in launch.env.items():
+        if name.startswith(INPUT):
+            inputs[name.removeprefix(INPUT)] = _input_uris(name.removeprefix(INPUT), value, launch.project)
+        elif name.startswith(STORE):
+            stored[name.removeprefix(STORE)] = value
+            if task.vertex.spec.env[name] and (message := uri_error(value, is_destination=True)):
+                raise ExprError(f"artifacts.{name.removeprefix(STORE)}.to: {message}")
+        elif name == PYTHON_REQUEST:
+            python = {"request": msgspec.json.decode(value)}
+        elif name == PYTHON_LOCK:
+            python = dict(zip(("lock", "sha256"), value.split(" "), strict=False))
+        elif not name.startswith((_METRICS, _SHELL)):
+            env[name] = value
+    if inputs and launch.workdir.startswith("/"):
+        raise ExprError(f"a task with `inputs` needs a relative `workdir`, got {launch.workdir[:SHOWN_CHARS]}")
+    if live.row.code_commit:
+        env["FFD_CODE_COMMIT"] = live.row.code_commit
+    if python and live.row.no_cache:
+        python["no_cache"] = True
+    staging = Staging(
+        live.row.code,
+        inputs,
+        stored,
+        python,
+        metrics=_metrics(task, launch),
+        stored_on_failure=task.vertex.spec.stored_on_failure if stored else (),
+    )
+    if _SHELL in launch.env:
+        shell = msgspec.json.decode(launch.env[_SHELL])
+        staging, launch = replace(staging, shell=shell), replace(launch, run_subdir=shell.get("run_subdir", ""))
+    if checksums := expected_checksums(live, task, inputs, lambda: referenced_tasks(live, task.vertex.spec)):
+        staging = replace(staging, checksums=checksums, editors=possible_editors(live, task, checksums))
+    if staging.is_private and not launch.workdir.startswith("/") and ".." in launch.workdir.split("/"):
+        raise ExprError(f"`workdir` leaves the task's private directory: {launch.workdir[:SHOWN_CHARS]}")
+    return replace(launch, env=env, staging=staging, base_dir="" if staging.is_private else launch.base_dir)
+
+
+def _metrics(task: LiveTask, launch: Launch) -> dict[str, Any] | None:
+    metrics: dict[str, Any] = {}
+    if (directory := launch.env.get(f"{_METRICS}tensorboard")) is not None:
+        if message := directory_error(directory):
+            raise ExprError(f"metrics.tensorboard: {message}")
+        metrics["tensorboard"] = launch.split_variables(f"{_METRICS}tensorboard")
+    if pattern := launch.env.get(f"{_METRICS}regex"):
+        metrics["regex"] = pattern
+    return {**metrics, "outputs": metric_outputs(task.vertex.spec)} if metrics else None
+
+
+def _input_uris(path: str, text: str, project: str) -> str | list[str]:
+    """Parse the evaluated value of an input, which is a URI or a JSON list of URIs."""
+    try:
+        value: Any = msgspec.json.decode(text, type=list) if text.startswith("[") else text
+    except msgspec.DecodeError:
+        value = text
+    for uri in value if isinstance(value, list) else [value]:
+        if not isinstance(uri, str):
+            got = msgspec.json.encode(uri).decode()[:SHOWN_CHARS]
+            raise ExprError(f"inputs: {path}: expected a URI or a list of URIs, got a list that contains {got}")
+        if message := uri_error(uri, project=project):
+            raise ExprError(f"inputs: {path}: {message}")
+    return value if isinstance(value, list) else text

@@ -1,0 +1,34 @@
+"""The backends of the blob store (`ffd.plugins._interfaces.blob_store`)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ffd.errors import WrongSettings
+from ffd.plugins._blobs.directory import DirectoryBlobStore
+from ffd.plugins._blobs.settings import BlobSettings
+from ffd.plugins._interfaces.blob_store import BlobStore
+
+
+def open_blob_store(settings: BlobSettings, state_dir: Path) -> BlobStore:
+    """Create the backend that `blobs.url` selects, without contacting it.
+
+    A configured directory must exist, because a missing one may be a shared volume that is not mounted.
+    """
+    if not settings.url:
+        return DirectoryBlobStore(state_dir / "blobs")
+    if settings.directory is not None:
+        if not settings.directory.is_dir():
+            raise WrongSettings(
+                f"the blob directory {settings.directory} does not exist",
+                field="blobs.url",
+                hint="mount or create the directory",
+            )
+        return DirectoryBlobStore(settings.directory)
+    try:
+        from ffd.plugins._blobs.s3 import S3BlobStore  # imported lazily because obstore is optional
+    except ImportError:
+        raise WrongSettings(
+            "an s3:// blob store needs the obstore package", field="blobs.url", hint="install ffd with the extra s3"
+        ) from None
+    return S3BlobStore(settings)

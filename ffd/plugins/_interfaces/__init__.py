@@ -1,0 +1,1 @@
+"""The plugin interfaces that are not public, and the calls of optional features."""

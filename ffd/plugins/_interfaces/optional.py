@@ -1,0 +1,224 @@
+"""Call the optional features of plugins, and supply the defaults for plugins that lack them.
+
+`ports` declares each feature as a Protocol. Signatures are inspected only for `stop` and `checks`, which gained a
+parameter that older plugins do not accept.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from typing import Any, TypeGuard, TypeVar, cast
+
+import anyio.to_thread
+
+from ffd.core.effects import Artifact, Stop
+from ffd.core.model import AttemptId
+from ffd.errors import Refusal, WrongSettings
+from ffd.plugins import checksums, ports, replica_access
+from ffd.plugins._interfaces.partial_stop import SupportsPartialStop
+from ffd.plugins._interfaces.search import SupportsHistoryTables
+from ffd.plugins.ports import Capabilities, CopiedStore, Finding, LogStore, Runtime, Store, TellDemand
+
+Feature = TypeVar("Feature")
+
+
+def supports(plugin: object, feature: Callable[..., Feature]) -> TypeGuard[Feature]:
+    """Return whether a plugin, or its class, has the members that the Protocol `feature` defines.
+
+    This function avoids `isinstance`, which in Python 3.12 and newer ignores members provided by `__getattr__`. Plugins
+    that wrap another plugin may provide their members that way.
+    """
+    return all(getattr(plugin, name, None) is not None for name in vars(feature) if not name.startswith("_"))
+
+
+def capabilities_of(runtime: type[Runtime], settings: Any = None) -> Capabilities:
+    """Return the capabilities of a runtime class, given the plugin's own settings."""
+    if not supports(runtime, ports.DeclaresCapabilities):
+        return Capabilities(runs_images=runtime.runs_images)
+    capabilities = runtime.capabilities(settings)
+    assert isinstance(capabilities, Capabilities)
+    return capabilities
+
+
+async def stop(runtime: Runtime, order: Stop) -> None:
+    """Ask the runtime to stop an attempt. Pass the attempt's project only if the runtime's `stop` accepts it."""
+    arguments = (order.attempt, order.ranks, order.grace_ms, order.reason)
+    if order.spared and supports(runtime, SupportsPartialStop):
+        ranks = sorted(set(range(order.ranks)).difference(order.spared))
+        await runtime.stop_ranks(order.attempt, ranks, order.grace_ms, order.reason, order.project)
+    elif _has_parameter(type(runtime).stop, "project"):
+        await cast(ports.SupportsProjectStop, runtime).stop(*arguments, project=order.project)
+    else:
+        await runtime.stop(*arguments)
+
+
+@lru_cache
+def _has_parameter(call: Callable[..., Any], parameter: str) -> bool:
+    return parameter in inspect.signature(call).parameters
+
+
+def demand_of(runtime: Runtime) -> TellDemand | None:
+    """Return the runtime's optional `demand` method, or None if it has none.
+
+    The daemon calls that method with the pending tasks, so that the runtime can request more nodes for them.
+    """
+    return runtime.demand if supports(runtime, ports.SupportsDemand) else None
+
+
+async def checks_of(
+    plugin: type[Runtime] | type[Store], settings: Any = None, projects: tuple[str, ...] = ()
+) -> list[Finding]:
+    """Run a plugin's `ffd doctor` checks, if it has any.
+
+    `settings` is the plugin's own settings table. `projects` lists the daemon's projects, and is empty if no daemon is
+    running.
+    """
+    if not supports(plugin, ports.SupportsChecks):
+        return []
+    if _has_parameter(plugin.checks, "projects"):
+        return await cast(ports.SupportsProjectChecks, plugin).checks(settings, projects)
+    return await plugin.checks(settings)
+
+
+def degraded(runtime: Runtime | None) -> str:
+    """Return the runtime's current problem with its backend, or "" if it reports none."""
+    return runtime.degraded() if supports(runtime, ports.SupportsDegraded) else ""
+
+
+def store_setter_of(runtime: Runtime) -> Callable[[ports.StoreIdentity], None] | None:
+    """Return the runtime's optional `set_store` method, or None if it has none."""
+    return runtime.set_store if supports(runtime, ports.SupportsOwnership) else None
+
+
+def obstacles_of(runtime: Runtime, workflow: int) -> dict[AttemptId, str]:
+    """Ask the runtime why a workflow's launched attempts have not started. Return one reason per blocked attempt."""
+    return runtime.obstacles(workflow) if supports(runtime, ports.SupportsObstacles) else {}
+
+
+async def stale_artifacts(runtime: Runtime, workflow: int, artifacts: Sequence[Artifact]) -> Sequence[Artifact]:
+    """Return the artifacts that are missing or changed. By default, look for them on the daemon's machine."""
+    if supports(runtime, ports.SupportsArtifactChecks):
+        return await runtime.stale_artifacts(workflow, artifacts)
+    stale = (each for each in artifacts if not checksums.is_intact(each.path, each.size, each.sha256))
+    return await anyio.to_thread.run_sync(tuple, stale, abandon_on_cancel=True)
+
+
+async def secret_warnings(runtime: Runtime | None, names: Sequence[str]) -> Sequence[str]:
+    """Return the runtime's warnings about these secrets, or none if it cannot check them."""
+    return await runtime.secret_warnings(names) if supports(runtime, ports.SupportsSecretWarnings) else ()
+
+
+async def identify(runtime: Runtime | None, token: str) -> AttemptId:
+    """Return the attempt that owns a runtime-issued token. Raise Refusal (unauthenticated) for an unknown token."""
+    if not supports(runtime, ports.SupportsIdentify):
+        raise Refusal("this daemon's runtime does not issue task tokens", code="unauthenticated")
+    return await runtime.identify(token)
+
+
+def require_exec(runtime: Runtime | None) -> replica_access.SupportsExec:
+    """Return `runtime` if it can run a command in a replica, and raise Refusal (unsupported) otherwise."""
+    if not supports(runtime, replica_access.SupportsExec):
+        raise Refusal("this daemon's runtime cannot run a command in a task", code="unsupported")
+    return runtime
+
+
+def require_port_forward(runtime: Runtime | None) -> replica_access.SupportsPortForward:
+    """Return `runtime` if it can connect to a replica's port, and raise Refusal (unsupported) otherwise."""
+    if not supports(runtime, replica_access.SupportsPortForward):
+        raise Refusal("this daemon's runtime cannot forward a port to a task", code="unsupported")
+    return runtime
+
+
+def records_stacks(runtime: Runtime) -> bool:
+    """Return whether the stacks of an idle attempt can be read and added to its log."""
+    return supports(runtime, replica_access.SupportsExec) and supports(runtime, replica_access.SupportsLogNotes)
+
+
+def outlives_store(runtime: Runtime) -> bool:
+    """Return whether the runtime keeps workflow files that remain after the daemon's database is deleted.
+
+    These files are stored by workflow ID, so a new database must not reuse old IDs.
+    """
+    return supports(runtime, ports.DeclaresPersistentFiles) and bool(runtime.outlives_store)
+
+
+async def read_meta(store: Store, start: str, end: str, limit: int, reverse: bool) -> list[tuple[str, bytes]]:
+    """Read a range of metadata rows (see `ports.SupportsRanges`). By default, load the whole state and filter it."""
+    if supports(store, ports.SupportsRanges):
+        return await store.read_meta(start, end, limit, reverse)
+    meta = (await store.load(None)).rows.meta
+    return sorted(((name, row) for name, row in meta.items() if row and start <= name < end), reverse=reverse)[:limit]
+
+
+def reads_ranges(store: Store) -> bool:
+    return supports(store, ports.SupportsRanges)
+
+
+def is_durable(store: Store) -> bool:
+    """Return whether the store's data survives the exit of this process."""
+    return not supports(store, ports.DeclaresDurability) or bool(store.is_durable)
+
+
+def is_shared(store: Store) -> bool:
+    """Return whether daemons on other machines can use this store and become the leader."""
+    return supports(store, ports.DeclaresSharing) and bool(store.is_shared)
+
+
+def promise_effect_window(store: Store, window_ms: int) -> bool:
+    """Tell the store how long after a renewal this daemon may start effects. Return False if it has no use for that."""
+    if not supports(store, ports.SupportsFastTakeover):
+        return False
+    store.promise_effect_window(window_ms)
+    return True
+
+
+def is_apart(logs: LogStore) -> bool:
+    """Return whether some logs may be missing from this log store because they are on another daemon's machine."""
+    return supports(logs, ports.DeclaresSeparateLogs) and bool(logs.is_apart)
+
+
+def require_copyable(store: Store, name: str) -> CopiedStore:
+    """Return `store` if it supports `ffd store copy`, and raise Refusal otherwise.
+
+    `name` is the store's plugin name, for the error message.
+    """
+    if not supports(store, CopiedStore):
+        raise Refusal(f"the {name} store does not support copying", hint="use the sqlite or postgres store")
+    return store
+
+
+def is_archivable(store: Store) -> bool:
+    return supports(store, ports.SupportsArchiving)
+
+
+def require_archivable(store: Store, name: str) -> ports.SupportsArchiving:
+    """Return `store` if it supports the archive, and raise WrongSettings otherwise. `name` is its plugin name."""
+    if not supports(store, ports.SupportsArchiving):
+        hint = "use the sqlite or postgres store, or remove the [archive] table"
+        raise WrongSettings(f"the {name} store does not support archiving", field="archive.enabled", hint=hint)
+    return store
+
+
+def bulk_reads_of(store: Store) -> ports.SupportsBulkReads | None:
+    return store if supports(store, ports.SupportsBulkReads) else None
+
+
+def history_tables_of(store: Store) -> SupportsHistoryTables | None:
+    return store if supports(store, SupportsHistoryTables) else None
+
+
+def bulk_removal_of(logs: LogStore) -> ports.SupportsBulkRemoval | None:
+    """Return the log store if its own class has this feature. A subclass or wrapper may have changed `remove`."""
+    return cast(ports.SupportsBulkRemoval, logs) if "remove_many" in vars(type(logs)) else None
+
+
+def hand_over_of(logs: LogStore) -> ports.SupportsHandOver | None:
+    """Return the log store if it must be notified when the collection of a log starts and ends, and otherwise None."""
+    return logs if supports(logs, ports.SupportsHandOver) else None
+
+
+async def offset_after(logs: LogStore, attempt: AttemptId, rank: int, at_ms: int) -> int | None:
+    """Return an offset that follows all of a replica's output before `at_ms`, or None for the end of the log."""
+    return await logs.offset_after(attempt, rank, at_ms) if supports(logs, ports.SupportsEndOffsets) else None

@@ -1,0 +1,87 @@
+"""The variables with which the replicas of a gang with roles find each other, for all runtimes.
+
+A runtime supplies each rank's host and the port numbers. Rank 2 of a gang with the roles `trainer` (1 replica) and
+`rollout` (2 replicas, `ports: [http]`) then gets, among others:
+
+    FFD_ROLE=rollout  NODE_RANK=1  NNODES=2     its place in its own role; FFD_RANK stays 2
+    MASTER_ADDR=b  MASTER_PORT=15001            the role's first replica, so each role can run its own torchrun
+    FFD_HOSTS=b,c
+    FFD_PORT_http=15003                         the port to listen on
+    FFD_ADDRS_rollout_http=b:15002,c:15003      the same in all roles
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ffd.core.effects import Launch, _RoleLaunch
+
+HEAD_LAUNCHERS = ("mpi", "ray")  # The first replica runs the program, and the others only lend it their resources.
+
+
+def replica_ranks(launch: Launch) -> range:
+    """Return the ranks that share a rendezvous: those of the launch's gang role, or all if there are no roles."""
+    return launch.role.ranks if launch.role else range(len(launch.places))
+
+
+def serving_ranks(role: _RoleLaunch) -> range:
+    """Return the ranks on which a role's program runs, and therefore listens."""
+    return role.ranks[:1] if role.launcher in HEAD_LAUNCHERS else role.ranks
+
+
+def port_count(launch: Launch) -> int:
+    """Return the number of ports that a gang needs: one for each role's rendezvous, and those of each replica."""
+    return sum(1 + role.replicas * len(role.ports) for role in launch.roles)
+
+
+def role_variables(launch: Launch, rank: int, hosts: Sequence[str], ports: Sequence[int]) -> dict[str, str]:
+    """Return the rendezvous variables and the service addresses of a replica.
+
+    Args:
+        launch: The result of `Launch.for_rank(rank)`.
+        hosts: The host name of each rank of the whole gang.
+        ports: At least `port_count(launch)` different numbers, which must be the same for all ranks.
+    """
+    assert launch.role is not None
+    env, numbers = {"FFD_ROLE": launch.role.name}, iter(ports[len(launch.roles) :])
+    for role, master_port in zip(launch.roles, ports, strict=False):
+        if role.is_lead:
+            env["FFD_LEAD_ROLE"] = role.name
+        for name in role.ports:
+            by_rank = {each: next(numbers) for each in role.ranks}
+            addresses = (f"{hosts[each]}:{by_rank[each]}" for each in serving_ranks(role))
+            env[f"FFD_ADDRS_{role.name}_{name}"] = ",".join(addresses)
+            if rank in by_rank:
+                env[f"FFD_PORT_{name}"] = str(by_rank[rank])
+        if rank in role.ranks:
+            env |= rendezvous_variables(launch, rank, hosts, master_port)
+    return env
+
+
+def rendezvous_variables(launch: Launch, rank: int, hosts: Sequence[str], port: int | str) -> dict[str, str]:
+    """Return the variables for distributed training among `replica_ranks(launch)`, such as `MASTER_ADDR`.
+
+    Those that torchrun needs are also set with the prefix `PET_`. `RANK` identifies a single process, so it is set only
+    if the replica has one process and no launcher. Otherwise the launcher sets it.
+    """
+    ranks, per_node = replica_ranks(launch), launch.resources.gpu_count or 1
+    common = {
+        "MASTER_ADDR": hosts[ranks.start],
+        "MASTER_PORT": str(port),
+        "NNODES": str(len(ranks)),
+        "NODE_RANK": str(rank - ranks.start),
+        "NPROC_PER_NODE": str(per_node),
+    }
+    env = {**common, **{f"PET_{name}": value for name, value in common.items()}}
+    env |= {"WORLD_SIZE": str(len(ranks) * per_node), "FFD_HOSTS": ",".join(hosts[ranks.start : ranks.stop])}
+    if launch.launcher == "none" and per_node == 1:
+        env |= {"RANK": common["NODE_RANK"], "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"}
+    return env
+
+
+def service_plan(role: _RoleLaunch) -> dict[str, object]:
+    """Return the task wrapper's instructions for a service (`ffd._runner.service_role.ServicePlan`)."""
+    plan: dict[str, object] = {"restart_count": role.restart_count}
+    if role.ready is not None:
+        plan |= {"port": role.ready.port, "path": role.ready.path}
+    return plan

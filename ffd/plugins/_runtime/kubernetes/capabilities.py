@@ -1,0 +1,30 @@
+"""The workflow features that the Kubernetes runtime supports, which depend on the operator's settings."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins.ports import Capabilities
+
+
+def capabilities_of(settings: KubernetesSettings) -> Capabilities:
+    offers = {name: template.offer() for name, template in settings.templates.items()}
+    return Capabilities(
+        runs_images=True,
+        has_files=False,
+        keeps_logs=True,
+        claims=settings.claims,
+        secrets=settings.secrets,
+        templates=offers,
+        needs_image=not settings.image,
+        shares_gpus=False,
+        stages_tasks=True,
+        delivers_secrets=True,
+        keeps_workdir=False,
+        has_run_dir=bool(settings.run_claim),
+        keeps_checkpoints=bool(settings.checkpoint_claim),
+        runs_gang_roles=True,
+        adjust_resources=partial(with_defaults, settings),
+    )

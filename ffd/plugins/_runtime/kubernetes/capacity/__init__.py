@@ -1,0 +1,1 @@
+"""Wait for ResourceQuotas, and request more nodes."""

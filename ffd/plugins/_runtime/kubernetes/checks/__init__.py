@@ -1,0 +1,1 @@
+"""The Kubernetes checks of `ffd doctor`."""

@@ -1,0 +1,1 @@
+"""Request a pod's devices through dynamic resource allocation (DRA)."""

@@ -1,0 +1,294 @@
+"""Request each pod's devices in the form that its node needs.
+
+`pod_spec` requests GPUs and NICs under the resource names in the settings. Before a gang's pods are created, `prepare`
+plans their claims and creates the templates. `apply` then rewrites each pod:
+
+    the node's GPUs come from    limits: {nvidia.com/gpu: 2} becomes
+    NVIDIA's device plugin       (no change)
+    AMD's device plugin          limits: {amd.com/gpu: 2}
+    a DRA driver                 claims: [{name: ffd-gpus-0}]
+
+A plan is kept until its claims are allocated, so that later plans leave it its share of the quota and its PCIe roots.
+The roots are also in an annotation of the pod, for the daemon that takes over before the pod is scheduled.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ffd.core.effects import Launch
+from ffd.core.model import AttemptId
+from ffd.core.reports import AnyReport, _NvlinkUnavailable
+from ffd.core.spec import Resources
+from ffd.errors import Unavailable
+from ffd.plugins._runtime.kubernetes.claims import compute_domains
+from ffd.plugins._runtime.kubernetes.claims.claim_templates import Request, ensure_template, templates_for
+from ffd.plugins._runtime.kubernetes.claims.quota import CLAIMS, charge_of, check_quotas, quota_name, quotas_in
+from ffd.plugins._runtime.kubernetes.client.api import Api
+from ffd.plugins._runtime.kubernetes.client.objects import Pod
+from ffd.plugins._runtime.kubernetes.devices.alignment import choose_roots
+from ffd.plugins._runtime.kubernetes.devices.node_devices import CHANNELS, Group, NodeDevices
+from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import container_resources
+from ffd.plugins._runtime.kubernetes.replica import Replica
+from ffd.plugins._runtime.kubernetes.retries import gather_all
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+
+Json = dict[str, Any]
+Roots = dict[str, dict[str, dict[str, int]]]  # A number of devices by node, resource name and PCIe root.
+
+ROOTS = "ffd/pcie-roots"
+
+
+class Plan(NamedTuple):
+    """The claims of one pod.
+
+    Attributes:
+        requests: The DRA devices, by the resource name that they replace in the pod.
+        templates: The templates that request them, by the claim's name in the pod.
+        channel: The name of the ComputeDomain's template, if the pod joins one.
+        other_count: The number of claims that the task's pod template adds.
+    """
+
+    namespace: str
+    node: str
+    requests: dict[str, Request]
+    templates: dict[str, Json]
+    channel: str = ""
+    other_count: int = 0
+
+    def charge(self, classes: Mapping[str, str]) -> Counter[str]:
+        """Return what all claims of the pod use of a ResourceQuota. `classes` is as in `charge_of`."""
+        charge = charge_of(self.templates.values(), classes) + Counter({CLAIMS: self.other_count})
+        return charge + Counter((CLAIMS, quota_name(CHANNELS.class_name)) if self.channel else ())
+
+
+class DeviceRequests:
+    """The plans for the pods that are waiting for devices.
+
+    Args:
+        replicas_of: Returns the replicas of an attempt that have a pod, by rank.
+        attempt_of: Returns the attempt of the pod with a UID, or None if the pod is gone.
+        replicas: Returns all replicas that have not ended.
+        report: Sends a report to the core.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        settings: KubernetesSettings,
+        nodes: Nodes,
+        replicas_of: Callable[[AttemptId], Mapping[int, Replica]],
+        attempt_of: Callable[[str], AttemptId | None],
+        replicas: Callable[[], Iterable[Replica]],
+        report: Callable[[AnyReport], None],
+    ) -> None:
+        self._api = api
+        self._settings = settings
+        self._nodes = nodes
+        self._inventory = nodes.devices
+        self._replicas_of = replicas_of
+        self._attempt_of = attempt_of
+        self._replicas = replicas
+        self._report = report
+        self._inherited: dict[str, Roots] | None = None  # The roots of an earlier daemon's pods, by their UIDs.
+        self._domains = compute_domains.ComputeDomains(api, settings)
+        self._plans: dict[AttemptId, dict[int, Plan]] = {}  # In order of arrival, and then by rank.
+
+    async def prepare(self, order: Launch, ranks: Sequence[int], namespace: str) -> None:
+        """Plan the claims of `ranks` and create their templates.
+
+        Raises NoQuota if the claims must wait for a ResourceQuota, or Unstartable if they can never be created.
+        """
+        if not self._inventory.is_synced and (
+            compute_domains.spanning_ranks(order) or any(self._lacks_devices(order, rank) for rank in ranks)
+        ):
+            raise Unavailable("the cluster's ResourceSlices have not been listed yet")
+        if not self._inventory.has_devices:
+            return
+        channels = await self._channels(order, namespace)
+        pod_template = self._settings.templates.get(order.template)
+        other_count = len(pod_template.resource_claims) if pod_template else 0
+        plans = self._plans.setdefault(order.attempt, {})
+        for rank in ranks:
+            plans.pop(rank, None)
+        for rank in ranks:
+            node, ask = order.places[rank].node, order.for_rank(rank).resources
+            requests = self._requests(node, ask)
+            templates = {
+                f"ffd-{request.group.kind.provides}-{number}": template
+                for request in requests.values()
+                for number, template in enumerate(templates_for(request, self._settings.name))
+            }
+            if requests or rank in channels or other_count:
+                plans[rank] = Plan(namespace, node, requests, templates, channels.get(rank, ""), other_count)
+        if not plans:
+            self.release(order.attempt)
+        if new := [plans[rank] for rank in ranks if rank in plans]:
+            needed = sum((plan.charge(self._inventory.classes) for plan in new), Counter[str]())
+            promised = self._promised(order.attempt, namespace)  # First, so that a new claim is not missed by both.
+            check_quotas(await quotas_in(self._api, namespace), needed, promised)
+            distinct = {template["metadata"]["name"]: template for plan in new for template in plan.templates.values()}
+            await gather_all([ensure_template(self._api, namespace, template) for template in distinct.values()])
+
+    def apply(self, pod: Json, launch: Launch, rank: int) -> None:
+        """Rewrite a pod's requests for its node, and add the claims of its pod template."""
+        settings, plan = self._settings, self._plans.get(launch.attempt, {}).get(rank)
+        resources = pod["spec"]["containers"][0]["resources"]
+        resource = self._nodes.gpu_resource_of(launch.places[rank].node)
+        requests = plan.requests if plan else {}
+        # Labels of GPU Feature Discovery can make a pod request its MIG slices under the name of whole GPUs.
+        claimed = [*requests, *(settings.gpu_resource for each in requests.values() if each.group.profile)]
+        for amounts in (resources["requests"], resources["limits"]):
+            for name in claimed:
+                amounts.pop(name, None)
+            if resource and settings.gpu_resource in amounts:
+                amounts[resource] = amounts.pop(settings.gpu_resource)
+        claims = dict(settings.templates[launch.template].resource_claims) if launch.template else {}
+        if plan is not None:
+            claims |= {name: template["metadata"]["name"] for name, template in plan.templates.items()}
+            claims |= {compute_domains.CLAIM: plan.channel} if plan.channel else {}
+            if roots := {name: each.roots for name, each in requests.items() if "" not in each.roots}:
+                pod["metadata"]["annotations"][ROOTS] = msgspec.json.encode({plan.node: roots}).decode()
+        if claims:
+            resources["claims"] = [{"name": name} for name in claims]
+            pod["spec"]["resourceClaims"] = [
+                {"name": name, "resourceClaimTemplateName": template} for name, template in claims.items()
+            ]
+
+    async def assemble(self, order: Launch, pods: Mapping[int, Pod]) -> None:
+        """Create what the claims of a complete gang still need. Raise Unstartable if that is impossible."""
+        await self._domains.create(order, pods)
+
+    def release(self, attempt: AttemptId) -> None:
+        """Drop the plans of an attempt whose pods will not be created or scheduled."""
+        self._plans.pop(attempt, None)
+
+    def _lacks_devices(self, order: Launch, rank: int) -> bool:
+        """Return whether a replica needs devices that the inventory does not show on its node."""
+        node, ask = self._nodes.get(order.places[rank].node), order.for_rank(rank).resources
+        if node is None:
+            return False
+        return (ask.has_gpus and not (node.gpu_count or node.mig)) or (ask.rdma and not node.rdma)
+
+    async def _channels(self, order: Launch, namespace: str) -> dict[int, str]:
+        """Return the template of the ComputeDomain's channel for each rank that gets one.
+
+        Warn the user if the cluster uses ComputeDomains, but the gang cannot get one.
+        """
+        names = {rank: order.places[rank].node for rank in compute_domains.spanning_ranks(order)}
+        nodes = {rank: node for rank, name in names.items() if (node := self._nodes.get(name)) is not None}
+        if not names or not self._inventory.has_channel_class:
+            return {}
+        if lacking := next((name for name in names.values() if not self._nodes.devices_of(name).has_channel), ""):
+            obstacle = f"NVIDIA's DRA driver offers no IMEX channel on node {lacking}"
+        else:
+            obstacle = await self._domains.obstacle(order, namespace, nodes)
+        # With a preferred topology, the nodes may have no NVLink between them anyway.
+        if obstacle and any("nvlink" in node.labels for node in nodes.values()):
+            self._report(_NvlinkUnavailable(order.attempt, f"the gang has no ComputeDomain, because {obstacle}"))
+        return {} if obstacle else dict.fromkeys(names, self._domains.template_name(order))
+
+    def _requests(self, node: str, ask: Resources) -> dict[str, Request]:
+        """Return the DRA devices that a replica needs on a node. Align them if DRA offers both its GPUs and NICs."""
+        if not (ask.has_gpus or ask.rdma):
+            return {}
+        devices, limits = self._nodes.devices_of(node), container_resources(self._settings, ask, {})["limits"]
+        requests = {
+            name: Request(group, Counter({"": int(limits[name])}), _memory_bytes(ask, group))
+            for name, group in devices.groups.items()
+            if name in limits
+        }
+        nic_name = self._settings.rdma_resource
+        gpu_name = next((name for name in requests if name != nic_name), self._settings.gpu_resource)
+        pair = [devices.groups[name] for name in (gpu_name, nic_name) if name in devices.groups]
+        # Pods without NICs get roots too, or the scheduler could give them the GPUs that another plan counts on.
+        if not requests or len(pair) < 2:
+            return requests
+        free = self._free(node, devices)
+        if "" in free[gpu_name] or "" in free[nic_name]:
+            return requests
+        counts = [requests[name].roots.total() if name in requests else 0 for name in (gpu_name, nic_name)]
+        chosen = choose_roots(free[gpu_name], free[nic_name], *counts) or ()
+        for name, roots in zip((gpu_name, nic_name), chosen, strict=False):
+            if roots:
+                requests[name] = requests[name]._replace(roots=roots)
+        return requests
+
+    def _free(self, node: str, devices: NodeDevices) -> dict[str, Counter[str]]:
+        """Count the devices of each group on each root that no claim holds and no plan counts on.
+
+        The claim of a pod that has ended is about to be deleted, so its devices count as free.
+        """
+        held = {
+            each.id
+            for each in devices.published
+            if each.id in self._inventory.foreign_use or any(map(self._is_live, self._inventory.pods_holding(each.id)))
+        }
+        taken = devices.taken(held)
+        free = {
+            name: Counter(root for device, root in group.roots.items() if device not in taken)
+            for name, group in devices.groups.items()
+        }
+        for _, plan, _ in self._pending():
+            for name in plan.requests.keys() & free.keys() if plan.node == node else ():
+                free[name] -= plan.requests[name].roots
+        for roots in self._inherited_roots():
+            for name in roots.get(node, {}).keys() & free.keys():
+                free[name] -= Counter(roots[node][name])
+        return free
+
+    def _inherited_roots(self) -> Iterable[Roots]:
+        """Return the roots that an earlier daemon chose for pods whose claims are not allocated yet."""
+        if self._inherited is None:  # This daemon has not chosen any roots so far.
+            self._inherited = {each.pod.metadata.uid: _roots_of(each.pod) for each in self._replicas()}
+        self._inherited = {
+            uid: roots
+            for uid, roots in self._inherited.items()
+            if roots and self._is_live(uid) and not any(claim.devices for claim in self._inventory.claims_of(uid))
+        }
+        return self._inherited.values()
+
+    def _is_live(self, pod_uid: str) -> bool:
+        attempt = self._attempt_of(pod_uid)
+        replicas = self._replicas_of(attempt).values() if attempt else ()
+        return any(replica.pod.metadata.uid == pod_uid and not replica.is_over for replica in replicas)
+
+    def _promised(self, attempt: AttemptId, namespace: str) -> Counter[str]:
+        """Return the quota that the plans before an attempt's will use for claims that do not exist yet."""
+        promised: Counter[str] = Counter()
+        for earlier, plan, has_claims in self._pending():
+            if earlier == attempt:
+                break
+            if plan.namespace == namespace and not has_claims:
+                promised += plan.charge(self._inventory.classes)
+        return promised
+
+    def _pending(self) -> Iterator[tuple[AttemptId, Plan, bool]]:
+        """Yield each unallocated plan with its attempt and whether all its claims exist. Drop the other plans."""
+        for attempt, plans in self._plans.items():
+            replicas = self._replicas_of(attempt) if plans else {}
+            for rank, plan in list(plans.items()):
+                replica = replicas.get(rank)
+                claims = self._inventory.claims_of(replica.pod.metadata.uid) if replica else ()
+                has_claims = len(claims) >= len(plan.templates) + bool(plan.channel) + plan.other_count
+                if replica and (replica.is_over or (has_claims and all(claim.is_allocated for claim in claims))):
+                    del plans[rank]
+                else:
+                    yield attempt, plan, has_claims
+
+
+def _roots_of(pod: Pod) -> Roots:
+    try:
+        return msgspec.json.decode(pod.metadata.annotations.get(ROOTS, "{}"), type=Roots)
+    except msgspec.DecodeError:
+        return {}
+
+
+def _memory_bytes(ask: Resources, group: Group) -> int:
+    """Return the memory to select by. The scheduler has accepted the node, so never ask for more than it has."""
+    return min(ask.gpu_memory_bytes, group.memory_bytes)

@@ -1,0 +1,1 @@
+"""Track the nodes, their labels and the volumes that they can mount."""

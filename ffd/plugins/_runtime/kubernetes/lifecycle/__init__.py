@@ -1,0 +1,1 @@
+"""Create, stop and end pods."""

@@ -1,0 +1,48 @@
+"""End the replicas whose nodes have failed. `inventory.node_loss` decides when a node is lost."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from ffd.plugins._runtime.kubernetes.inventory.nodes import Nodes
+from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome
+from ffd.plugins._runtime.kubernetes.replica import Replica
+
+
+class NodeFailures:
+    """The reactions to a node's failure.
+
+    Args:
+        replicas: Returns the replicas that have not ended.
+        finalize: Deletes a lost replica's pod, which stops it if the node comes back, and reports its end.
+    """
+
+    def __init__(self, replicas: Callable[[], Iterator[Replica]], finalize: Callable[[Replica], None]) -> None:
+        self._replicas = replicas
+        self._finalize = finalize
+
+    def on_lost(self, node: str, reason: str) -> None:
+        for replica in self._replicas():
+            if replica.pod.spec.node_name == node:
+                self._lose(replica, reason)
+
+    def on_silent(self, node: str, reason: str) -> None:
+        """Stop waiting for the deleted pods of an unreachable node. Only its other pods can outlast an outage."""
+        for replica in self._replicas():
+            if replica.pod.spec.node_name == node and replica.pod.metadata.deletion_timestamp:
+                self._lose(replica, reason)
+
+    def on_synced(self, nodes: Nodes) -> None:
+        """End the replicas whose nodes were deleted or became unreachable while no daemon was running."""
+        for replica in self._replicas():
+            if (node := replica.pod.spec.node_name) and not nodes.exists(node):
+                self._lose(replica, f"node {node} is no longer in the cluster")
+            elif replica.pod.metadata.deletion_timestamp and nodes.is_unreachable(node):
+                self._lose(replica, f"node {node} is not responding")
+
+    def _lose(self, replica: Replica, reason: str) -> None:
+        replica.is_over, replica.verdict = True, None
+        replica.outcome = PodOutcome("ended", has_run=replica.outcome.has_run, kind="node-lost", message=reason)
+        replica.cancel_timers()
+        replica.has_left_pending.set()
+        self._finalize(replica)

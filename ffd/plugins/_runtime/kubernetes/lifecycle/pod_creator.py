@@ -1,0 +1,183 @@
+"""Create the pods of an attempt, and the tombstone pods that keep stopped replicas from starting."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+
+from ffd.core.effects import Launch
+from ffd.core.model import AttemptId
+from ffd.core.reports import AnyReport, LaunchFailed
+from ffd.plugins._runtime.kubernetes.api_errors import NoQuota
+from ffd.plugins._runtime.kubernetes.capacity.resource_quota import QuotaLine
+from ffd.plugins._runtime.kubernetes.claims.requests import DeviceRequests
+from ffd.plugins._runtime.kubernetes.client.api import Refused
+from ffd.plugins._runtime.kubernetes.client.objects import Pod
+from ffd.plugins._runtime.kubernetes.gangs.gang import Gangs
+from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import Cluster
+from ffd.plugins._runtime.kubernetes.lifecycle.ownership import SEPARATE, Ownership
+from ffd.plugins._runtime.kubernetes.lifecycle.pod_builder import PodBuilder
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import Key, tombstone_pod
+from ffd.plugins._runtime.kubernetes.pod_client import Pods
+from ffd.plugins._runtime.kubernetes.replica import Replica
+from ffd.plugins._runtime.kubernetes.retries import Retries, gather_all
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins.ports import Credentials
+
+_log = logging.getLogger(__name__)
+
+
+class Tracker(NamedTuple):
+    """The callbacks into the runtime, which tracks the replicas.
+
+    Attributes:
+        replicas_of: Returns the replicas of an attempt that have a pod, by rank.
+        on_pod: Records a pod, as an event of the watch does.
+        drop: Stops tracking a replica.
+        report: Sends a report to the core.
+    """
+
+    replicas_of: Callable[[AttemptId], Mapping[int, Replica]]
+    on_pod: Callable[[Pod, bool], None]
+    drop: Callable[[Replica], None]
+    report: Callable[[AnyReport], None]
+
+
+class PodCreator:
+    """The step between a launch request and the existence of all its pods.
+
+    Attributes:
+        devices: The claims of the pods that are waiting for DRA devices.
+        quota_line: The gangs that wait for a ResourceQuota.
+        withdrawn: The UIDs of pods that were deleted only to free their quota.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        builder: PodBuilder,
+        pods: Pods,
+        gangs: Gangs,
+        ownership: Ownership,
+        retries: Retries,
+        tracker: Tracker,
+        devices: DeviceRequests,
+    ) -> None:
+        self._settings = cluster.settings
+        self._labels_of = cluster.labels_of
+        self._builder = builder
+        self._pods = pods
+        self._gangs = gangs
+        self._ownership = ownership
+        self._retries = retries
+        self._tracker = tracker
+        self.devices = devices
+        self.quota_line = QuotaLine(cluster.api, tracker.report)
+        self.withdrawn: set[str] = set()
+
+    async def create(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+        """Create the pods of `ranks`, and report those that can never be created. Raise NoQuota if they must wait."""
+        create = self._create_gang if len(order.places) > 1 else self._create_pods
+        try:
+            await self.devices.prepare(order, ranks, self._pods.namespace_of(order.project))
+        except Unstartable as error:
+            self._fail(order, error)
+            return
+        try:
+            await create(order, ranks, credentials)
+        except NoQuota:  # Holding a place in both lines could be a deadlock.
+            self.devices.release(order.attempt)
+            raise
+
+    def abandon(self, attempt: AttemptId) -> None:
+        """Give up an attempt's places in the lines for quota, because it will create no more pods."""
+        self.quota_line.leave(attempt)
+        self.devices.release(attempt)
+
+    def _fail(self, order: Launch, error: Unstartable) -> None:
+        self.devices.release(order.attempt)
+        for rank in range(len(order.places)):
+            self._tracker.report(LaunchFailed(order.attempt, rank, "error", str(error), now_ms()))
+
+    async def _create_pods(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+        env, has_sdk = credentials(), await self._pods.provide_sdk(self._pods.namespace_of(order.project))
+        await gather_all([self._launch(order.for_rank(rank), rank, env, has_sdk) for rank in ranks])
+
+    async def _create_gang(self, order: Launch, ranks: Sequence[int], credentials: Credentials) -> None:
+        """Create a gang's missing pods. If the namespace's quota has no room for all of them, keep none."""
+        namespace, batch = self._pods.namespace_of(order.project), ranks
+        try:
+            try:
+                await self.quota_line.check_turn(order, namespace, len(ranks))
+                for batch in self.quota_line.batches(order, namespace, ranks):
+                    await self._create_pods(order, batch, credentials)
+            except NoQuota as error:
+                await self._withdraw(order.attempt)
+                self.quota_line.record_rejection(order.for_rank(batch[0]), namespace, error)
+                raise
+        except Unstartable as error:
+            self._fail(order, error)
+
+    async def _withdraw(self, attempt: AttemptId) -> None:
+        """Delete the pods of an incomplete gang without reporting their end, so that they can be created again."""
+        replicas = list(self._tracker.replicas_of(attempt).values())
+        if any(
+            one.is_over or one.is_delete_requested or one.node or not self._gangs.is_held(one.pod) for one in replicas
+        ):
+            return
+        for replica in replicas:
+            self.withdrawn.add(replica.pod.metadata.uid)
+            self._tracker.drop(replica)
+        await gather_all(
+            [self._retries.now_or_later(partial(self._pods.remove, each.pod), "free quota") for each in replicas]
+        )
+
+    async def _launch(self, launch: Launch, rank: int, credentials: dict[str, str], has_sdk: bool) -> None:
+        """Create one replica's pod. `launch` has the program and resources of the replica's gang role."""
+        key = (launch.attempt, rank)
+        try:
+            labels = self._labels_of(launch.places[rank].node)
+            pod = self._builder.build(launch, rank, credentials, labels, has_sdk)
+            self.devices.apply(pod, launch, rank)
+            self._gangs.prepare(pod, launch, rank)
+            await self._create_pod(key, pod, launch.project)
+        except Unstartable as invalid:
+            self._tracker.report(LaunchFailed(*key, "error", str(invalid), now_ms()))
+        except Refused as error:
+            self._tracker.report(LaunchFailed(*key, "error", f"Kubernetes rejected the pod: {error.message}", now_ms()))
+
+    async def _create_pod(self, key: Key, pod: dict[str, Any], project: str) -> None:
+        """Create a pod in the same namespace as its gang's existing pods, or else in its project's namespace."""
+        others = self._tracker.replicas_of(key[0]).values()
+        gang_namespace = next((member.pod.metadata.namespace for member in others), "")
+        pod["metadata"]["namespace"] = gang_namespace or self._pods.namespace_of(project)
+        self._ownership.label(pod)
+        created = await self._pods.make(key, pod)
+        if created.metadata.uid in self.withdrawn:
+            raise NoQuota("the pods that the gang gave back to the namespace's resource quota are still being deleted")
+        if not self._ownership.owns(created, key):
+            message = f"an ffd daemon with another database has a pod named {created.metadata.name}; {SEPARATE}"
+            raise Refused(409, "AlreadyExists", message, "fail task")
+        if key[1] not in self._tracker.replicas_of(key[0]):  # The watch may have delivered a newer version already.
+            self._tracker.on_pod(created, True)
+
+    async def create_tombstone(self, key: Key, reason: str, project: str) -> None:
+        """Prevent a replica from starting by creating a placeholder (tombstone) pod with the replica's pod name.
+
+        If Kubernetes rejects the placeholder, record it only in this daemon's memory.
+        """
+        pod = tombstone_pod(self._settings, key, reason, project)
+        try:
+            await self._create_pod(key, pod, project)
+        except (Refused, NoQuota) as error:
+            _log.warning("cannot create the placeholder pod that prevents a stopped replica from starting: %s", error)
+            self._tracker.on_pod(msgspec.convert(pod, Pod), True)
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000

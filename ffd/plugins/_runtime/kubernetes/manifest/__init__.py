@@ -1,0 +1,1 @@
+"""Build a replica's pod manifest."""

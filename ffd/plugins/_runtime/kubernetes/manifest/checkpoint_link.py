@@ -1,0 +1,72 @@
+"""Link a relative `checkpoint.path` in a pod to $FFD_CHECKPOINT_DIR, which is on the checkpoint claim.
+
+If the task has a wrapper, that creates the link (`ffd._portable.checkpoint_dir`). Otherwise the image may have no
+Python, so a shell does. A `command` that needs no shell for anything else gets no link, because its image may have no
+shell.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import shlex
+
+import msgspec
+
+from ffd._portable.checkpoint_dir import can_link, is_inside
+from ffd.core.effects import Launch
+from ffd.plugins._runtime.shell_wrapper.artifacts import declared_places
+
+SHELLS = ("sh", "bash", "/bin/sh", "/bin/bash")
+# `link PATH` leaves a directory of the image alone unless it is empty. `seed PATH CONTENT` writes one of the task's
+# `files` unless the program has saved its own. The other replicas of a gang may do the same at the same time.
+FUNCTIONS = r"""
+link() {
+  { rmdir "$1" || :; [ ! -e "$1" ] && mkdir -p "${1%/*}" && ln -s "$FFD_CHECKPOINT_DIR" "$1"; } 2>/dev/null ||
+    echo "ffd: cannot replace $1 by a link, so only the files in \$FFD_CHECKPOINT_DIR outlive this attempt" >&2
+}
+seed() {
+  if [ -e "$1" ] && [ -h "$3" ]; then return; fi
+  mkdir -p "${1%/*}"; printf %s "$2" >"$1.ffd-$FFD_RANK"
+  if [ -h "$3" ]; then mv -n "$1.ffd-$FFD_RANK" "$1" || [ -e "$1" ]; else mv "$1.ffd-$FFD_RANK" "$1"; fi
+  rm -f "$1.ffd-$FFD_RANK"
+}
+""".lstrip()
+
+
+def path_to_link(launch: Launch) -> str:
+    """Return the normalized `checkpoint.path` of a task that uses the managed directory, or "" if it gets no link."""
+    has_shell = bool(launch.script or launch.function or launch.files or declared_places(launch))
+    has_shell = has_shell or (bool(launch.argv) and launch.argv[0] in SHELLS)
+    is_possible = can_link(launch.checkpoint_path, launch.workdir if _is_private(launch) else "")
+    return posixpath.normpath(launch.checkpoint_path) if is_possible and (launch.staging or has_shell) else ""
+
+
+def _is_private(launch: Launch) -> bool:
+    return launch.staging is not None and launch.staging.is_private and not launch.workdir.startswith("/")
+
+
+def split_files(launch: Launch, link: str) -> tuple[Launch, dict[str, str]]:
+    """Take the `files` that are written during set-up out of the request, and return both.
+
+    These are the files below the link. In a private directory they are all files, so that the wrapper can tell them
+    from those that the program writes.
+    """
+    is_private = _is_private(launch)
+    below = {
+        name: content
+        for name, content in launch.files.items()
+        if (is_private or (link and is_inside(name, link))) and {"", ".."}.isdisjoint(name.split("/"))
+    }
+    others = {name: content for name, content in launch.files.items() if name not in below}
+    return (msgspec.structs.replace(launch, files=others) if below else launch), below
+
+
+def link_script(launch: Launch, link: str, files: dict[str, str]) -> str:
+    """Return the shell commands that create the link and the `files` below it, unless the wrapper does."""
+    if launch.staging or not link:  # A task with `files` still gets a shell, which also puts the SDK on its PYTHONPATH.
+        return ":\n" if files else ""
+    path = shlex.quote(f"./{link}")
+    lines = ['[ -w . ] || cd "$HOME"'] if files and not launch.workdir else []  # as for the other `files`
+    lines.append(f"link {path}")
+    lines += [f"seed {shlex.quote(f'./{name}')} {shlex.quote(content)} {path}" for name, content in files.items()]
+    return FUNCTIONS + "".join(f"{line}\n" for line in lines)

@@ -1,0 +1,125 @@
+"""Build the shell commands that write a task's `files` inside its pod. Their contents arrive in `FFD_FILE_<n>`.
+
+The container's own file system is private, so a file there is simply written. A working directory on a volume is shared
+with other pods and with the user. If `workdir` names the volume, the core guarantees that no other active attempt needs
+different content (`core._workflow.path_claims`), and `<mount>/.ffd/written/` has a copy of each written file and the
+attempt that was last given it. An existing file with different content is then treated like this:
+
+    The file                                                        Action
+    equals ffd's copy                                               replace it
+    is a checkpoint that an earlier attempt of the item saved       use it as it is
+    was changed by an earlier attempt of the item                   back it up and replace it
+    has no copy, and differs only in the values of expressions      back it up and replace it; 0.1.0 kept no copies
+    anything else                                                   fail
+
+If the image's own working directory happens to be on a volume, a different file is never replaced.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Sequence
+from hashlib import sha256
+
+from ffd._portable.checkpoint_dir import is_inside
+from ffd.core._workflow.path_claims import volume_of
+from ffd.core.effects import Launch
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins._runtime.shell_wrapper.artifacts import RECORDS_DIR, directory_patterns
+
+# `share PATH CONTENT COPY HINT [ITEM PATTERN KEPT ATTEMPT]` writes a file on a volume. ATTEMPT is `forgotten_count`, a
+# dot and the attempt's number, and KEPT is that count if the attempt may resume from the file. Other pods may be
+# writing the same content at the same time, so `put` is atomic, and the file is written before its copy but read after
+# it. The dot after a file's content protects final newlines.
+SHARE = r"""
+put() (
+  temp=$1.$FFD_WORKFLOW.$FFD_TASK.$FFD_ITEM.$FFD_RANK
+  mkdir -p "${1%/*}" && printf %s "$2" >"$temp" && mv -f "$temp" "$1"
+)
+may_replace() {
+  [ -f "$1" ] && [ ! -h "$1" ] && [ -n "$3" ] || return 1
+  case $given in "$me") return 1 ;; "$5".*) return 0 ;; esac
+  [ "$written" = - ] && [ -n "$6" ] && [ -O "$1" ] && case $present in $6.) ;; *) false ;; esac
+}
+share() (
+  me=${5-}.${8-}
+  present=-
+  if [ -e "$1" ] || [ -h "$1" ]; then
+    written=$(cat "$3" 2>/dev/null && echo .) || written=-
+    given=$(cat "$3.attempt" 2>/dev/null) || given=-
+    present=$(cat "$1" && echo .)
+    if [ "$present" != "$2." ] && [ "$present" != "$written" ]; then
+      [ "${given%.*}" != "${5-}.${7-}" ] || return 0
+      backup=${3%/*/*}/replaced/$me/${1#./}
+      may_replace "$@" && mkdir -p "${backup%/*}" && { [ -e "$backup" ] || cp -p "$1" "$backup"; } ||
+        { echo "files: $PWD/${1#./} already exists with different content; $4" >&2; exit 1; }
+      echo "ffd: $PWD/${1#./} was changed during an earlier attempt, or predates an upgrade; moved it to $backup" >&2
+    fi
+  fi
+  [ "$present" = "$2." ] || { put "$1" "$2"; [ -z "$3" ] || put "$3" "$2" 2>/dev/null || :; }
+  [ -z "$3" ] || put "$3.attempt" "$me" 2>/dev/null || :
+)
+""".strip()
+_PATTERN_CHARS = 1_000  # of the beginning and of the end of a file
+_PATTERN_PARTS = 5
+FOREIGN_HINT = "ffd did not write it, so delete or rename it, or use a different name in `files`"
+UNTRACKED_HINT = "other pods may be using it, so set `workdir` to /ffd/home or to the absolute path on the volume"
+
+
+def write_commands(launch: Launch, shared_dirs: Sequence[str]) -> list[str]:
+    """Return the commands that create the task's `files`. `shared_dirs` are the mount paths of the pod's volumes."""
+    if not launch.files:
+        return []
+    lines = [SHARE] if shared_dirs else []
+    if not launch.workdir:
+        lines.append('[ -w . ] || cd "$HOME"')  # In most images, only root can write to the working directory.
+    for number, name in enumerate(launch.files):
+        if name.startswith("/") or ".." in name.split("/") or name.endswith("/"):
+            raise Unstartable(f"files: {name} must be a file path inside the working directory")
+        path, content = shlex.quote(f"./{name}"), f'"$FFD_FILE_{number}"'
+        command = f'mkdir -p "$(dirname {path})"; printf %s {content} > {path}'
+        if copy := _copy_path(launch, name):
+            command = f"share {path} {content} {shlex.join((copy, FOREIGN_HINT, *_history_arguments(launch, name)))}"
+        elif shared_dirs:
+            on_volume = f"{directory_patterns(shared_dirs)}) share {path} {content} '' {shlex.quote(UNTRACKED_HINT)}"
+            command = f'case "${{PWD%/}}"/{shlex.quote(name)} in {on_volume} ;; *) {command} ;; esac'
+        if launch.role and launch.role.restart_count:  # A restart runs these commands again, and must keep the file.
+            marker = f'"$FFD_SPOOL_DIR/.wrote-file-{number}"'
+            command = f"if [ ! -e {marker} ]; then {command}; : >{marker}; fi"
+        lines += [command, f"unset FFD_FILE_{number}"]
+    return lines
+
+
+def _history_arguments(launch: Launch, name: str) -> tuple[str, ...]:
+    """Return the last four arguments of `share`."""
+    attempt, count = launch.attempt, launch.forgotten_count
+    paths = (posixpath.normpath(posixpath.join(launch.workdir, each)) for each in (name, launch.checkpoint_path, ""))
+    path, directory, workdir = paths
+    is_checkpoint = is_inside(path, directory) and not is_inside(workdir, directory)
+    kept = str(count) if is_checkpoint and attempt.attempt > count + 1 else ""
+    item = f"{attempt.workflow}/{attempt.task}.{attempt.item}"
+    return item, _pattern(launch.file_pieces.get(name, ())), kept, f"{count}.{attempt.attempt}"
+
+
+def _pattern(pieces: Sequence[str]) -> str:
+    """Return a shell pattern for the constant `pieces` of a file with anything between them, or "" if all are blank."""
+    text = "\0".join(pieces)
+    if not text.replace("\0", "").strip():
+        return ""
+    if len(text) > 2 * _PATTERN_CHARS:
+        text = f"{text[:_PATTERN_CHARS]}\0{text[-_PATTERN_CHARS:]}"
+    # Shells disagree about backslashes and other alphabets, and some take exponential time for many wildcards.
+    parts = re.split(r"[\0\\\x80-\U0010ffff]+", text)
+    parts = parts if len(parts) <= _PATTERN_PARTS else [*parts[: _PATTERN_PARTS - 1], parts[-1]]
+    return "*".join(re.sub(r"[*?\[(]", r"[\g<0>]", part) for part in parts)
+
+
+def _copy_path(launch: Launch, name: str) -> str:
+    """Return where to keep the copy of a file, or "" unless the task's `workdir` puts the file on a volume."""
+    path = posixpath.normpath(posixpath.join(launch.workdir, name))
+    volume = volume_of(launch, path)
+    if volume is None:
+        return ""
+    return f"{volume.mount}/{RECORDS_DIR}/written/{sha256(path.removeprefix(volume.mount).encode()).hexdigest()}"

@@ -1,0 +1,244 @@
+"""Build the command of a task's container: the program, and the shells and wrappers around it."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from typing import Any
+
+from ffd.core.effects import Launch
+from ffd.plugins._runtime.gang_roles import replica_ranks
+from ffd.plugins._runtime.kubernetes.manifest import inline_files, sidecar
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
+    CHECKPOINTS,
+    ENVS,
+    HOME,
+    RUN_DIR,
+    WORK_DIR,
+    escape,
+    is_too_long_for_linux,
+    mounts_envs,
+    name_of,
+    output_bytes,
+    persistent_dirs,
+    references_itself,
+)
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._runtime.launch import SHELL_WAITS, Unstartable
+from ffd.plugins._runtime.launcher_command import under_launcher
+from ffd.plugins._runtime.shell_wrapper.artifacts import (
+    RECORDS_DIR,
+    WrapperOptions,
+    declared_places,
+    wrap_with_artifacts,
+    writing_ranks,
+)
+from ffd.plugins._runtime.shell_wrapper.run_dir_check import run_dir_check
+from ffd.plugins._runtime.staging import wrap
+from ffd.plugins._support.python_envs import PythonSettings, pod_host
+
+SHELL = 'if command -v bash >/dev/null; then exec bash -euo pipefail -c "$1"; else exec sh -eu -c "$1"; fi'
+# The image's PYTHONPATH is known only inside the container, so a wrapper extends it there. Python commands use a Python
+# wrapper because their image may have no shell.
+SDK_BY_SHELL = f'export PYTHONPATH="${{PYTHONPATH:+$PYTHONPATH:}}{SDK_DIR}"\n'
+SDK_BY_PYTHON = (
+    "import os, sys; "
+    f"os.environ['PYTHONPATH'] = ':'.join(filter(None, [os.getenv('PYTHONPATH'), '{SDK_DIR}'])); "
+    "os.execvp(sys.argv[1], sys.argv[1:])"
+)
+# The preStop hook. A shell does not forward SIGTERM, so the hook signals the task's process groups directly. It also
+# sees the processes of sidecars, and tells them apart by their cgroup. It needs no program besides the shell.
+SIGNAL_TASK = """trap '' TERM
+cgroup() { found=; while read -r line; do found=$found$line; done <"$1/cgroup"; }
+cgroup /proc/self; own=$found; groups=' '
+for process in /proc/[0-9]*; do
+  cgroup "$process" && [ "$found" = "$own" ] && read -r stat <"$process/stat" || continue
+  set -- ${stat##*) }
+  case $groups in *" -$3 "*) ;; *) groups="$groups-$3 " ;; esac
+done 2>/dev/null
+for group in $groups; do kill -TERM "$group"; done 2>/dev/null
+exit 0"""
+# Under one of `ffd._runner.launchers`, the hook signals only the launcher's Unix session. Ray and MPI's daemons run
+# outside it, and must keep working during the program's grace period.
+_SESSION_FILE = f"{HOME}/.launcher-session"
+_SIGNAL_SESSION = f"session=; [ ! -e {_SESSION_FILE} ] || read -r session <{_SESSION_FILE}\n" + SIGNAL_TASK.replace(
+    "  case $groups", '  [ "${session:-$4}" = "$4" ] || continue\n  case $groups'
+)
+# A pod's DNS record appears when the kubelet reports its address, a second or two after the container has started. DNS
+# servers cache an earlier lookup's failure, and would repeat it to the other gang roles.
+DNS_DELAY_S = 3.0
+SHELLS = ("sh", "bash", "/bin/sh", "/bin/bash")
+PYTHON = re.compile(r"(.*/)?python[\d.]*")
+
+
+def container_command(
+    settings: KubernetesSettings, launch: Launch, credentials: dict[str, str], link_script: str = ""
+) -> list[str]:
+    torchrun = ("torchrun",) if launch.launcher == "torchrun" else ()
+    if launch.script:
+        script = " ".join((*torchrun, launch.script.lstrip())) if torchrun else launch.script
+        argv: tuple[str, ...] = ("/bin/sh", "-c", SHELL, "sh", SHELL_WAITS + script)
+    elif launch.function:
+        argv = (*(torchrun or ("python3",)), "-m", "ffd.sdk.call", launch.function)
+    else:
+        argv = (*torchrun, *launch.argv)
+    if not argv or any("\0" in arg for arg in argv):
+        raise Unstartable("the command contains a NUL character" if argv else "the task has no command to run")
+    program, argv = argv[0], _with_launcher(settings, launch, credentials, argv)
+    if output_bytes(launch) <= 0:
+        raise Unstartable(
+            "the task has too many artifacts for a pod's 4 KiB output limit; combine files into one directory artifact"
+        )
+    shared_dirs = persistent_dirs(settings, launch)
+    setup = _setup_script(launch, shared_dirs) + link_script
+    has_shell = bool(setup or declared_places(launch) or program in SHELLS)
+    if has_shell and settings.run_claim and not has_stop_hook(launch):
+        setup += run_dir_check(launch, is_reported=False)
+    options = _wrapper_options(settings, launch, has_shell)
+    argv = wrap_with_artifacts(argv, declared_places(launch), launch.idle_ms, shared_dirs, options)
+    if has_shell or (launch.launcher == "mpi" and runs_own_launcher(launch)):
+        argv = ("/bin/sh", "-euc", f'{setup}{SDK_BY_SHELL}exec "$@"', "sh", *argv)
+    elif program == "torchrun" or launch.launcher == "ray":
+        argv = ("python3", "-Sc", SDK_BY_PYTHON, *argv)
+    elif PYTHON.fullmatch(program):
+        argv = (program, "-Sc", SDK_BY_PYTHON, *argv)
+    if any(map(is_too_long_for_linux, argv)):
+        raise Unstartable("the script exceeds Linux's 128 KiB limit for an argument; put the script in the image")
+    return [escape(arg) for arg in argv]
+
+
+def runs_own_launcher(launch: Launch) -> bool:
+    """Return whether the replica runs one of `ffd._runner.launchers`. MPI in one pod must also work without Python."""
+    needs_python = len(replica_ranks(launch)) > 1 or launch.staging is not None
+    return launch.launcher == "ray" or (launch.launcher == "mpi" and needs_python)
+
+
+def _with_launcher(
+    settings: KubernetesSettings, launch: Launch, credentials: dict[str, str], argv: tuple[str, ...]
+) -> tuple[str, ...]:
+    if is_alone := launch.launcher == "mpi" and len(replica_ranks(launch)) == 1:
+        argv = ("mpirun", "-np", str(launch.resources.gpu_count or 1), *argv)
+    if not runs_own_launcher(launch):
+        return argv
+    if not credentials and len(replica_ranks(launch)) > 1:
+        raise Unstartable(
+            f"`launcher: {launch.launcher}` with several replicas needs pods that can reach the daemon; "
+            "ask the operator to set daemon.advertise_to_tasks"
+        )
+    python = sidecar.PYTHON if sidecar.is_wanted(settings, launch.resources, credentials) else "python3"
+    sdk, forwards_stop = f"{SDK_DIR}/sdk.zip", not has_stop_hook(launch)
+    return under_launcher(
+        launch, argv, python, sdk, forwards_stop=forwards_stop, session_file=_SESSION_FILE, is_alone=is_alone
+    )
+
+
+def _writing_ranks(launch: Launch) -> int:
+    """Return `writing_ranks`, except that each pod of an MPI gang has its own files to add to an artifact."""
+    return len(replica_ranks(launch)) if runs_own_launcher(launch) else writing_ranks(launch)
+
+
+def staged_command(
+    settings: KubernetesSettings,
+    launch: Launch,
+    command: list[str],
+    credentials: dict[str, str],
+    python: PythonSettings,
+    extra: dict[str, Any],
+) -> tuple[list[str], dict[str, str]]:
+    """Return the command that runs `command` in the task wrapper, and the variables that hold the wrapper's plan."""
+    assert launch.staging is not None
+    if not credentials:
+        has_service = any(role.is_service for role in launch.roles)
+        features = (
+            "gangs with a service" if has_service else "`code`, `python`, `inputs`, `metrics` and stored artifacts"
+        )
+        raise Unstartable(
+            f"{features} need pods that can reach the daemon; ask the operator to set daemon.advertise_to_tasks"
+        )
+    if launch.role and launch.role.ports:
+        extra = {**extra, "dns_delay_s": DNS_DELAY_S}
+    has_sidecar = sidecar.is_wanted(settings, launch.resources, credentials)
+    wrapper, plan = wrap(
+        launch,
+        (),
+        sidecar.PYTHON if has_sidecar else "python3",
+        f"{SDK_DIR}/sdk.zip",
+        prelude=sidecar.WRAPPER_PRELUDE if has_sidecar else "",
+        directory=WORK_DIR if launch.staging.is_private else "",
+        scratch=f"{HOME}/.staging",
+        shared=[*persistent_dirs(settings, launch), *([CHECKPOINTS] if settings.checkpoint_claim else ())],
+        forwards_stop=not has_stop_hook(launch),
+        output_bytes=output_bytes(launch),
+        ranks=_writing_ranks(launch),
+        reports_use=not has_sidecar,
+        python_host=pod_host(
+            python,
+            ENVS if mounts_envs(settings, launch) else f"{HOME}/.envs",
+            settings.envs_bytes,
+            launch.image or settings.image,
+            is_on_node=mounts_envs(settings, launch),
+        ),
+        **extra,
+    )
+    if exports := _exports(launch):  # They come first, so that the wrapper can put its own directories before them.
+        wrapper = ("/bin/sh", "-euc", "\n".join((*exports, 'exec "$@"')), "sh", *wrapper)
+    return [*map(escape, wrapper), *command], plan
+
+
+def has_stop_hook(launch: Launch) -> bool:
+    """Return whether the program runs under a shell, so that only `SIGNAL_TASK` can pass SIGTERM on to it."""
+    return bool(launch.script or declared_places(launch))
+
+
+def stop_hook(launch: Launch) -> list[str]:
+    return ["/bin/sh", "-c", _SIGNAL_SESSION if runs_own_launcher(launch) else SIGNAL_TASK]
+
+
+def _wrapper_options(settings: KubernetesSettings, launch: Launch, has_shell: bool) -> WrapperOptions:
+    """Select the inputs that the pod can verify, and a directory in which a gang's replicas report their end.
+
+    Verification needs a shell, which the image of a plain `command` may lack.
+    """
+    mounts = tuple(f"{directory.rstrip('/')}/" for directory in persistent_dirs(settings, launch))
+    inputs = [artifact for artifact in launch.inputs if has_shell and artifact.path.startswith(mounts)]
+    writable = [
+        *([RUN_DIR] if settings.run_claim else ()),
+        *(each.mount for each in launch.volumes if not each.read_only),
+    ]
+    gang_dir = f"{writable[0]}/{RECORDS_DIR}/{name_of(settings, (launch.attempt, 0))}" if writable else ""
+    return WrapperOptions(
+        inputs,
+        ranks=_writing_ranks(launch),
+        gang_dir=gang_dir,
+        watches_inputs=launch.watches_inputs and has_stop_hook(launch),  # The shell then outlives the program.
+        sharing_group=launch.sharing_group,
+        is_script=bool(launch.script),
+        has_roles=bool(launch.roles),
+        run_dir_check=run_dir_check(launch, is_reported=True) if settings.run_claim and has_stop_hook(launch) else "",
+    )
+
+
+def _setup_script(launch: Launch, shared_dirs: list[str]) -> str:
+    """Return the shell commands to run in the container before the task's program.
+
+    The commands do up to three things:
+
+    * Set the variables that extend a value from the image, such as `PATH=/opt/bin:$PATH`, unless `staged_command` does.
+    * Write the function arguments of a `call` task to a file.
+    * Create the files that the task declares under `files`.
+    """
+    lines = [] if launch.staging else _exports(launch)
+    if launch.function:
+        lines += ['printf %s "$FFD_WITH" > "$FFD_WITH_FILE"', "unset FFD_WITH"]
+    lines += inline_files.write_commands(launch, shared_dirs)
+    return "".join(f"{line}\n" for line in lines)
+
+
+def _exports(launch: Launch) -> list[str]:
+    return [f"export {name}={_shell_value(launch, name)}" for name in launch.env if references_itself(launch, name)]
+
+
+def _shell_value(launch: Launch, name: str) -> str:
+    parts = launch.split_at_self_references(name)
+    return f'"${{{name}-}}"'.join(shlex.quote(part) if part else "" for part in parts)

@@ -1,0 +1,85 @@
+"""Build a pod's volumes, and the mounts of the task's container. `pod_layout` lists the directories."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from ffd.core.effects import Launch
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
+    CHECKPOINTS,
+    ENVS,
+    HOME,
+    IDENTITY,
+    ORIGINAL_CHECKPOINT,
+    RUN_DIR,
+    SHM,
+    TOKEN,
+    checkpoint_path,
+    mounts_envs,
+)
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
+from ffd.plugins._support import tenant_policy
+from ffd.plugins.ports import TASK_AUDIENCE
+
+TOKEN_S = 3_600  # The lifetime of the task's token. The kubelet renews the token before it expires.
+
+
+def volumes_and_mounts(
+    settings: KubernetesSettings, launch: Launch
+) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
+    """Build the pod's volumes and the container's mounts.
+
+    Each claim gets one volume, however often it is mounted. The kubelet never starts a pod that lists a claim twice.
+    If all its mounts are read-only, so is the volume. Otherwise the kubelet would apply `fsGroup` to its files.
+    """
+    volumes: dict[str, dict[str, Any]] = {}
+    claim_volumes: dict[str, str] = {}
+    mounts = []
+    for preferred_name, path, source, options in _mounts(settings, launch):
+        claim = source.get("persistentVolumeClaim", {}).get("claimName")
+        name = claim_volumes.setdefault(claim, preferred_name) if claim else preferred_name
+        volumes[name] = {"name": name, **source}
+        mounts.append({"name": name, "mountPath": path, **options})
+    for name in set(claim_volumes.values()) - {mount["name"] for mount in mounts if not mount.get("readOnly")}:
+        volumes[name]["persistentVolumeClaim"]["readOnly"] = True
+    return list(volumes.values()), mounts
+
+
+def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str, str, dict[str, Any], dict[str, Any]]]:
+    """Yield the volume name, path, volume source and mount options of each directory that the container mounts."""
+    attempt, shm_bytes = launch.attempt, launch.resources.shm_bytes
+    yield "home", HOME, {"emptyDir": {}}, {}
+    # The SDK volume is optional because most tasks can run without it.
+    yield "sdk", SDK_DIR, {"configMap": {"name": sdk_map()["metadata"]["name"], "optional": True}}, {"readOnly": True}
+    if all(volume.mount.rstrip("/") != SHM for volume in launch.volumes):  # The default /dev/shm has only 64 MB.
+        yield "shm", SHM, {"emptyDir": {"medium": "Memory", **({"sizeLimit": str(shm_bytes)} if shm_bytes else {})}}, {}
+    if settings.pod_tokens:
+        token = {"serviceAccountToken": {"audience": TASK_AUDIENCE, "expirationSeconds": TOKEN_S, "path": TOKEN}}
+        yield "identity", IDENTITY, {"projected": {"sources": [token]}}, {"readOnly": True}
+    if launch.keeps_checkpoint and not checkpoint_path(settings, launch):
+        suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
+        directory = f"{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
+        if settings.checkpoint_claim:
+            yield "checkpoints", CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
+        else:
+            yield "checkpoints", CHECKPOINTS, {"emptyDir": {}}, {}
+        if settings.checkpoint_claim and (original := launch._shell_setting("checkpoint_dir")):
+            options = {"subPath": original, "readOnly": True}
+            yield "checkpoints", ORIGINAL_CHECKPOINT, _claim(settings.checkpoint_claim), options
+    if mounts_envs(settings, launch):
+        source = {"hostPath": {"path": settings.envs_dir, "type": "Directory"}}
+        yield "envs", ENVS, source, {"subPath": tenant_policy.tenant_name(launch.project)}
+    if settings.run_claim:
+        run_path = f"{launch._shell_setting('run_workflow', attempt.workflow)}/run"
+        yield "run", RUN_DIR, _claim(settings.run_claim), {"subPath": run_path}
+        if subdir := launch.run_subdir:  # The kubelet creates a missing `subPath`, so the image needs no shell.
+            yield "run", f"{RUN_DIR}/{subdir}", _claim(settings.run_claim), {"subPath": f"{run_path}/{subdir}"}
+    for number, volume in enumerate(launch.volumes):  # A claim's own name may be too long for a volume name.
+        options = {"readOnly": volume.read_only, **({"subPath": volume.sub_path} if volume.sub_path else {})}
+        yield f"claim-{number}", volume.mount, _claim(volume.claim), options
+
+
+def _claim(name: str) -> dict[str, Any]:
+    return {"persistentVolumeClaim": {"claimName": name}}

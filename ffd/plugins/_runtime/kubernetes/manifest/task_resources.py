@@ -1,0 +1,86 @@
+"""Apply the operator's settings to a task's resource request, so that the scheduler knows what its pods will need.
+
+This happens once, when a workflow is submitted. For example, with `cpus_per_gpu_count = 12` and `run_claim = "runs"`:
+
+    in the workflow file     gpus: 8
+    stored and scheduled     8 GPUs and 96 CPUs, on a node that can mount the claim `runs`
+
+Two kinds of requirement become node labels that exist only in ffd's inventory (see `derived_labels`).
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from decimal import Decimal
+
+from msgspec.structs import replace
+
+from ffd.core.spec import SCHEME, Resources, Task
+from ffd.plugins._runtime.kubernetes.client.objects import quantity
+from ffd.plugins._runtime.kubernetes.manifest.sidecar import with_sidecar_share
+from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate
+from ffd.plugins._support.tenant_policy import TENANT, expand_tenant
+
+CPU_ONLY = "ffd/cpu-only"  # Marks a node without GPUs.
+FITS_TEMPLATE = "ffd/has-resources-for"  # Followed by `.TEMPLATE`, marks a node with that template's `resources`.
+DEFAULT_CPU_MILLIS = 1_000  # A CPU limit is a percentage of the request, so every task needs a request.
+
+
+def with_defaults(settings: KubernetesSettings, task: Task, project: str) -> Resources:
+    """Return the task's resource request with the operator's defaults, node requirements and volume claims added."""
+    ask, template = task.resources, settings.templates.get(task.template, PodTemplate())
+    labels = {key: value for key, value in settings.node_selector.items() if key not in template.node_selector}
+    if settings.reserve_gpu_nodes and not ask.has_gpus and settings.gpu_resource not in ask.tolerate:
+        labels[CPU_ONLY] = "true"
+    if template.resources:
+        labels[f"{FITS_TEMPLATE}.{task.template}"] = "true"
+    cpu_millis = ask.cpu_millis or round(settings.cpus_per_gpu_count * 1000) * ask.gpu_count
+    claims = {volume.claim for volume in task.volumes} | {settings.run_claim}
+    if _mounts_checkpoint_claim(task):
+        claims.add(settings.checkpoint_claim)
+    namespace = expand_tenant(settings.namespace, project)
+    ask = replace(
+        ask,
+        cpu_millis=cpu_millis or (DEFAULT_CPU_MILLIS if settings.cpu_limit_percent else 0),
+        memory_bytes=ask.memory_bytes or settings.memory_per_gpu_bytes * ask.gpu_count,
+        node_labels=tuple(sorted({*ask.node_labels, *labels.items()})),
+        claims=tuple(sorted(claim_key(settings, namespace, claim) for claim in claims if claim)),
+    )
+    return with_sidecar_share(settings, ask, bool(ask.disk_bytes) or "disk" in task.request_fields)
+
+
+def _mounts_checkpoint_claim(task: Task) -> bool:
+    """Return whether the task certainly uses the managed checkpoint directory. A relative path may be on a volume."""
+    if task.checkpoint is None:
+        return False
+    path = task.checkpoint.path
+    is_relative = isinstance(path, str) and not path.startswith(("/", "$")) and not SCHEME.match(path)
+    return not path or (is_relative and not task.volumes)
+
+
+def template_of(settings: KubernetesSettings, ask: Resources) -> PodTemplate:
+    """Return the template whose extended resources a stored request needs, or an empty template."""
+    templates = settings.templates.items()
+    needed = (template for name, template in templates if (f"{FITS_TEMPLATE}.{name}", "true") in ask.node_labels)
+    return next(needed, PodTemplate())
+
+
+def claim_key(settings: KubernetesSettings, namespace: str, claim: str) -> str:
+    """Return the scheduler's name for a volume claim. It includes the namespace if each tenant has its own."""
+    return f"{namespace}/{claim}" if TENANT in settings.namespace else claim
+
+
+def derived_labels(settings: KubernetesSettings, allocatable: Mapping[str, Decimal], has_gpus: bool) -> dict[str, str]:
+    """Return the inventory labels that `with_defaults` can require of a node."""
+    return dict.fromkeys([*([] if has_gpus else [CPU_ONLY]), *template_amounts(settings, allocatable)], "true")
+
+
+def template_amounts(settings: KubernetesSettings, allocatable: Mapping[str, Decimal]) -> dict[str, dict[str, int]]:
+    """Return the `resources` of each template for which a node has enough, by the label that says so."""
+    found = {}
+    for name, template in settings.templates.items():
+        amounts = {resource: math.ceil(quantity(str(amount))) for resource, amount in template.resources.items()}
+        if amounts and all(allocatable.get(resource, 0) >= amount for resource, amount in amounts.items()):
+            found[f"{FITS_TEMPLATE}.{name}"] = {resource: amount for resource, amount in amounts.items() if amount}
+    return found

@@ -1,0 +1,97 @@
+"""The Kubernetes runtime's in-memory record of one replica."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+from ffd.core.model import INFRASTRUCTURE_CAUSES
+from ffd.core.reports import AnyReport, LaunchFailed, ReplicaExited
+from ffd.plugins._runtime.kubernetes.client.objects import Pod
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import Key
+from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, outputs_of
+
+WAITING = PodOutcome("waiting")
+_HOSTNAME = "kubernetes.io/hostname"
+
+
+@dataclass(slots=True, eq=False)
+class Replica:
+    """The runtime's state for one task pod.
+
+    Attributes:
+        outcome: The state derived from the pod's latest status.
+        node: The pod's target node, or "" until all of the gang's pods exist.
+        is_ungated: Whether ffd has removed its scheduling gate.
+        is_delete_requested: Whether ffd requested the pod's deletion before anything else did.
+        is_start_reported: Whether the replica's start has been reported.
+        is_over: Whether the replica has ended.
+        is_forgotten: Whether the exit has been committed and the pod is being removed.
+        is_removed: Whether the pod object no longer exists.
+        verdict: The launch failure for which ffd deleted the pod. It is reported instead of the pod's own status.
+        final_report: The final report, which is set once the log has been collected.
+        patience: The `kubernetes.patience_ms` timer, started when an error keeps the pod from starting.
+        pending: The `kubernetes.pending_ms` timer, started when the gang backend stops holding the pod.
+        tolerate: The taints that the task tolerates. It is set together with `node`.
+        has_left_pending: An event that is set once the replica has started or ended.
+        is_reported: An event that is set together with `final_report`.
+    """
+
+    key: Key
+    pod: Pod
+    outcome: PodOutcome = WAITING
+    node: str = ""
+    is_ungated: bool = False
+    is_delete_requested: bool = False
+    is_start_reported: bool = False
+    is_over: bool = False
+    is_forgotten: bool = False
+    verdict: LaunchFailed | None = None
+    final_report: AnyReport | None = None
+    patience: asyncio.TimerHandle | None = None
+    pending: asyncio.TimerHandle | None = None
+    is_removed: bool = False
+    tolerate: tuple[str, ...] = ()
+    has_left_pending: asyncio.Event = field(default_factory=asyncio.Event)
+    is_reported: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def awaits_node(self) -> bool:
+        """Whether the pod can run only on `node`, and is not scheduled there yet. Kueue may choose another node."""
+        spec, is_stopped = self.pod.spec, self.is_over or self.pod.metadata.deletion_timestamp
+        return bool(self.node) and not (spec.node_name or is_stopped or _HOSTNAME in spec.node_selector)
+
+    def cancel_timers(self) -> None:
+        for timer in (self.patience, self.pending):
+            if timer is not None:
+                timer.cancel()
+
+    def exit_report(self, tail: str, now_ms: int) -> AnyReport:
+        """Build the report of the replica's end. `tail` is the end of its log."""
+        outcome = self.outcome
+        at_ms = outcome.ended_at_ms or now_ms
+        if self.verdict is not None and not outcome.has_run:
+            return self.verdict
+        if outcome.has_failed:
+            return LaunchFailed(*self.key, cast(Any, outcome.kind), outcome.message, at_ms)
+        outputs = outputs_of(outcome)
+        kind, message = outcome.kind, outcome.message
+        if kind not in INFRASTRUCTURE_CAUSES:
+            if self.verdict is not None:  # The program started too late, and may have been stopped halfway.
+                kind, message = self.verdict.kind, self.verdict.message
+            elif outputs.lacks:
+                kind, message = outputs.failure_kind, outputs.lacks
+        return ReplicaExited(
+            *self.key,
+            outcome.exit_code,
+            outcome.signal,
+            kind,
+            message,
+            outputs.pairs,
+            outputs.fault,
+            tail,
+            at_ms,
+            outputs.are_json,
+            artifact_warnings=outputs.warnings,
+        )

@@ -1,0 +1,1 @@
+"""Read a pod's log and files, and run commands in it."""

@@ -1,0 +1,33 @@
+"""Build the command that runs a replica's program under one of the launchers in `ffd._runner.launchers`."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Sequence
+
+from ffd._runner.launchers.options import Options
+from ffd.core.effects import Launch
+
+START = """import sys
+if sys.version_info < (3, 9):
+    sys.exit("ffd: this task's `launcher` needs Python 3.9 or newer in the image")
+sys.path.append(sys.argv.pop(1))
+from ffd._runner.launchers.main import main
+main(sys.argv[1:])"""
+
+
+def under_launcher(
+    launch: Launch,
+    command: Sequence[str],
+    python: str,
+    sdk: str,
+    *,
+    forwards_stop: bool = False,
+    session_file: str = "",
+    is_alone: bool = False,
+) -> tuple[str, ...]:
+    """Return the command for every replica. `sdk` is the directory or archive that contains the standalone SDK."""
+    cpus_count = math.ceil((launch.resources.cpu_millis - launch.resources.sidecar_cpu_millis) / 1000)
+    options = Options(launch.launcher, cpus_count, forwards_stop, session_file, is_alone)
+    return (python, "-I", "-S", "-c", START, sdk, json.dumps(options._asdict()), *command)

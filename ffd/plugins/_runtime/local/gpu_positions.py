@@ -1,0 +1,96 @@
+"""Keep the GPUs of running replicas at the positions under which the scheduler assigned them.
+
+The scheduler knows a GPU only by its position in the node's list. A restarted daemon can detect another list, because
+CUDA_VISIBLE_DEVICES has changed or a GPU has failed. Each replica's devices are therefore saved beside its log:
+
+    list before   running on   detected now   list now
+    a b c d       b (1)        b c d          c b d      b keeps position 1
+    a b c d       d (3)        c d            c          d has no position 3, so it is left out until its replica ends
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core.effects import Launch
+from ffd.core.model import Node
+from ffd.plugins._runtime.gang_roles import replica_ranks
+from ffd.plugins._runtime.local.machine import Devices
+from ffd.plugins._runtime.local.prepare import HostContext
+from ffd.plugins._runtime.local.replica import Replica
+
+SUFFIX = ".gpus"
+Held = tuple[str, int, str]  # the MIG profile or "" for a whole GPU, the position, and the UUID
+
+
+class GpuGone(Exception):
+    """The scheduler assigned a position before the list of devices became shorter."""
+
+
+class GpuPositions:
+    """Sets `host.devices` from the detected devices and those that the runtime's `replicas` hold."""
+
+    def __init__(self, host: HostContext, replicas: Mapping[str, Replica]) -> None:
+        self._host, self._replicas = host, replicas
+        self._detected: tuple[Node, Devices] | None = None  # None with simulated nodes
+        self._awaited: set[str] = set()  # the replicas whose devices are left out
+
+    def arrange(self, node: Node, detected: Devices) -> Node:
+        """Number the detected devices, and return the node with those that have a position."""
+        self._detected = node, detected
+        by_replica = {name: _load(replica) for name, replica in self._replicas.items()}
+        held = [device for devices in by_replica.values() for device in devices]
+        lists = {
+            profile: arranged(uuids, [(position, uuid) for other, position, uuid in held if other == profile])
+            for profile, uuids in {"": detected.gpus, **detected.mig}.items()
+        }
+        left_out = set(detected.gpus).union(*detected.mig.values()).difference(*lists.values())
+        self._awaited = {name for name, devices in by_replica.items() if any(each[2] in left_out for each in devices)}
+        gpus = lists.pop("")
+        self._host.devices = Devices(gpus, lists, detected.fault)
+        numa = tuple(node.numa[detected.gpus.index(uuid)] for uuid in gpus) if node.numa else ()
+        slices = {profile: len(uuids) for profile, uuids in lists.items() if uuids}
+        return replace(node, gpu_count=len(gpus), mig=slices, numa=numa)
+
+    def save(self, replica: Replica, launch: Launch) -> None:
+        """Save the devices of a replica that is about to start. Raise GpuGone if one of its positions has none."""
+        if self._detected is None or not launch.resources.has_gpus:
+            return
+        devices, profile, rank = self._host.devices, launch.resources.mig_profile, replica.key[1]
+        uuids = devices.mig.get(profile, ()) if profile else devices.gpus
+        places = [launch.places[each] for each in (replica_ranks(launch) if launch.launcher == "mpi" else (rank,))]
+        positions = [position for place in places for position in (place.mig if profile else place.gpus)]
+        if max(positions, default=-1) >= len(uuids):
+            raise GpuGone("a GPU that was assigned before the daemon restarted is no longer available")
+        with open(f"{replica.own}{SUFFIX}", "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
+            file.write(msgspec.json.encode([(profile, position, uuids[position]) for position in positions]))
+
+    def after_exit(self, replica: Replica) -> Node | None:
+        """Return the new node if the end of this replica has freed a device that was left out."""
+        return self.arrange(*self._detected) if self._detected and replica.name in self._awaited else None
+
+
+def arranged(detected: Sequence[str], held: Sequence[tuple[int, str]]) -> tuple[str, ...]:
+    """Order the devices so that each (position, device) in `held` is true. Leave out those for which it cannot be."""
+    usable = list(detected)
+    while True:
+        fixed = {position: uuid for position, uuid in held if uuid in usable and position < len(usable)}
+        misplaced = {uuid for position, uuid in held if uuid in usable and fixed.get(position) != uuid}
+        if not misplaced and len(set(fixed.values())) == len(fixed):
+            others = iter([uuid for uuid in usable if uuid not in fixed.values()])
+            return tuple(fixed.get(position) or next(others) for position in range(len(usable)))
+        misplaced |= {uuid for uuid in fixed.values() if list(fixed.values()).count(uuid) > 1}
+        usable = [uuid for uuid in usable if uuid not in misplaced]
+
+
+def _load(replica: Replica) -> list[Held]:
+    """Return a replica's devices. It has no file if it has no GPUs, or if an earlier version started it."""
+    try:
+        with open(f"{replica.own}{SUFFIX}", "rb") as file:
+            return msgspec.json.decode(file.read(), type=list[Held])
+    except (OSError, msgspec.DecodeError):
+        return []

@@ -1,0 +1,223 @@
+"""Hardware detection: describe this machine as a node.
+
+CPU and memory are capped by cgroup limits. GPUs, MIG slices and NUMA nodes come from nvidia-smi and the kernel.
+Devices that this process's CUDA_VISIBLE_DEVICES excludes are left out.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import shutil
+import socket
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+import msgspec
+
+from ffd.core.model import Node, Place
+from ffd.errors import Unavailable
+from ffd.plugins._runtime.gpu_models import product_name, short_model
+from ffd.plugins._runtime.local import cgroup, visible_gpus
+
+SMI_TIMEOUT_S = 120.0  # Without the NVIDIA persistence daemon, each GPU takes several seconds to initialize.
+SMI = ("--query-gpu=name,memory.total,index,pci.bus_id,mig.mode.current,uuid", "--format=csv,noheader,nounits")
+PCI_DEVICES = Path("/sys/bus/pci/devices")
+SLOTS_PER_CPU, MIN_SLOTS = 4, 16
+
+
+MAX_ERROR_CHARS = 300
+
+_log = logging.getLogger(__name__)
+# Matches a GPU line in the output of `nvidia-smi -L` or `nvidia-smi --query-gpu`.
+_GPU = re.compile(r"^GPU \d+:|^[^,\n]+, *(\d|\[N/A)", re.MULTILINE)
+_GPU_UUID = re.compile(r"\(UUID:\s*([^\s)]+)\)")
+_SLICE = re.compile(r"\s+MIG\s+(\S+)\s+Device\s+\d+:\s+\(UUID:\s*([^\s)]+)\)")
+
+
+class Devices(msgspec.Struct, frozen=True):
+    """A mapping from the scheduler's GPU and MIG slice indexes to device UUIDs.
+
+    UUIDs are needed because CUDA numbers devices in its own order. If a UUID is unknown, the index is used instead.
+
+    Attributes:
+        gpus: The UUIDs of the whole GPUs.
+        mig: The UUIDs of the MIG slices, by profile.
+        fault: The error message if GPU detection failed, in which case devices may be missing.
+    """
+
+    gpus: tuple[str, ...] = ()
+    mig: dict[str, tuple[str, ...]] = {}
+    fault: str = ""
+
+    def visible(self, place: Place, profile: str) -> str:
+        """Return the CUDA_VISIBLE_DEVICES value for the devices that the scheduler assigned to a replica (`place`).
+
+        `profile` is the type of GPU partition (MIG profile) that the replica requests, if any.
+        """
+        slices = self.mig.get(profile, ())
+        device_ids = [self.gpus[index] if index < len(self.gpus) else str(index) for index in place.gpus]
+        device_ids += [slices[index] if index < len(slices) else f"MIG-{profile}-{index}" for index in place.mig]
+        return ",".join(device_ids)
+
+
+@dataclass(frozen=True, slots=True)
+class Gpu:
+    """A GPU reported by nvidia-smi."""
+
+    model: str
+    memory_bytes: int
+    uuid: str
+    numa: int  # The GPU's NUMA node, or -1 if unknown.
+    is_cut: bool  # Whether the GPU is partitioned into MIG slices.
+    product: str = ""
+
+
+def this_machine(root: Path, slot_count: int = 0) -> tuple[Node, Devices]:
+    """Detect this machine's resources and GPU devices.
+
+    `slot_count` limits the number of concurrent replicas. If it is 0, the limit is four per CPU and at least 16.
+    """
+    cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    cpu_millis = min(cpus * 1000, cgroup.cpu_millis() or cpus * 1000)
+    memory_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    memory_bytes = min(memory_bytes, cgroup.memory_bytes() or memory_bytes)
+    error_message = ""
+    try:
+        all_gpus, slices = _usable_devices(gpus(memory_bytes))
+    except Unavailable as error:
+        all_gpus, slices, error_message = [], {}, error.message
+    whole = [gpu for gpu in all_gpus if not gpu.is_cut]
+    numa = tuple(gpu.numa for gpu in whole)
+    node = Node(
+        socket.gethostname().partition(".")[0] or "localhost",
+        gpu_type=all_gpus[0].model if all_gpus else "",
+        gpu_count=len(whole),
+        gpu_memory_bytes=min((gpu.memory_bytes for gpu in all_gpus), default=0),
+        cpu_millis=cpu_millis,
+        memory_bytes=memory_bytes,
+        disk_bytes=shutil.disk_usage(root).total,
+        slot_count=slot_count or max(MIN_SLOTS, SLOTS_PER_CPU * cpus),
+        mig={profile: len(ids) for profile, ids in slices.items()},
+        numa=numa if min(numa, default=-1) >= 0 else (),
+        gpu_product=_common_product(all_gpus),
+    )
+    return node, Devices(tuple(gpu.uuid for gpu in whole), slices, error_message)
+
+
+def gpus(shared_bytes: int) -> list[Gpu]:
+    """Return this machine's GPUs in driver order.
+
+    A GPU that shares system memory reports no memory size of its own, so `shared_bytes` is used as its size.
+    """
+    detected = []
+    for line in _run_nvidia_smi(*SMI):
+        name, memory_mib, index, bus, mig, uuid = (*(part.strip() for part in line.split(",")), "", "", "", "", "")[:6]
+        if memory_mib:
+            memory_bytes = int(memory_mib) << 20 if memory_mib.isdecimal() else shared_bytes
+            model, product = short_model(name), product_name(name)
+            detected.append(Gpu(model, memory_bytes, uuid or index, _numa(bus), mig == "Enabled", product))
+    return detected
+
+
+def _common_product(all_gpus: list[Gpu]) -> str:
+    """Return the words that the products of all GPUs share, so that a request matches only if it matches each GPU."""
+    products = [gpu.product.split("-") for gpu in all_gpus] or [[]]
+    return "-".join(word for word in products[0] if all(word in other for other in products))
+
+
+def _usable_devices(all_gpus: list[Gpu]) -> tuple[list[Gpu], dict[str, tuple[str, ...]]]:
+    """Return the GPUs that tasks may use, whole or in slices, and those slices by profile."""
+    slices = _list_slices() if any(gpu.is_cut for gpu in all_gpus) else []
+    allowed = _allowed_devices(all_gpus, slices)
+    if allowed is not None:
+        slices = [(gpu, profile, uuid) for gpu, profile, uuid in slices if gpu in allowed or uuid in allowed]
+        allowed.update(gpu for gpu, _, _ in slices)
+        all_gpus = [gpu for gpu in all_gpus if gpu.uuid in allowed]
+    all_gpus = _keep_main_model(all_gpus)
+    return all_gpus, _by_profile(slices) if any(gpu.is_cut for gpu in all_gpus) else {}
+
+
+def _allowed_devices(all_gpus: list[Gpu], slices: list[tuple[str, str, str]]) -> set[str] | None:
+    """Return the UUIDs that CUDA_VISIBLE_DEVICES allows, or None if it is not set."""
+    entries = visible_gpus.allowed_entries()
+    if entries is None:
+        return None
+    is_mixed = len({gpu.model for gpu in all_gpus}) > 1
+    if is_mixed and os.environ.get(visible_gpus.ORDER) != "PCI_BUS_ID" and any(map(str.isdecimal, entries)):
+        _log.warning(
+            "CUDA numbers the fastest GPU first, and ffd assumes that it has the most memory; "
+            "to be certain, put UUIDs in CUDA_VISIBLE_DEVICES or set CUDA_DEVICE_ORDER=PCI_BUS_ID"
+        )
+        fastest = max(all_gpus, key=lambda gpu: gpu.memory_bytes).model
+        all_gpus = sorted(all_gpus, key=lambda gpu: gpu.model != fastest)
+    return visible_gpus.resolve(entries, [gpu.uuid for gpu in all_gpus], [uuid for _, _, uuid in slices])
+
+
+def _keep_main_model(all_gpus: list[Gpu]) -> list[Gpu]:
+    """Keep only the GPUs of the model that has the most total memory.
+
+    A node can have only one GPU model, so other GPUs, such as a display adapter, are not used.
+    """
+    memory_bytes: dict[str, int] = {}
+    for gpu in all_gpus:
+        memory_bytes[gpu.model] = memory_bytes.get(gpu.model, 0) + gpu.memory_bytes
+    if len(memory_bytes) < 2:
+        return all_gpus
+    model = max(memory_bytes, key=lambda name: memory_bytes[name])
+    others = [gpu.model for gpu in all_gpus if gpu.model != model]
+    _log.warning("a node can have only one GPU model; ignoring %s and using %s", ", ".join(others), model)
+    return [gpu for gpu in all_gpus if gpu.model == model]
+
+
+def mig_slices() -> dict[str, tuple[str, ...]]:
+    """Return the UUIDs of this machine's MIG slices by profile, in driver order."""
+    return _by_profile(_list_slices())
+
+
+def _list_slices() -> list[tuple[str, str, str]]:
+    """Return the GPU's UUID, the profile and the UUID of each MIG slice."""
+    slices, gpu = [], ""
+    for line in _run_nvidia_smi("-L"):
+        if match := _SLICE.match(line):
+            slices.append((gpu, match[1], match[2]))
+        elif match := _GPU_UUID.search(line):
+            gpu = match[1]
+    return slices
+
+
+def _by_profile(slices: list[tuple[str, str, str]]) -> dict[str, tuple[str, ...]]:
+    return {profile: tuple(uuid for _, other, uuid in slices if other == profile) for _, profile, _ in slices}
+
+
+def _run_nvidia_smi(*options: str) -> list[str]:
+    """Run nvidia-smi and return its output lines, or an empty list if it is not installed.
+
+    A nonzero exit code can be just a warning (14 means a corrupted infoROM), so the output is still used if it lists a
+    GPU. Any other failure raises Unavailable.
+    """
+    tool = shutil.which("nvidia-smi")
+    if tool is None:
+        return []
+    try:
+        result = subprocess.run([tool, *options], capture_output=True, check=False, timeout=SMI_TIMEOUT_S)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Unavailable(f"cannot run nvidia-smi: {error}") from None
+    text = result.stdout.decode(errors="replace")
+    if result.returncode:
+        detail = result.stderr.decode(errors="replace").strip() or text.strip()
+        error_message = f"nvidia-smi exited with code {result.returncode}: {detail[:MAX_ERROR_CHARS]}"
+        if not _GPU.search(text):
+            raise Unavailable(error_message)
+        _log.warning(error_message)
+    return text.splitlines()
+
+
+def _numa(bus: str) -> int:
+    """Return the NUMA node of a PCI address such as `00000000:07:00.0`, or -1 if it is unknown."""
+    try:
+        return int((PCI_DEVICES / bus.lower().removeprefix("0000") / "numa_node").read_text())
+    except (OSError, ValueError):
+        return -1

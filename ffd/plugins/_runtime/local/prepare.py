@@ -1,0 +1,491 @@
+"""Prepare a replica's files, environment and command before it starts.
+
+    <root>/<workflow>/<task>.<item>.<attempt>      path prefix of rank 0's files (`AttemptId.path()`)
+        .log .output .stop .script .with.json .files .work/ .staging/ .record
+        /                                          attempt directory, created only when needed
+            <rank>.log ...                         the same files for the other ranks of a gang
+            port                                   the gang's rendezvous port
+            <rank>.checkpoint.json                 spool file of the SDK, which creates the directory if needed
+    <root>/<workflow>/<task>.<item>.checkpoint/    shared by all attempts of the item
+    <root>/<workflow>/<task>.<item>.checkpoint.2/  used instead if a retry discarded the checkpoints after attempt 2
+    <root>/ports/                                  the ports of gangs with roles (`reserved_ports`)
+    <root>/<workflow>/run/                         shared by all tasks of the workflow
+
+The layout uses few files because creating a file can be as slow as starting a process.
+
+Preparation raises Unstartable for problems that the user must fix, OSError for machine problems, and FileInUse if the
+replica must wait. Whether or not the replica starts, the caller must later release its `files` (`SharedFiles.release`).
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import sys
+from functools import cached_property
+from pathlib import Path
+
+import msgspec
+
+from ffd._portable.checkpoint_dir import CheckpointLink, can_link
+from ffd.core.effects import Launch, Staging
+from ffd.core.model import AttemptId
+from ffd.core.spec import SCHEME, WHOLE_MILLIS
+from ffd.errors import Refusal
+from ffd.plugins import checksums
+from ffd.plugins._runtime.gang_roles import HEAD_LAUNCHERS, port_count, replica_ranks
+from ffd.plugins._runtime.launch import SHELL_WAITS, Unstartable, grace_env
+from ffd.plugins._runtime.launcher_command import under_launcher
+from ffd.plugins._runtime.local import gang_env, mask_secrets
+from ffd.plugins._runtime.local.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.inline_files import SharedFiles, resolve_paths, write_atomically, write_file
+from ffd.plugins._runtime.local.machine import Devices
+from ffd.plugins._runtime.local.processes import MARK
+from ffd.plugins._runtime.local.reserved_ports import ReservedPorts
+from ffd.plugins._runtime.local.sdk_copy import SdkCopy
+from ffd.plugins._runtime.local.secret_files import read_secret
+from ffd.plugins._runtime.local.unrecorded_files import note_unrecorded_period
+from ffd.plugins._runtime.shell_wrapper.artifacts import (
+    WrapperOptions,
+    declared_places,
+    sdk_check_env,
+    wrap_with_artifacts,
+    writing_ranks,
+)
+from ffd.plugins._runtime.shell_wrapper.run_dir_check import run_dir_check
+from ffd.plugins._runtime.staging import wrap
+from ffd.plugins._support import tenant_policy
+from ffd.plugins._support.python_envs import ENVS_BYTES, PythonSettings, local_host
+
+# The variables that tasks inherit from the daemon. All others are withheld so that secrets do not leak.
+INHERITED = (
+    "HOME", "LANG", "LC_ALL", "LC_CTYPE", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "PYTHONPATH", "SHELL", "TERM", "TMPDIR",
+    "TZ", "USER", "VIRTUAL_ENV",
+)  # fmt: skip
+BASH = shutil.which("bash")
+SHELL_COMMAND = (BASH, "-euo", "pipefail") if BASH else ("/bin/sh", "-eu")
+RUN = "run"  # This cannot collide with task files, whose names always contain dots.
+STOP = ".stop"  # Suffix of the file that announces a stop. Its path is also the replica's marker (`processes.MARK`).
+PACKAGE = str(Path(__file__).parents[3])  # The directory of the `ffd` package.
+CHECKSUMS_DIR = "checksums"  # The directory of the records that `checksums` describes.
+FINGERPRINT = f'{shlex.join((sys.executable, "-I", "-S", checksums.__file__))} "$1"'
+_TRUNCATIONS = shlex.join((sys.executable, "-I", "-S", f"{PACKAGE}/_runner/artifacts/truncations.py"))
+SDK_FOLDER = "sdk"  # The directory of the symlink that `link_sdk` maintains.
+
+
+class Prepared(msgspec.Struct, frozen=True):
+    """The parameters for starting a replica's process. The field names are part of the supervisor protocol.
+
+    Attributes:
+        program: The absolute path of the executable.
+        argv: The command line, including the command name as written in the workflow file.
+        log: The path of the file that receives stdout and stderr.
+        adopts: Whether the process adopts its orphaned descendants (as a child subreaper), so that all of them can be
+            found when it exits.
+    """
+
+    program: str
+    argv: tuple[str, ...]
+    cwd: str
+    env: dict[str, str]
+    log: str
+    adopts: bool = False
+
+
+def replica_path(root: str, attempt: AttemptId, rank: int) -> str:
+    """Return the path prefix shared by all of a replica's files."""
+    return f"{root}/{attempt.replica_path(rank)}"
+
+
+class HostContext(msgspec.Struct, dict=True):
+    """The machine-wide state needed to prepare replicas.
+
+    Attributes:
+        folders: The pool that provides the replicas' directories.
+        inherited: The environment variables that tasks inherit from the daemon.
+        devices: The GPU UUIDs, which are known once the machine's hardware has been detected.
+        secrets_dir: The directory that holds the secret files, or None for the default directory.
+        sdk: The SDK copy that `call` tasks import.
+        secrets: The patterns of the secret files that workflows may use.
+    """
+
+    folders: DirectoryPool
+    inherited: dict[str, str] = {}
+    devices: Devices = Devices()
+    secrets_dir: Path | None = None
+    sdk: SdkCopy = msgspec.field(default_factory=SdkCopy)
+    python: PythonSettings = PythonSettings()
+    envs_bytes: int = ENVS_BYTES
+    secrets: tuple[str, ...] = ("*",)
+
+    @cached_property
+    def shared_files(self) -> SharedFiles:
+        """The `files` that replicas were given in shared directories."""
+        return SharedFiles(self.folders.root)
+
+    @cached_property
+    def ports(self) -> ReservedPorts:
+        """The ports of the gangs that have roles."""
+        return ReservedPorts(self.folders.root)
+
+    def _runs_all_ranks(self, launch: Launch) -> bool:
+        """Return whether the gang's first replica starts the processes of the other replicas too."""
+        return launch.launcher == "mpi"
+
+    def _gang_variables(self, launch: Launch, rank: int, directory: str) -> dict[str, str]:
+        ports = self.ports.assign(launch.attempt, port_count(launch)) if launch.roles else ()
+        return gang_env.variables(launch, rank, directory, ports)
+
+    def _envs_dir(self) -> str:
+        return f"{os.path.dirname(self.folders.root)}/envs"
+
+
+def inherited() -> dict[str, str]:
+    """Return the base environment for tasks, including the variables that they inherit from the daemon.
+
+    PYTHONUNBUFFERED prevents the loss of buffered output when a program is killed. SPT_NOENV stops setproctitle, which
+    Ray and vLLM use, from overwriting the replica's marker in the process environment.
+    """
+    return {
+        "PYTHONUNBUFFERED": "1",
+        "SPT_NOENV": "1",
+        **{name: os.environ[name] for name in INHERITED if name in os.environ},
+    }
+
+
+def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], leader_record: str) -> Prepared:
+    """Create a replica's directories and files, and return the parameters for starting its process.
+
+    This function is idempotent.
+
+    Args:
+        here: The state shared by all replicas on this machine.
+        order: The attempt's launch request, from `Launch.for_rank`.
+        rank: The replica's index in its gang.
+        env: Extra environment variables, which hold the task's credentials.
+        leader_record: The path of rank 0's record (status) file. The other ranks of an MPI gang use it to wait for
+            rank 0 to exit.
+    """
+    pool = here.folders
+    prefix = replica_path(pool.root, order.attempt, rank)
+    _check_volumes(order)
+    pool.make(prefix.rpartition("/")[0])
+    declared = _expand_self_references(order, here.inherited)
+    variables = {**here.inherited, **grace_env(order), **declared, **order.identity(), **env}
+    if order.secrets:
+        variables |= _secret_variables(here, order)
+    _add_replica_env(variables, here, order, rank, prefix)
+    if here.sdk.has_loader or (order.launcher == "ray" and order.function):
+        here.sdk.extend_python_path(pool.root, variables)
+    here.sdk.add_stack_hook(pool.root, order, variables)
+    cwd = _working_directory(pool, order, prefix)
+    checkpoint = ""
+    if order.checkpoint_path and _is_scratch(cwd, prefix) and _is_relative(order.checkpoint_path):
+        variables["FFD_CHECKPOINT_DIR"] = _checkpoint_dir(pool, order)  # The next attempt has a new scratch directory.
+        checkpoint = order.checkpoint_path if can_link(order.checkpoint_path, order.workdir) else ""
+    if order.files or order.roles:
+        _provide_files(here, order, prefix, cwd)
+    if checkpoint and not (order.staging and order.staging.is_private):  # Otherwise the wrapper has files to add first.
+        _link_checkpoint(order, os.path.join(cwd, checkpoint), variables["FFD_CHECKPOINT_DIR"])
+    command = _command(order, rank, here, prefix, variables, leader_record)
+    if not command or "\0" in "".join(command):
+        raise Unstartable("the command contains a NUL character" if command else "the task has no command to run")
+    # With staging, the program may come from the code or the Python environment, which do not exist yet.
+    program = command[0] if order.staging else _find_program(command[0], cwd, variables)
+    if order.launcher == "torchrun" and order.script and not order.staging:
+        _find_program("torchrun", cwd, variables)
+    if order.launcher == "mpi" and not order.staging:
+        _find_program("mpirun", cwd, variables)
+    places = declared_places(order)
+    if places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
+        options = _wrapper_options(pool.root, order)
+        variables |= sdk_check_env(order, None, options)
+        command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
+        program = command[0]
+    if order.staging:
+        command = _stage(here, order, rank, prefix, command, variables, checkpoint)
+        program = command[0]
+    if order.secrets and order.confidential_secrets():
+        command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
+        program = command[0]
+    return Prepared(program, command, cwd, variables, f"{prefix}.log", order.resources.has_gpus)
+
+
+# ------------------------------------------------------------------------------------------------------------ files
+
+
+def _secret_variables(here: HostContext, launch: Launch) -> dict[str, str]:
+    """Return the task's secrets. Access to files was checked at submission, but the settings may have changed."""
+    files = launch.runtime_secrets()
+    try:
+        tenant_policy.check_secrets(files.values(), launch.project, here.secrets)
+    except Refusal as error:
+        raise Unstartable(error.message) from None
+    values = {variable: read_secret(here.secrets_dir, name) for variable, name in files.items()}
+    return {**values, **launch.secret_values, "FFD_SECRET_NAMES": ",".join(launch.confidential_secrets())}
+
+
+def _expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[str, str]:
+    """Replace self-references in the task's variables with the inherited values, as in `PATH=/opt/bin:$PATH`.
+
+    Both `$NAME` and `${NAME}` are expanded, but only in the value of NAME itself.
+    """
+    return {
+        name: inherited.get(name, "").join(launch.split_at_self_references(name)) if "$" in value else value
+        for name, value in launch.env.items()
+    }
+
+
+def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
+    """Return the replica's working directory.
+
+    A relative or empty `workdir` is resolved against the directory from which the workflow was submitted. If there is
+    no such directory in the launch request, a scratch directory is used instead.
+    """
+    base = launch.base_dir
+    if not base and not launch.workdir.startswith("/"):
+        base = f"{prefix}.work"
+        pool.make(base)
+        if not launch.workdir:
+            return base
+        if _is_scratch(os.path.join(base, launch.workdir), prefix):
+            os.makedirs(os.path.join(base, launch.workdir), exist_ok=True)
+    cwd = os.path.join(base, launch.workdir) if launch.workdir else base
+    if not os.path.isdir(cwd):
+        raise Unstartable(f"the working directory {cwd} does not exist on this machine")
+    return cwd
+
+
+def _check_volumes(launch: Launch) -> None:
+    """Raise Unstartable unless every volume's mount path exists. The local runtime does not mount volumes."""
+    for volume in launch.volumes:
+        if not os.path.isdir(volume.mount):
+            claim = f"{volume.claim}/{volume.sub_path}" if volume.sub_path else volume.claim
+            raise Unstartable(
+                f"the mount path {volume.mount} of volume {claim} is not a directory on this machine; "
+                "create a directory or symlink at that path"
+            )
+
+
+def _is_scratch(path: str, prefix: str) -> bool:
+    """Return whether `path` is in the replica's scratch directory, which no other attempt uses."""
+    return f"{os.path.normpath(path)}/".startswith(f"{prefix}.work/")
+
+
+def _is_relative(path: str) -> bool:
+    return not (SCHEME.match(path) or os.path.isabs(path))
+
+
+def _link_checkpoint(launch: Launch, path: str, directory: str) -> None:
+    """Replace `path` by a link to the checkpoint directory. The task's `files` below it are its initial content."""
+    link = CheckpointLink.at(path, directory)
+    try:
+        link.create(os.path.isdir(path) and link.recover(), str(launch.attempt.attempt))
+    except Refusal as error:
+        raise Unstartable(f"{error.message}; {error.hint}") from None
+
+
+def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> None:
+    """Write the task's `files`. Only a scratch directory is certain to belong to this replica alone."""
+    if not _is_scratch(cwd, prefix):
+        if launch.roles:
+            launch = msgspec.structs.replace(launch, files=files_of_all_roles(launch))
+        if launch.files:
+            host.shared_files.provide(launch, prefix, cwd)
+        return
+    for path, content in resolve_paths(launch.files, cwd).items():
+        write_file(path, content, cwd)
+
+
+def files_of_all_roles(launch: Launch) -> dict[str, str]:
+    """Merge the `files` of the gang roles, so that two gangs never each hold a file for which the other one waits."""
+    files: dict[str, tuple[str, str]] = {}
+    for role in launch.roles:
+        for name, content in role.files.items():
+            first_role, first_content = files.setdefault(os.path.normpath(name), (role.name, content))
+            if content != first_content:
+                raise Unstartable(
+                    f"files: the gang roles {first_role} and {role.name} share a working directory on this machine, "
+                    f"but have different content for {name}; give the two files different names"
+                )
+    return {name: content for name, (_, content) in files.items()}
+
+
+# ---------------------------------------------------------------------------------------------------------- command
+
+
+def _command(
+    launch: Launch, rank: int, host: HostContext, prefix: str, env: dict[str, str], leader_record: str
+) -> tuple[str, ...]:
+    if launch.script:
+        command = _script(launch, prefix)
+    elif launch.function:
+        command = _call(launch, host, prefix, env)
+    else:
+        command = ("torchrun", *launch.argv) if launch.launcher == "torchrun" else launch.argv
+    node, is_mpi = rank - replica_ranks(launch).start, host._runs_all_ranks(launch)
+    if is_mpi:
+        command = gang_env.mpi_command(command, node, env["WORLD_SIZE"], leader_record)
+    if (is_mpi and node == 0) or (launch.launcher in HEAD_LAUNCHERS and command and not is_mpi):
+        sdk = os.path.dirname(host.sdk.install(host.folders.root))
+        return under_launcher(launch, command, sys.executable, sdk, is_alone=is_mpi)
+    return command
+
+
+def _wrapper_options(root: str, launch: Launch) -> WrapperOptions:
+    return WrapperOptions(
+        launch.inputs,
+        f"{root}/{CHECKSUMS_DIR}",
+        FINGERPRINT,
+        writing_ranks(launch),
+        gang_dir=f"{root}/{launch.attempt.path()}/ranks",
+        watches_inputs=launch.watches_inputs,
+        sharing_group=launch.sharing_group,
+        items_dir=f"{root}/{launch.attempt.workflow}/items",
+        truncations=_TRUNCATIONS if sys.platform == "linux" else ":",
+        is_script=bool(launch.script),
+        run_dir_check=run_dir_check(launch, is_reported=True),
+        has_roles=bool(launch.roles),
+    )
+
+
+def _stage(
+    host: HostContext,
+    launch: Launch,
+    rank: int,
+    prefix: str,
+    command: tuple[str, ...],
+    env: dict[str, str],
+    checkpoint: str,
+) -> tuple[str, ...]:
+    """Return the command that runs `command` in the task wrapper, and add the wrapper's plan to `env`."""
+    assert launch.staging is not None
+    if rank != replica_ranks(launch).start and host._runs_all_ranks(launch):  # This replica is only a placeholder.
+        launch, checkpoint = msgspec.structs.replace(launch, staging=Staging()), ""
+    assert launch.staging is not None
+    has_scratch_dir = not launch.base_dir and not launch.workdir.startswith("/")
+    original = launch._shell_setting("checkpoint_dir")
+    command, plan = wrap(
+        launch,
+        command,
+        sys.executable,
+        os.path.dirname(host.sdk.install(host.folders.root)),
+        directory=f"{prefix}.work" if launch.staging.is_private or has_scratch_dir else "",
+        scratch=f"{prefix}.staging",
+        shared=None,
+        records=f"{host.folders.root}/{CHECKSUMS_DIR}",
+        checkpoint=checkpoint,
+        original_checkpoint=original and f"{host.folders.root}/{original}",
+        python_host=local_host(host.python, host._envs_dir(), host.envs_bytes),
+    )
+    env |= plan
+    return command
+
+
+def _script(launch: Launch, prefix: str) -> tuple[str, ...]:
+    """Write the task's script to a file and return the command that runs it.
+
+    The script is not passed as an argument, because other users can read process arguments. With the torchrun launcher,
+    `torchrun` is prepended to the script: `run: train.py --steps 5` runs `torchrun train.py --steps 5`.
+    """
+    path = f"{prefix}.script"
+    script = f"torchrun {launch.script.lstrip()}" if launch.launcher == "torchrun" else launch.script
+    write_atomically(path, (SHELL_WAITS + script).encode())
+    return (*SHELL_COMMAND, path)
+
+
+def link_sdk(root: str) -> None:
+    """Create or repair the SDK symlink that Python function (`call`) tasks need if ffd 0.1 started them.
+
+    New tasks use `SdkCopy` instead. A working link is left unchanged, because it may point to the Python environment
+    that those older tasks started with.
+    """
+    note_unrecorded_period(root)
+    link = f"{root}/{SDK_FOLDER}/ffd"
+    os.makedirs(os.path.dirname(link), mode=0o700, exist_ok=True)
+    if not os.path.exists(f"{link}/__init__.py"):
+        temp_path = f"{link}.{os.getpid()}"
+        os.symlink(PACKAGE, temp_path)
+        os.replace(temp_path, link)
+
+
+def _call(launch: Launch, host: HostContext, prefix: str, env: dict[str, str]) -> tuple[str, ...]:
+    """Return the command that runs a `call` task's Python function, after writing the function's arguments to a file.
+
+    The command uses the first python3 on the task's PATH, as a script would, or torchrun if that is the launcher.
+    """
+    env["FFD_WITH_FILE"] = f"{prefix}.with.json"
+    env["FFD_OUTPUT_NAMES"] = ",".join(launch.outputs)
+    write_atomically(env["FFD_WITH_FILE"], msgspec.json.encode(launch.with_))
+    python = "torchrun" if launch.launcher == "torchrun" else "python3"
+    return (python, f"{host.sdk.install(host.folders.root)}/sdk/start.py", launch.function)
+
+
+def _find_program(name: str, cwd: str, env: dict[str, str]) -> str:
+    """Resolve a command to an absolute path, using the task's PATH and working directory.
+
+    Raises Unstartable if the command does not exist or is not executable.
+    """
+    if "/" in name:
+        path = name if name.startswith("/") else os.path.join(cwd, name)
+        if os.path.isfile(path) and os.access(path, os.X_OK):
+            return path
+        problem = "is not executable" if os.path.exists(path) else "does not exist"
+        raise Unstartable(f"the command {name} {problem} (working directory: {cwd})")
+    search_path = env.get("PATH", os.defpath).split(os.pathsep)
+    resolved = shutil.which(name, path=os.pathsep.join(os.path.join(cwd, directory) for directory in search_path))
+    if resolved is None:
+        raise Unstartable(f"the command {name} was not found on the task's PATH")
+    return resolved
+
+
+# ------------------------------------------------------------------------------------------------------ environment
+
+
+def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, rank: int, prefix: str) -> None:
+    """Add the replica-specific variables, such as its rank and file paths, to `env`.
+
+    These variables override all others. The other sources, from lowest to highest precedence, are the daemon's
+    environment, the workflow file, the attempt's IDs (such as `FFD_TASK`) and the task's credentials.
+    """
+    pool = host.folders
+    directory = f"{pool.root}/{launch.attempt.path()}"
+    env["FFD_RANK"] = str(rank)
+    env["FFD_OUTPUT"] = f"{prefix}.output"
+    env["FFD_CHECKPOINT_DIR"] = launch.checkpoint_path or _checkpoint_dir(pool, launch)
+    workflow = launch._shell_setting("run_workflow", launch.attempt.workflow)
+    env["FFD_RUN_DIR"] = f"{pool.root}/{workflow}/{RUN}/{launch.run_subdir}".rstrip("/")
+    pool.make(env["FFD_RUN_DIR"])
+    env["FFD_SPOOL_DIR"] = directory
+    env[MARK] = f"{prefix}{STOP}"
+    resources = launch.resources
+    env["FFD_GPU_COUNT"] = str(resources.gpu_count + resources.mig_count)
+    if resources.gpu_count or resources.mig_count:
+        # mpirun starts all processes from rank 0, which therefore needs the GPUs of the whole gang or gang role.
+        ranks = replica_ranks(launch) if host._runs_all_ranks(launch) else (rank,)
+        placements = [launch.places[each] for each in ranks]
+        names = [name for place in placements for name in host.devices.visible(place, resources.mig_profile).split(",")]
+        env["CUDA_VISIBLE_DEVICES"] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
+    if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
+        env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
+    if launch.is_gang or launch.roles:
+        pool.make(directory)
+        env.update(host._gang_variables(launch, rank, directory))
+    if "\0" in "".join((*env, *env.values())):
+        name = next(name for name, value in env.items() if "\0" in name + value)
+        raise Unstartable(f"the environment variable {name!r} must not contain a NUL character")
+
+
+def _checkpoint_dir(pool: DirectoryPool, launch: Launch) -> str:
+    """Return the checkpoint directory, which all attempts of one task instance (item) share.
+
+    If a manual retry discards the checkpoints, later attempts get a new directory. The directory is created only if the
+    task declares `checkpoint`.
+    """
+    attempt = launch.attempt
+    suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
+    path = f"{pool.root}/{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
+    if launch.keeps_checkpoint:
+        pool.make(path)
+    return path

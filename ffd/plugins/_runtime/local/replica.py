@@ -1,0 +1,82 @@
+"""The state of a local replica, and its graceful shutdown.
+
+To stop a replica, the runtime writes its stop file and sends SIGTERM. SIGKILL follows when the grace period ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+from functools import partial
+
+import msgspec
+
+from ffd._host.atomic_file import replace_file
+from ffd.core.effects import Launch
+from ffd.plugins._runtime.local.prepare import STOP
+from ffd.plugins._runtime.local.records import Key
+from ffd.plugins._runtime.local.supervisor_client import SupervisorClient
+
+
+class Replica(msgspec.Struct, eq=False):
+    """A local replica that is starting, running or being cleaned up.
+
+    Attributes:
+        name: The file name of the replica's record.
+        own: The path prefix of the replica's files.
+        request: The encoded start request for the supervisor. It is cleared once the replica has started.
+        is_over: Whether the main process has exited and the remaining processes are being killed.
+        kill_at_s: The event loop time at which the grace period ends, or 0 if the replica is not being stopped.
+        has_run_commands: Whether `ffd exec` has started processes, which the supervisor does not know about.
+        launch: The launch request. An adopted replica has none until the daemon repeats it.
+    """
+
+    key: Key
+    name: str
+    own: str
+    pid: int = 0
+    request: bytes = b""
+    is_over: bool = False
+    kill_at_s: float = 0
+    kill_timer: asyncio.TimerHandle | None = None
+    retry_timer: asyncio.TimerHandle | None = None
+    has_run_commands: bool = False
+    launch: Launch | None = None
+
+    def stop(self, supervisor: SupervisorClient, grace_ms: int, reason: str) -> None:
+        """Stop the replica by sending SIGTERM, followed by SIGKILL after the grace period.
+
+        A repeated call can shorten the grace period but not extend it. Once the main process exits, the runtime
+        searches for leftover processes.
+        """
+        loop = asyncio.get_running_loop()
+        kill_at_s = loop.time() + grace_ms / 1000
+        if self.is_over or (self.kill_at_s and self.kill_at_s <= kill_at_s):
+            return
+        is_first, self.kill_at_s = not self.kill_at_s, kill_at_s
+        if self.kill_timer is not None:
+            self.kill_timer.cancel()
+        if is_first:
+            self._write_stop_file(reason)
+        kill = partial(supervisor.signal, self.name, signal.SIGKILL)
+        if grace_ms <= 0:
+            kill()
+            return
+        self.kill_timer = loop.call_at(kill_at_s, kill)
+        if is_first:
+            supervisor.signal(self.name, signal.SIGTERM)
+
+    def _write_stop_file(self, reason: str) -> None:
+        """Tell the task why it is being stopped by writing `reason` to its $FFD_STOP_FILE.
+
+        Write errors are ignored, so that a full disk cannot prevent the stop.
+        """
+        with contextlib.suppress(OSError):
+            replace_file(f"{self.own}{STOP}", reason.encode(), durable=False)
+
+    def close(self) -> None:
+        """Cancel the replica's timers without stopping its processes."""
+        for timer in (self.kill_timer, self.retry_timer):
+            if timer is not None:
+                timer.cancel()

@@ -1,0 +1,671 @@
+"""The local runtime: each replica is a process that has its own session and its own files.
+
+The daemon can crash at any time without affecting tasks. A separate process supervisor starts and signals the
+replicas, writes their logs and records their exits. The next daemon adopts the running replicas and reads the exit
+status of the others. Each replica goes through these stages:
+
+    prepared -> started by the supervisor -> exited -> leftover processes killed -> reported -> record archived
+
+A replica waits before the first stage while a running one needs other content in one of its `files` (`inline_files`).
+
+An exit is reported only after all of the replica's processes have exited. The supervisor normally kills leftover
+processes, including detached ones. After a stop or an unobserved exit, `orphan_killer` also scans the whole machine.
+
+This code runs in the event loop, and each operation takes a few hundred microseconds. Slower work runs in the
+supervisor or in threads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import logging
+import os
+import signal
+import tempfile
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import anyio.lowlevel
+import anyio.to_thread
+import msgspec
+
+from ffd.core.effects import Artifact, Launch
+from ffd.core.model import AttemptId, Node
+from ffd.core.reports import AnyReport, InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
+from ffd.errors import PluginError, Unavailable, WrongSettings
+from ffd.plugins import checksums
+from ffd.plugins._interfaces.task_files import FileRequest, Sender
+from ffd.plugins._interfaces.use_samples import ReplicaSample
+from ffd.plugins._runtime import exit_report
+from ffd.plugins._runtime.gang_roles import replica_ranks
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins._runtime.local import processes
+from ffd.plugins._runtime.local.cleanup import remove_large_inputs
+from ffd.plugins._runtime.local.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.exec_process import run_in_replica
+from ffd.plugins._runtime.local.file_copy import LocalFiles
+from ffd.plugins._runtime.local.gpu_positions import GpuGone, GpuPositions
+from ffd.plugins._runtime.local.inline_files import WRITTEN_DIR, FileInUse
+from ffd.plugins._runtime.local.machine import this_machine
+from ffd.plugins._runtime.local.mark_file import MarkFile
+from ffd.plugins._runtime.local.orphan_killer import OrphanKiller
+from ffd.plugins._runtime.local.port_forward import connect_to_replica
+from ffd.plugins._runtime.local.prepare import (
+    CHECKSUMS_DIR,
+    STOP,
+    HostContext,
+    inherited,
+    link_sdk,
+    prepare,
+    replica_path,
+)
+from ffd.plugins._runtime.local.records import Key, RecordContents, Records, exit_of, name_of
+from ffd.plugins._runtime.local.replica import Replica
+from ffd.plugins._runtime.local.secret_files import secret_warning
+from ffd.plugins._runtime.local.supervisor_client import SupervisorClient, SupervisorMessage
+from ffd.plugins._runtime.local.use_sampler import watch_use
+from ffd.plugins._runtime.local.visible_gpus import GpuVisibility
+from ffd.plugins._runtime.log_truncation import LogTruncator
+from ffd.plugins._support import workflow_directories
+from ffd.plugins._support.pretend import parse_pretend
+from ffd.plugins._support.python_envs import ENVS_BYTES, PythonSettings
+from ffd.plugins._support.tenant_policy import allowlist_errors
+from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
+from ffd.plugins.replica_access import Command, Connection, Process, not_running
+
+if TYPE_CHECKING:
+    from ffd._config.settings import LocalSettings
+
+GPU_RETRY_INTERVAL_S = 60.0  # Interval between attempts to detect GPUs while nvidia-smi is failing.
+PRUNE_INTERVAL_S = 3_600.0
+RETRY_S = 0.25  # Delay before retrying after a temporary system error.
+SUPERVISOR_TIMEOUT_S = 60.0  # Time limit for the supervisor to list the running replicas.
+BATCH_SIZE = 64  # Number of entries to process before yielding to the event loop.
+FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
+SPACE_BYTES = 1 << 16  # Slightly more than the disk space needed to start a replica.
+
+
+_log = logging.getLogger(__name__)
+
+
+class LocalRuntime:
+    """A runtime that runs replicas as processes on this machine. Create and use it inside an event loop.
+
+    Args:
+        state_dir: The daemon's state directory. Replica files are stored in its `runs/` subdirectory.
+        pretend: Simulated nodes to report instead of this machine, e.g. `16x8:H100`. Processes still run locally.
+        slot_count: The maximum number of concurrent replicas, or 0 to derive it from the number of CPUs.
+        log_bytes: The maximum disk usage of each replica's log.
+        output_bytes: The maximum size of each replica's output file.
+        tail_bytes: The maximum size of the log excerpt in an exit report.
+        secrets_dir: The directory that holds one file NAME/KEY per secret.
+        envs_bytes: The size above which unused Python environments are deleted.
+        python: The `[python]` settings.
+        secrets: The patterns of the secret files that workflows may use.
+        hide_unrequested_gpus: Whether a task that omits `gpus` sees no GPUs.
+
+    Raises:
+        PluginError: The state directory is not usable.
+        Refusal: `pretend` is invalid.
+    """
+
+    runs_images = False
+
+    @staticmethod
+    def capabilities(settings: LocalSettings | None) -> Capabilities:
+        secrets = settings.secrets if settings else ("*",)
+        if errors := allowlist_errors(secrets):
+            raise WrongSettings(f"local.secrets: {errors[0]}", field="local.secrets")
+        return Capabilities(
+            is_of_one_machine=True, secrets=secrets, stages_tasks=True, delivers_secrets=True, runs_gang_roles=True
+        )
+
+    def __init__(
+        self,
+        state_dir: Path,
+        *,
+        pretend: str = "",
+        slot_count: int = 0,
+        log_bytes: int = 64 << 20,
+        output_bytes: int = 1 << 20,
+        tail_bytes: int = 4 << 10,
+        secrets_dir: Path | None = None,
+        envs_bytes: int = ENVS_BYTES,
+        python: PythonSettings | None = None,
+        secrets: tuple[str, ...] = ("*",),
+        hide_unrequested_gpus: bool = False,
+    ) -> None:
+        self._root = os.path.abspath(f"{state_dir}/runs")
+        self._records, self._marks = Records(self._root), MarkFile(self._root)
+        self._directories = DirectoryPool(self._root)
+        self._pretend = parse_pretend(pretend) if pretend else ()
+        self._host = HostContext(
+            self._directories,
+            inherited(),
+            secrets_dir=secrets_dir,
+            python=python or PythonSettings(),
+            envs_bytes=envs_bytes,
+            secrets=secrets,
+        )
+        self._gpus = GpuVisibility(hide_unrequested_gpus, is_pretend=bool(pretend))
+        self._slot_count = slot_count
+        self._output_bytes = output_bytes
+        self._tail_bytes = tail_bytes
+        self._boot_id = processes.boot_id()
+        self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
+        self._replicas: dict[str, Replica] = {}  # Keyed by record name.
+        self._positions = GpuPositions(self._host, self._replicas)
+        self._waiting: dict[Key, tuple[FileInUse, Launch, Credentials]] = {}  # In launch order.
+        self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
+        self._supervisor = SupervisorClient(self._root, self._on_message, self._on_disconnect)
+        self._recovery_task: asyncio.Task[None] | None = None
+        self._gpu_retry_task: asyncio.Task[None] | None = None  # Retries GPU detection while nvidia-smi is failing.
+        self._prune_task: asyncio.Task[None] | None = None
+        self._is_disk_full = False  # Whether the last launch failed because the disk was full.
+        self._orphan_killer = OrphanKiller()
+        self._truncator = LogTruncator(log_bytes)
+        self._reports: list[AnyReport] = []  # This list is bounded because each replica produces only a few reports.
+        self._has_reports = asyncio.Event()
+        try:
+            self._records.open()
+            self._directories.open()
+            link_sdk(self._root)
+        except OSError as error:
+            raise PluginError(
+                f"cannot use the directory {self._root}: {error.strerror}",
+                hint="choose a different state directory with --state",
+            ) from None
+
+    # -------------------------------------------------------------------------------------------------- starting
+
+    async def launch(self, order: Launch, credentials: Credentials) -> None:
+        await self._supervisor.open()
+        try:
+            for rank in range(len(order.places)):
+                self._launch(order.for_rank(rank), rank, credentials)
+                if rank % BATCH_SIZE == BATCH_SIZE - 1:
+                    await anyio.lowlevel.checkpoint()
+        except OSError as error:
+            raise _unavailable(error) from None
+        self._directories.fill()
+        os.sched_yield()  # The supervisor is often waiting for this CPU, so let it start the replicas first.
+        await self._supervisor.drained()
+
+    def _launch(self, launch: Launch, rank: int, credentials: Credentials) -> None:
+        """Start a replica, or re-send its status if it was started before.
+
+        Raises OSError if the replica's record cannot be read. In that case nothing is started or reported.
+        """
+        key = (launch.attempt, rank)
+        replica = self._replicas.get(name_of(key))
+        snapshot = None if replica else self._records.read_record(key)
+        if replica is not None:
+            self._gpus.hold(replica.name, launch)  # It may have been adopted from the previous daemon.
+            replica.launch = launch
+            self._report_started(replica)
+        elif snapshot is not None and snapshot.facts.is_spent:
+            self._reconcile([key], self._report_started)
+        elif launch.report_only:
+            self._prevent_start(key)
+            message = "this machine has no record of the replica"
+            self._report_exit(ReplicaExited(*key, kind="node-lost", message=message, at_ms=_now_ms()))
+        else:
+            self._start(launch, rank, credentials)
+
+    def _start(self, launch: Launch, rank: int, credentials: Credentials) -> None:
+        """Prepare a replica and ask the supervisor to start it.
+
+        Raises OSError if the disk is full, so that the launch is retried without counting as a task or node failure.
+        """
+        replica = self._replica((launch.attempt, rank))
+        try:
+            self._check_disk_space()
+            leader_record = self._records.path((launch.attempt, replica_ranks(launch).start))
+            prepared = prepare(self._host, launch, rank, credentials(), leader_record)
+            self._positions.save(replica, launch)
+            self._gpus.restrict(launch, prepared.env)
+            self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
+            replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))
+        except FileInUse as in_use:
+            self._waiting[replica.key] = (in_use.with_traceback(None), launch, credentials)
+            return
+        except GpuGone as gone:
+            self._report(LaunchFailed(*replica.key, "evicted", str(gone), _now_ms()))
+        except Unstartable as invalid:
+            self._report(LaunchFailed(*replica.key, "error", str(invalid), _now_ms()))
+        except OSError as error:
+            if error.errno in FULL_ERRNOS:
+                self._is_disk_full = True
+                raise
+            self._report(exit_report.launch_failed(replica.key, error.errno or 0, _now_ms()))
+        else:
+            self._replicas[replica.name], replica.launch = replica, launch
+            self._gpus.hold(replica.name, launch)
+            self._supervisor.start(replica.request)
+        finally:
+            if not replica.request:
+                self._release_files(replica)
+        self._waiting.pop(replica.key, None)
+
+    def _release_files(self, replica: Replica) -> None:
+        if self._host.shared_files.release(replica.own) and self._waiting:
+            asyncio.get_running_loop().call_soon(self._start_waiting)
+
+    def _start_waiting(self) -> None:
+        """Start the replicas that were waiting for `files` that are now free."""
+        for (_, rank), (in_use, launch, credentials) in list(self._waiting.items()):
+            try:
+                if not self._host.shared_files.is_still_blocked(in_use):
+                    self._start(launch, rank, credentials)
+            except OSError:  # The disk is full.
+                asyncio.get_running_loop().call_later(RETRY_S, self._start_waiting)
+                return
+
+    def obstacles(self, workflow: int) -> dict[AttemptId, str]:
+        return {
+            attempt: self._host.shared_files.explain(in_use)
+            for (attempt, _), (in_use, _, _) in self._waiting.items()
+            if attempt.workflow == workflow
+        }
+
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        warnings = (secret_warning(self._host.secrets_dir, name) for name in names)
+        return await anyio.to_thread.run_sync(tuple, filter(None, warnings))
+
+    async def stale_artifacts(self, workflow: int, artifacts: Sequence[Artifact]) -> Sequence[Artifact]:
+        def is_stale(artifact: Artifact) -> bool:
+            try:  # Add the reference first, so that retention cannot delete an artifact that was found intact.
+                workflow_directories.add_reference(self._root, workflow, artifact.path)
+            except (OSError, ValueError):
+                return True
+            return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, records)
+
+        records = f"{self._root}/{CHECKSUMS_DIR}"
+        return await anyio.to_thread.run_sync(tuple, filter(is_stale, artifacts), abandon_on_cancel=True)
+
+    def _check_disk_space(self) -> None:
+        """Test whether a previously full disk accepts writes again, and raise OSError if it does not."""
+        if self._is_disk_full:
+            with tempfile.TemporaryFile(dir=self._root) as file:
+                file.write(bytes(SPACE_BYTES))
+            self._is_disk_full = False
+
+    def _replica(self, key: Key) -> Replica:
+        return Replica(key, name_of(key), replica_path(self._root, *key))
+
+    def _report_started(self, replica: Replica) -> None:
+        """Tell the daemon that a replica is running.
+
+        Do nothing if the replica is still starting or already exiting. The daemon is notified when that step completes.
+        """
+        if not replica.request and not replica.is_over:
+            self._report(ReplicaStarted(*replica.key, _now_ms(), precedes_setup=True))
+
+    # ---------------------------------------------------------------------------------------------- supervisor messages
+
+    def _on_message(self, message: SupervisorMessage) -> None:
+        replica = self._replicas.get(message.name)
+        if replica is None or replica.is_over:
+            return  # An unknown replica belongs to another daemon, which also receives this message.
+        if message.told == "started":
+            self._track(replica, message.pid)
+            self._report_started(replica)
+        elif message.told == "ended":
+            self._host.shared_files.record_exit(replica.key[0].workflow)
+            self._call_with_retry(partial(self._on_exit, message), replica)
+        elif message.told == "known":
+            self._call_with_retry(self._retry_start, replica)
+        else:
+            self._drop(replica)
+            self._is_disk_full = message.errno in FULL_ERRNOS
+            self._report(exit_report.launch_failed(replica.key, message.errno, _now_ms()))
+
+    def _track(self, replica: Replica, pid: int) -> None:
+        replica.pid, replica.request = pid, b""
+        self._replicas[replica.name] = replica
+        self._truncator.watch(f"{replica.own}.log")
+
+    def _retry_start(self, replica: Replica) -> None:
+        """Handle a start request that the process supervisor declined or never answered.
+
+        If the replica's record file shows that it was already started or stopped, report its current status. Otherwise,
+        send the request again. The supervisor also declines a request while a reader briefly holds the file's lock.
+        """
+        snapshot = self._records.read_record(replica.key)
+        if snapshot is not None and snapshot.facts.is_spent:
+            replica.close()
+            del self._replicas[replica.name]  # Its files stay reserved, because it may be running.
+            self._reconcile([replica.key], self._report_started)
+        elif replica.request:
+            self._supervisor.start(replica.request)
+
+    def _reconcile(self, keys: Iterable[Key], on_running: Callable[[Replica], None]) -> asyncio.Future[None]:
+        """Ask the supervisor which of these previously started replicas are still running.
+
+        Call `on_running` for each running replica. For each of the others, kill any leftover processes and report its
+        exit. The returned future completes when the supervisor's response has been handled.
+
+        Exits are reported in the order in which they happened, which decides whether a service ended too early.
+        """
+        names = {name_of(key): key for key in keys}
+        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+        def on_response(pids: dict[str, int]) -> None:
+            first = len(self._reports)
+            for name, key in names.items():
+                replica = self._replicas.get(name) or self._replica(key)
+                if name in pids:
+                    self._track(replica, pids[name])
+                    on_running(replica)
+                elif not replica.is_over:
+                    self._call_with_retry(self._finalize_from_record, replica)
+            self._reports[first:] = sorted(self._reports[first:], key=_exit_time_ms)
+            if not done.done():
+                done.set_result(None)
+
+        self._supervisor.ask(list(names), on_response)
+        return done
+
+    def _on_disconnect(self) -> None:
+        self._recovery_task = asyncio.get_running_loop().create_task(self._recover())
+
+    async def _recover(self) -> None:
+        """Reconnect to the supervisor, starting a new one if necessary, and check the status of every replica.
+
+        Running replicas survive only if the original supervisor is still running. Unconfirmed start requests are sent
+        again, and the record files prevent duplicate starts.
+        """
+        while True:
+            try:
+                await self._supervisor.open()
+                break
+            except Unavailable:
+                await asyncio.sleep(RETRY_S)
+        replicas = list(self._replicas.values())
+        for replica in replicas:
+            if replica.request:
+                self._call_with_retry(self._retry_start, replica)
+        self._reconcile([replica.key for replica in replicas if not replica.request], lambda replica: None)
+
+    # ------------------------------------------------------------------------------------------------------------ exits
+
+    def _call_with_retry(self, step: Callable[[Replica], None], replica: Replica) -> None:
+        """Call `step(replica)`, and retry later on OSError so that no status change is lost.
+
+        A typical error is running out of file descriptors.
+        """
+        self._replicas.setdefault(replica.name, replica)
+        try:
+            step(replica)
+        except OSError:
+            loop = asyncio.get_running_loop()
+            replica.retry_timer = loop.call_later(RETRY_S, self._call_with_retry, step, replica)
+
+    def _on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
+        """Handle the supervisor's message that a replica has exited: kill leftover processes and report the exit."""
+        if replica.kill_at_s or replica.has_run_commands:
+            self._kill_orphans(replica)
+        elif message.is_free:
+            facts = RecordContents(exit_code=message.exit, signal=message.signal, is_interrupted=message.is_interrupted)
+            self._finalize(replica, facts)
+        else:
+            self._finalize_from_record(replica)
+
+    def _finalize_from_record(self, replica: Replica) -> None:
+        """Report a replica's exit, using the exit status saved in its record file.
+
+        If that file is still locked or has no final status, some of the replica's processes may be alive. In that case,
+        kill them first.
+        """
+        snapshot = self._records.read_record(replica.key)
+        if snapshot is not None and not snapshot.is_held and (snapshot.facts.has_ended or snapshot.facts.is_barred):
+            self._finalize(replica, snapshot.facts)
+        else:
+            self._kill_orphans(replica)
+
+    def _kill_orphans(self, replica: Replica) -> None:
+        """Kill all of a replica's remaining processes, and then report its exit."""
+        replica.is_over = True
+        self._orphan_killer.kill_marked(
+            f"{replica.own}{STOP}", lambda: self._call_with_retry(self._on_orphans_killed, replica)
+        )
+
+    def _on_orphans_killed(self, replica: Replica) -> None:
+        snapshot = self._records.read_record(replica.key)
+        self._finalize(replica, snapshot.facts if snapshot else RecordContents())
+
+    def _finalize(self, replica: Replica, record: RecordContents) -> None:
+        is_killed = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
+        exited = self._exit_report(replica.key, replica.own, record, is_killed)
+        self._drop(replica)
+        self._truncator.unwatch(f"{replica.own}.log")
+        remove_large_inputs(replica.own)
+        self._report_exit(exited)
+
+    def _drop(self, replica: Replica) -> None:
+        replica.close()
+        del self._replicas[replica.name]
+        self._gpus.release(replica.name)
+        if node := self._positions.after_exit(replica):
+            self._report(InventoryReported((node,)))
+        self._release_files(replica)
+
+    def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_killed: bool = False) -> ReplicaExited:
+        """Build a replica's exit report. `is_killed` means that its grace period is over, which explains a SIGKILL."""
+        status = exit_of(record, self._boot_id)
+        is_unexplained = not (status.kind or is_killed)
+        if signal.SIGKILL in (status.signal, status.code - 128) and is_unexplained and self._claim_oom_kill():
+            status = msgspec.structs.replace(status, kind="oom")
+        at_ms = min(record.changed_by_ms, _now_ms()) if record.has_ended and record.changed_by_ms else _now_ms()
+        exited = exit_report.exit_report(
+            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, at_ms
+        )
+        return msgspec.structs.replace(exited, masks_secrets=True)
+
+    def _claim_oom_kill(self) -> bool:
+        """Return whether a replica's exit could be due to a new out-of-memory kill, and mark that kill as counted.
+
+        The kernel only counts these kills and does not identify the processes. Each kill is therefore attributed to the
+        first replica for which this method is called.
+        """
+        has_new_kill = processes.oom_kill_count() > self._oom_kill_count
+        self._oom_kill_count += has_new_kill
+        return has_new_kill
+
+    def _report_exit(self, exited: ReplicaExited) -> None:
+        self._ended.setdefault(exited.attempt, set()).add(exited.rank)
+        self._report(exited)
+
+    # -------------------------------------------------------------------------------------------------- stopping
+
+    async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
+        await self.stop_ranks(attempt, range(ranks), grace_ms, reason)
+
+    async def stop_ranks(
+        self, attempt: AttemptId, ranks: Sequence[int], grace_ms: int, reason: str, project: str = ""
+    ) -> None:
+        await self._supervisor.open()
+        try:
+            for rank in ranks:
+                self._stop_replica((attempt, rank), grace_ms, reason)
+        except OSError as error:
+            raise _unavailable(error) from None
+        await self._supervisor.drained()
+
+    def _stop_replica(self, key: Key, grace_ms: int, reason: str) -> None:
+        self._waiting.pop(key, None)
+        replica = self._replicas.get(name_of(key))
+        snapshot = None if replica else self._records.read_record(key)
+        if replica is not None:
+            replica.stop(self._supervisor, grace_ms, reason)
+        elif snapshot is not None and snapshot.facts.is_spent:
+            self._reconcile([key], lambda replica: replica.stop(self._supervisor, grace_ms, reason))
+        else:  # The replica never started, so prevent it from starting later.
+            self._prevent_start(key)
+            self._report_exit(self._exit_report(key, replica_path(self._root, *key), RecordContents(is_barred=True)))
+
+    def _prevent_start(self, key: Key) -> None:
+        with contextlib.suppress(OSError):  # If the disk is full, the replica cannot start either.
+            self._records.bar(key)
+
+    # ---------------------------------------------------------------------------------------- exec and port forwarding
+
+    def exec(self, attempt: AttemptId, rank: int, command: Command) -> AbstractAsyncContextManager[Process]:
+        replica = self._running_replica((attempt, rank))
+        replica.has_run_commands = True
+        return run_in_replica(replica.pid, f"{replica.own}{STOP}", command)
+
+    def connect(self, attempt: AttemptId, rank: int, port: int) -> AbstractAsyncContextManager[Connection]:
+        return connect_to_replica(f"{self._running_replica((attempt, rank)).own}{STOP}", port)
+
+    def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[Sender]:
+        return LocalFiles(self._root, self._host.secrets_dir).send_files(request)
+
+    async def add_log_note(self, attempt: AttemptId, rank: int, text: bytes) -> None:
+        if replica := self._replicas.get(name_of((attempt, rank))):
+            with open(f"{replica.own}.log", "ab") as log:
+                log.write(text)
+
+    def _running_replica(self, key: Key) -> Replica:
+        replica = self._replicas.get(name_of(key))
+        if replica is None or replica.is_over or not replica.pid:
+            raise not_running(key[1])
+        return replica
+
+    # ------------------------------------------------------------------------------------------------ runtime interface
+
+    async def list(self) -> list[Found]:
+        await self._supervisor.open()
+        self._directories.fill()  # Fill the directory pool before the first launch.
+        self._prune_task = self._prune_task or asyncio.get_running_loop().create_task(self._prune_path_records())
+        try:
+            entries = await anyio.to_thread.run_sync(self._records.all_live)
+        except OSError as error:
+            raise _unavailable(error) from None
+        started = [key for key, snapshot in entries if snapshot.facts.is_spent]
+        for key, snapshot in entries:  # Once a replica has ended, any change to its files may be the user's.
+            is_known = name_of(key) in self._replicas or key[1] in self._ended.get(key[0], ())
+            if snapshot.facts.has_started and not snapshot.facts.has_ended and not is_known:
+                self._host.shared_files.restore(replica_path(self._root, *key))
+        known = (*started, *self._waiting, *(replica.key for replica in self._replicas.values()))
+        self._host.ports.keep_only({attempt for attempt, _ in known})
+        running: list[Found] = []
+        reconciled = self._reconcile(
+            started, lambda replica: running.append(Found(*replica.key, str(replica.pid or "")))
+        )
+        try:
+            async with asyncio.timeout(SUPERVISOR_TIMEOUT_S):
+                await reconciled
+        except TimeoutError:
+            raise Unavailable("the process supervisor is not responding") from None
+        return running
+
+    async def _prune_path_records(self) -> None:
+        """Periodically delete the records of artifacts and `files` that no longer exist."""
+        while True:
+            await asyncio.sleep(PRUNE_INTERVAL_S)
+            for name in (CHECKSUMS_DIR, WRITTEN_DIR):
+                await anyio.to_thread.run_sync(checksums.prune_records, f"{self._root}/{name}", abandon_on_cancel=True)
+
+    def _report(self, report: AnyReport) -> None:
+        self._reports.append(report)
+        self._has_reports.set()
+
+    async def watch(self) -> AsyncIterator[Reports]:
+        while True:
+            await self._has_reports.wait()
+            self._has_reports.clear()
+            reports, self._reports = self._reports, []
+            if reports:
+                yield reports
+
+    def watch_use(self) -> AsyncIterator[Sequence[ReplicaSample]]:
+        return watch_use(self._replicas, self._host)
+
+    async def inventory(self) -> tuple[Node, ...]:
+        if self._pretend:
+            return self._pretend
+        node = await self._detect_hardware()
+        if self._host.devices.fault and self._gpu_retry_task is None:
+            _log.warning(
+                "GPU detection failed; GPUs are unavailable until a retry succeeds: %s", self._host.devices.fault
+            )
+            self._gpu_retry_task = asyncio.get_running_loop().create_task(self._retry_gpu_detection())
+        return (node,)
+
+    async def _detect_hardware(self) -> Node:
+        node, devices = await anyio.to_thread.run_sync(this_machine, Path(self._root), self._slot_count)
+        return self._positions.arrange(node, devices)
+
+    async def _retry_gpu_detection(self) -> None:
+        """Retry GPU detection until nvidia-smi succeeds. The driver can take minutes to load after a reboot."""
+        node = None
+        while node is None or self._host.devices.fault:
+            await asyncio.sleep(GPU_RETRY_INTERVAL_S)
+            node = await self._detect_hardware()
+        _log.warning("nvidia-smi is working now and reports %d GPUs", node.gpu_count)
+        self._report(InventoryReported((node,)))
+
+    async def forget(self, attempts: Sequence[AttemptId]) -> None:
+        """Stop reporting the exits of these attempts' replicas, by archiving their record (status) files.
+
+        Replicas that are still running are not affected.
+        """
+        for number, attempt in enumerate(attempts):
+            self._host.ports.release(attempt)
+            for rank in self._ended.pop(attempt, ()):
+                # The disk may be full, or the workflow may have been deleted. At worst the exit is reported again.
+                with contextlib.suppress(OSError):
+                    self._records.archive((attempt, rank))
+            if number % BATCH_SIZE == BATCH_SIZE - 1:
+                await anyio.lowlevel.checkpoint()
+
+    async def close(self) -> None:
+        """Stop monitoring replicas and leave them running.
+
+        Replicas that have received SIGTERM but not yet SIGKILL also keep running. The next leader stops them again.
+        """
+        self._waiting.clear()
+        for task in filter(None, (self._recovery_task, self._gpu_retry_task, self._prune_task)):
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+        for replica in self._replicas.values():
+            replica.close()
+        self._replicas.clear()
+        await self._supervisor.close()
+        await self._orphan_killer.close()
+        await self._truncator.close()
+        await self._directories.close()
+
+
+def _unavailable(error: OSError) -> Unavailable:
+    if error.errno in FULL_ERRNOS:
+        return Unavailable("the disk that holds the state directory is full", code="storage_full")
+    return Unavailable(f"cannot read the replica status files: {error.strerror}")
+
+
+def _exit_time_ms(report: AnyReport) -> int:
+    return report.at_ms if isinstance(report, ReplicaExited) else 0
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports, replica_access
+
+    _runtime: type[ports.Runtime] = LocalRuntime
+    _supports_artifact_checks: type[ports.SupportsArtifactChecks] = LocalRuntime
+    _supports_obstacles: type[ports.SupportsObstacles] = LocalRuntime
+    _supports_secret_warnings: type[ports.SupportsSecretWarnings] = LocalRuntime
+    _declares_capabilities: type[ports.DeclaresCapabilities] = LocalRuntime
+    _supports_log_notes: type[replica_access.SupportsLogNotes] = LocalRuntime
+    _supports_exec: type[replica_access.SupportsExec] = LocalRuntime
+    _supports_port_forward: type[replica_access.SupportsPortForward] = LocalRuntime

@@ -1,0 +1,75 @@
+"""The copy of the standalone SDK that `call` tasks import if their Python does not have ffd installed.
+
+Each version has its own directory, `<root>/sdk-<content digest>/ffd`, so upgrading ffd does not affect running tasks.
+Copies are small and are never deleted, because a task may outlive several upgrades.
+
+The single executable cannot be installed into a task's Python. It therefore offers the copy to every task, through the
+import shim `<copy>/loader/ffd.py` on the task's PYTHONPATH. So does a `call` task with `launcher: ray`, whose module
+Ray imports again in its own processes.
+
+If `ffd stack` cannot read processes from outside on this machine, tasks also get `<copy>/hook` on their PYTHONPATH (see
+`stack_hook`).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import sys
+from pathlib import Path
+
+import msgspec
+
+from ffd._host.atomic_file import replace_file
+from ffd._host.installation import bundle_dir
+from ffd._host.sdk_files import sdk_files
+from ffd.core.effects import Launch
+from ffd.plugins._runtime import stack_hook
+from ffd.plugins._support import py_spy
+
+
+class SdkCopy:
+    """The SDK's files, read when the runtime starts and written when the first task needs them."""
+
+    def __init__(self) -> None:
+        self._files = {f"ffd/{name}": content for name, content in sdk_files().items()}
+        self.has_loader = bool(bundle_dir())
+        self._files["loader/ffd.py"] = (Path(__file__).parents[1] / "sdk_loader.py").read_bytes()
+        self._has_hook = sys.platform == "linux" and not (py_spy.is_allowed() and py_spy.installed_path())
+        if self._has_hook:
+            self._files[f"hook/{stack_hook.FILE_NAME}"] = stack_hook.hook_source(is_beside_sdk=False).encode()
+        self._digest = hashlib.sha256(msgspec.msgpack.encode(self._files)).hexdigest()[:12]
+        self._verified = ""
+
+    def install(self, root: str) -> str:
+        """Return the path of the copied package under `root`, writing it if necessary. May raise OSError."""
+        package = f"{root}/sdk-{self._digest}/ffd"
+        if package == self._verified and os.path.isdir(package):
+            return package
+        for name, content in self._files.items():
+            path = Path(package).parent / name
+            if path.exists() and path.read_bytes() == content:  # A crash may have left a file incomplete.
+                continue
+            path.parent.mkdir(parents=True, exist_ok=True)
+            replace_file(path, content, durable=False)
+            path.chmod(0o444)
+        self._verified = package
+        return package
+
+    def extend_python_path(self, root: str, env: dict[str, str]) -> None:
+        """Append the import shim's directory to PYTHONPATH in `env`."""
+        directory = f"{os.path.dirname(self.install(root))}/loader"
+        env["PYTHONPATH"] = os.pathsep.join(filter(None, (env.get("PYTHONPATH"), directory)))
+
+    def add_stack_hook(self, root: str, launch: Launch, env: dict[str, str]) -> None:
+        """Put the hook's directory first on PYTHONPATH in `env`, if this machine needs the hook.
+
+        A task that would have no PYTHONPATH and that mentions the variable gets no hook, because it may depend on the
+        variable being unset, as in `${PYTHONPATH:-src}`.
+        """
+        if not self._has_hook or os.pathsep in root:
+            return
+        is_set = env.get("PYTHONPATH") or (launch.staging and launch.staging.code)
+        if is_set or not any("PYTHONPATH" in text for text in (launch.script, *launch.argv, *launch.files.values())):
+            directory = f"{os.path.dirname(self.install(root))}/hook"
+            env["PYTHONPATH"] = os.pathsep.join(filter(None, (directory, env.get("PYTHONPATH"))))

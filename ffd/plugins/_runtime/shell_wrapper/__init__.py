@@ -1,0 +1,1 @@
+"""The shell script that verifies and registers artifacts on shared storage."""

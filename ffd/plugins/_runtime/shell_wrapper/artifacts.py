@@ -1,0 +1,385 @@
+"""The shell wrapper that verifies a task's input artifacts before it starts, and registers its own when it succeeds.
+
+    FFD_ARTIFACT_model=out/model.bin                      in the launch request's environment
+    FFD_ARTIFACT_model=/data/out/model.bin                in the program's environment
+    FFD_ARTIFACT_model=52000 4f1c... /data/out/model.bin  appended to $FFD_OUTPUT (size, SHA-256 and path)
+
+The wrapper runs with the task, so even large files put no load on the daemon. It works on any system or image that has
+a shell. In a gang, rank 0 registers the artifacts once all ranks have finished. A directory's checksum is the output of
+this command, run inside the directory:
+
+    find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Mapping, Sequence
+from itertools import groupby
+from typing import Any
+
+import msgspec
+
+from ffd.core._workflow.artifact_changes import DOUBTED, SHARED, change_warning, may_be_directory
+from ffd.core.effects import Artifact, Launch, split_variables
+from ffd.core.spec import _METRICS, ARTIFACT, SCHEME
+from ffd.plugins._runtime.gang_roles import replica_ranks
+from ffd.plugins._runtime.shell_wrapper.artifact_history import CHANGES, LEFTOVERS, SHARING
+from ffd.plugins._runtime.shell_wrapper.artifact_shell import FINGERPRINT_BY_STAT, SHELL
+from ffd.plugins._runtime.shell_wrapper.output_filters import FILTERS
+from ffd.plugins._runtime.shell_wrapper.run_dir_check import RUN_DIR_WARNING
+
+MAX_ARTIFACT_LINES_BYTES = 64 << 10  # Maximum size of the artifact lines at the end of an output file.
+MAX_CHECKED_INPUTS = 1_000  # Input artifacts verified per attempt. They are passed as arguments, whose size is limited.
+_MAX_NOTES = 10  # Changed inputs that are named in the log.
+RECORDS_DIR = ".ffd"  # The directory at the top of a volume in which pods keep ffd's records.
+UNKNOWN = "-"
+PREDATES = "+old"  # Written in place of the size if the attempt did not touch the artifact.
+INPUT_PREFIX = "input artifact"  # Starts the message of an error that is not the task's own fault.
+# Messages for the error codes that the wrapper writes in place of an artifact's size.
+ERROR_MESSAGES = {
+    "missing": (
+        "no regular file or directory exists at {0}; "
+        "make the task write to $FFD_ARTIFACT_{1}, or correct the artifact's `path`"
+    ),
+    "unset": "{0} is not set in the task's environment; use a different `path`",
+    "unread": "cannot read {0}; see the task's log for details",
+    "broken": "the path contains a line break after {0}; use a different `path`",
+    "passing": (
+        "{0} would be deleted with the pod; use a `path` in one of the task's volumes or in $FFD_RUN_DIR, "
+        "or add `store: true`"
+    ),
+}
+# Errors after the program has succeeded. Running it again would not help, so their failure category is `output`.
+_OUTPUT_ERROR_MESSAGES = {
+    "unsummed": ERROR_MESSAGES["unread"],
+    "overwritten": (
+        "the items that share this directory overwrite each other's files, such as {0}; "
+        "give each item its own file names or its own directory"
+    ),
+}
+# The prefix of the key, and the text, of each warning that the wrappers write in place of an artifact's size.
+_WARNINGS = {
+    "+left": (
+        DOUBTED,
+        "artifact {name} may contain data from {detail}, which did not succeed, so this result is not cached; make the "
+        "program delete {path} first, or put it in `checkpoint.path` if the program resumes from it",
+    ),
+    "+clash": (DOUBTED, "another item also writes the file {path}, so this result is not cached"),
+    "+together": (
+        "shared artifact ",
+        "items wrote to {path} at the same time, so ffd cannot tell whether they overwrote each other's files; "
+        "make sure that their file names differ, or give each item its own directory",
+    ),
+    "+edited": (
+        DOUBTED,
+        "the input artifact {path} was changed, presumably by the upstream task {detail}, so ffd cannot verify it",
+    ),
+    "+skipped": (
+        "incomplete artifact ",
+        "artifact {name} was copied without {detail} of its entries, such as {path}, "
+        "because they are special files, or links that are broken or leave the directory",
+    ),
+    "+dropped": (
+        "conflict in artifact ",
+        "replicas wrote different files for {path} in artifact {name}, and only the lowest rank's is stored; to keep "
+        "them all, make the artifact a directory, and give each rank its own file names in it",
+    ),
+    "+apart": ("", RUN_DIR_WARNING),
+    "+uv": (
+        "uv for ",
+        "uv {path} was used, although the project's `required-version` is {detail}; widen that setting, "
+        "or ask the operator for such a version of uv",
+    ),
+    "+others": (
+        "destination of artifact ",
+        "the destination of artifact {name} also has objects that this task did not write, such as {path}",
+    ),
+}
+INPUT_ERROR_MESSAGES = {
+    "lost": "{0} no longer exists; use `ffd retry` to run the task that produced it again",
+    "changed": (
+        "{0} has changed since it was registered; use `ffd retry` to run the task that produced it again, "
+        "and give each run its own path, e.g. with ${{{{ run.id }}}}. A task that changes it on purpose must get its "
+        "path from an expression, and be upstream of this one"
+    ),
+}
+# The task wrapper's line for a failure of its own: the failure category, and a message.
+_FAILURE_LINE = re.compile(rb"^FFD_FAILURE=(error|input|output) (.+)\n?", re.MULTILINE)
+_LINE = re.compile(rb"^%s([a-z][a-z0-9_]*)=(\S+) (\S+) (.+)\n?" % ARTIFACT.encode(), re.MULTILINE)
+
+# Runs the program, and continues only if it succeeds. Otherwise the shell ends as the program did, as if it had used
+# `exec`. It outlasts the signals that go to the whole process group, because the program may handle them. A shell sees
+# the signal N as the exit code 128 + N, and raises it again unless that is more likely to be a script's own exit code.
+_RUN_AND_GO_ON = """
+trap ffd_passes=1 HUP INT QUIT TERM USR1 USR2 ALRM
+"$@"
+ffd_code=$?
+trap - HUP INT QUIT TERM USR1 USR2 ALRM
+case $ffd_passes.$ffd_code in 1.129 | 1.13? | 1.14[0-3] | 1.15[239]) ulimit -c 0; kill -$((ffd_code - 128)) $$ ;; esac
+[ "$ffd_code" = 0 ] || exit "$ffd_code"
+"""
+
+
+class WrapperOptions(msgspec.Struct, frozen=True):
+    """The parts of the wrapper that depend on the runtime and the gang.
+
+    Attributes:
+        inputs: The artifacts to verify before the program starts.
+        records: The directory for checksum records. If empty, each directory in `kept` has its own.
+        fingerprint: The shell command that prints the fingerprint of the artifact at "$1".
+        ranks: The number of replicas that must finish before rank 0 registers the artifacts.
+        gang_dir: A directory for this attempt alone, which all of its replicas can access.
+        watches_inputs: Whether to report the inputs that change while the program runs.
+        sharing_group: See `Launch.sharing_group`.
+        items_dir: A directory in which the workflow's items keep their records. If empty, it is among the `records`.
+        truncations: The shell command that runs `ffd._runner.artifacts.truncations`, or ":" if there is none.
+        is_script: Whether the program is itself a shell, whose exit code 128 + N is about one of its commands.
+        run_dir_check: Shell commands to run after the program has succeeded (see `run_dir_check`).
+        has_roles: Whether the gang has roles. Ranks are then counted within the lead role, which has the artifacts.
+    """
+
+    inputs: Sequence[Artifact] = ()
+    records: str = ""
+    fingerprint: str = FINGERPRINT_BY_STAT
+    ranks: int = 1
+    gang_dir: str = ""
+    watches_inputs: bool = False
+    sharing_group: str = ""
+    items_dir: str = ""
+    truncations: str = ":"
+    is_script: bool = False
+    run_dir_check: str = ""
+    has_roles: bool = False
+
+
+class ParsedArtifacts(msgspec.Struct, frozen=True):
+    """The artifacts parsed from a task's output file.
+
+    Attributes:
+        values: The URI, size and checksum of each artifact, by name, and the last values of the task's `metrics`.
+        fault: The reason why an artifact could not be verified or registered. This error fails the task.
+        warning: A message about a doubtful artifact, such as one whose checksum could not be computed.
+        rest: The file's contents without the artifact lines.
+        kind: The failure category that the task wrapper gave for `fault`, if it did.
+        warnings: Further warnings, by their key in `Item.warnings`.
+    """
+
+    values: dict[str, Any]
+    fault: str
+    warning: str
+    rest: bytes
+    kind: str = ""
+    warnings: dict[str, str] = {}
+
+
+def declared_places(launch: Launch) -> dict[str, str | list[str]]:
+    """Return the URI of each artifact that the task produces, or its path as split by `Launch.split_variables`.
+
+    Stored artifacts are left out, because the task wrapper registers them.
+    """
+    return {
+        name: location if SCHEME.match(location) else launch.split_variables(f"{ARTIFACT}{name}")
+        for name, location in launch.artifacts().items()
+        if launch.staging is None or name not in launch.staging.stored
+    }
+
+
+def writing_ranks(launch: Launch) -> int:
+    """Return the number of replicas to wait for before registering.
+
+    With `success: leader`, only rank 0 finishes, unless it dismisses the others itself, as under
+    `ffd._runner.launchers`.
+    """
+    is_led = launch.launcher == "mpi" or (launch.gang is not None and launch.gang.success == "leader")
+    return 1 if is_led and launch.launcher != "ray" else len(replica_ranks(launch))
+
+
+def wrap_with_artifacts(
+    command: Sequence[str],
+    places: Mapping[str, str | list[str]],
+    idle_ms: int,
+    kept: Sequence[str] | None = None,
+    options: WrapperOptions | None = None,
+) -> tuple[str, ...]:
+    """Wrap a command in a shell script that handles its artifacts. Return it unchanged if there are none.
+
+    Args:
+        command: The task's program and arguments.
+        places: The path or URI of each artifact by name, from `declared_places`.
+        idle_ms: The task's idle timeout, or 0 if it has none. The script prints progress lines during a slow checksum,
+            so that this timeout does not expire.
+        kept: The directories that persist after the task ends, or None if all directories do. An artifact path outside
+            them fails the task.
+        options: The inputs to verify and the runtime's settings.
+    """
+    options = options or WrapperOptions()
+    inputs = options.inputs[:MAX_CHECKED_INPUTS]
+    if not places and not inputs and not options.run_dir_check:
+        return tuple(command)
+    lines = _definitions(idle_ms, kept, options) if places or inputs else []
+    checks: list[str] = []
+    watches = options.watches_inputs and bool(inputs)
+    lines += [CHANGES.strip(), "ffd_inputs="] if watches else []
+    for check, group in groupby(inputs, lambda artifact: _check_command(artifact, watches)):
+        words = [word for each in group for word in (each.name, str(each.size), each.sha256 or UNKNOWN, each.path)]
+        # The subshell keeps the wrapper's variables from overwriting the task's.
+        loop = f'while [ "$1" != -- ]; do {check} "$1" "$2" "$3" "$4"; shift 4; done'
+        collect = f"{{ ffd_inputs=$ffd_inputs$ffd_newline$({loop} 3>&1 >&4); }} 4>&1"
+        lines.append(f"{collect if watches else f'({loop})'} || exit")
+        lines.append(f"shift {len(words) + 1}")
+        checks += [*words, "--"]
+    if len(options.inputs) > len(inputs):
+        lines.append(f"echo 'ffd: verified only the first {len(inputs)} of {len(options.inputs)} input artifacts'")
+    notes = [
+        f"ffd: the input artifact {each.path} is as {each.changed_by} left it" for each in inputs if each.changed_by
+    ]
+    lines += [f"printf '%s\\n' {shlex.quote(note)}" for note in notes[:_MAX_NOTES]]
+    if places:
+        lines += _run_and_register(places, options)
+    elif watches or options.run_dir_check:
+        lines += [f"ffd_passes={'' if options.is_script else 1}", _RUN_AND_GO_ON.strip()]
+    else:
+        lines.append('exec "$@"')
+    if watches:
+        lines.append(" ".join(["report_changes", *(f'"${ARTIFACT}{name}"' for name in places), "|| :"]))
+    lines += [options.run_dir_check] if options.run_dir_check else []
+    return ("/bin/sh", "-c", "\n".join(lines), "sh", *checks, *command)
+
+
+def _check_command(artifact: Artifact, watches: bool) -> str:
+    """Return the start of the shell command that verifies the input at "$4"."""
+    if artifact.is_literal:  # Unrelated tasks may write to a directory that a script only mentions.
+        return "watch_mentioned" if watches else '[ ! -f "$4" ] || check'
+    return ('[ ! -e "$4" ] || ' if artifact.may_be_missing else "") + ("watch" if watches else "check")
+
+
+def sdk_check_env(launch: Launch, kept: Sequence[str] | None, options: WrapperOptions) -> dict[str, str]:
+    """Return the variables with which `ffd.get_input` verifies an artifact. The arguments are as for the wrapper."""
+    if not launch.upstream_artifacts:
+        return {}
+    changes = [
+        f'[ "$4" != {shlex.quote(each.path)} ] || set -- "$1" {each.size} {shlex.quote(each.sha256 or UNKNOWN)} "$4"'
+        for each in launch.rewritten_artifacts
+    ]
+    script = "\n".join((*_definitions(launch.idle_ms, kept, options), *changes, 'if kept "$4"; then check "$@"; fi'))
+    return {"FFD_CHECK_ARTIFACTS": script, "FFD_UPSTREAM_ARTIFACTS": ",".join(launch.upstream_artifacts)}
+
+
+def _definitions(idle_ms: int, kept: Sequence[str] | None, options: WrapperOptions) -> list[str]:
+    patterns = " | ".join(filter(None, ("*://*", directory_patterns(kept or ()))))
+    return [
+        SHELL.strip(),
+        "unset ffd_lenient",
+        f"ffd_pause={max(idle_ms // 3_000, 1) if idle_ms else ''}",
+        "kept() { :; }" if kept is None else f"kept() {{ case $1 in {patterns}) ;; *) return 1 ;; esac; }}",
+        f"records_of() {{ {_records_command(options.records, kept or ())}; }}",
+        f"fingerprint() {{ {options.fingerprint}; }}",
+    ]
+
+
+def directory_patterns(directories: Sequence[str]) -> str:
+    """Return a pattern for the shell's `case` that matches any path inside one of the directories."""
+    return " | ".join(f"{shlex.quote(directory.rstrip('/'))}/*" for directory in directories)
+
+
+def _records_command(records: str, volumes: Sequence[str]) -> str:
+    """Return the shell command that sets `records` to the directory for the checksum record of the path "$1"."""
+    if records or not volumes:
+        return f"records={shlex.quote(records)}"
+    cases = (
+        f"{directory_patterns([mount])}) records={shlex.quote(f'{mount}/{RECORDS_DIR}/checksums')} ;;"
+        for mount in sorted(volumes, key=len, reverse=True)
+    )
+    return f"case $1 in {' '.join(cases)} esac"
+
+
+def _run_and_register(places: Mapping[str, str | list[str]], options: WrapperOptions) -> list[str]:
+    lines = [line for name, value in places.items() for line in _export_lines(name, value)]
+    files = [name for name, place in places.items() if not (isinstance(place, str) and SCHEME.match(place))]
+    lines += [LEFTOVERS.strip(), f'truncations() {{ {options.truncations} "$@"; }}'] if files else []
+    rank = "NODE_RANK" if options.has_roles else "FFD_RANK"
+    lines += [f'[ "${rank}" = 0 ] || join_in "${ARTIFACT}{name}"' for name in files if options.ranks > 1]
+    lines += [FILTERS.strip()] if files else []
+    run = '"$@" || exit; await_filters' if files else '"$@" || exit'
+    waits, gang_dir = options.ranks > 1 and options.gang_dir, shlex.quote(options.gang_dir)
+    if waits:
+        lines += [
+            f'{{ mkdir -p {gang_dir} && true >{gang_dir}/"${rank}.started"; }} 2>/dev/null && ffd_w=1 || ffd_w=',
+            f'[ "${rank}" = 0 ] || [ -z "$ffd_w" ] || {{ {run}; true >{gang_dir}/"${rank}.done"; exit; }}',
+        ]
+    lines.append(f'[ "${rank}" = 0 ] || exec "$@"')
+    # Another rank may write the artifact before rank 0 starts, so only a single replica can tell that it is old.
+    lines += [f'ffd_old_{name}=$(prepare "${ARTIFACT}{name}"{" >/dev/null" if waits else ""})' for name in places]
+    shared = [name for name in files if options.sharing_group and may_be_directory("".join(places[name]))]
+    group, is_gang = shlex.quote(options.sharing_group), "1" if options.ranks > 1 else "''"
+    lines += [SHARING.strip(), f"ffd_items={shlex.quote(options.items_dir)}"] if shared else []
+    for name in files:
+        lines.append(f"""ffd_left_{name}=$(begin "${ARTIFACT}{name}" {group if name in shared else "''"} {is_gang})""")
+        lines.append(f'ffd_watcher_{name}=$(watch_leftovers {name} "${ARTIFACT}{name}" "$ffd_left_{name}")')
+    lines.append(run)
+    if waits:
+        lines.append(f'[ -z "$ffd_w" ] || await_ranks {gang_dir} {options.ranks}')
+    for name in places:
+        arguments = f'{name} "${ARTIFACT}{name}" "$ffd_old_{name}"'
+        lines.append(f"register_shared {arguments} {group}" if name in shared else f"register {arguments}")
+    for name in files:
+        lines.append(f'finish {name} "${ARTIFACT}{name}" "$ffd_left_{name}" {is_gang} "$ffd_watcher_{name}" || :')
+    return lines
+
+
+def _export_lines(name: str, value: str | list[str]) -> list[str]:
+    """Return the shell lines that export the location of the artifact `name` as `FFD_ARTIFACT_<name>`.
+
+    The shell expands the variables of a path, such as `$FFD_RUN_DIR`. All other text is quoted.
+    """
+    if isinstance(value, str) and SCHEME.match(value):
+        return [f"place {name} {shlex.quote(value)}"]
+    parts = split_variables((value,)) if isinstance(value, str) else list(value)
+    if "".join(parts).removeprefix("./").rstrip("/"):
+        parts[0] = parts[0].removeprefix("./")
+        parts[-1] = parts[-1].rstrip("/")
+    words = [f'"${{{part}}}"' if index % 2 else shlex.quote(part) for index, part in enumerate(parts) if part]
+    unset = [f"""[ "${{{variable}-}}" ] || tell {name} unset - '${variable}'""" for variable in parts[1::2]]
+    return [*unset, f"place {name} {''.join(words)}"]
+
+
+def parse_artifacts(data: bytes) -> ParsedArtifacts:
+    """Parse the artifact lines in an output file. `data` may be the whole file or only its end."""
+    if b"FFD_FAILURE=" in data and (failure := _FAILURE_LINE.search(data)):
+        return ParsedArtifacts({}, failure[2].decode(errors="replace"), "", b"", failure[1].decode())
+    values: dict[str, dict[str, Any]] = {}
+    metrics: dict[str, str] = {}
+    warnings: dict[str, str] = {}
+    unchanged: list[str] = []
+    error = warning = kind = ""
+    for fields in _LINE.findall(data) if ARTIFACT.encode() in data else ():
+        name, size, sha256, uri = (part.decode(errors="replace") for part in fields)
+        if size in ERROR_MESSAGES:
+            error = f"artifact {name}: {ERROR_MESSAGES[size].format(uri, name)}"
+        elif size in _OUTPUT_ERROR_MESSAGES:
+            error, kind = f"artifact {name}: {_OUTPUT_ERROR_MESSAGES[size].format(uri)}", "output"
+        elif size in INPUT_ERROR_MESSAGES:
+            error = f"{INPUT_PREFIX} {name}: {INPUT_ERROR_MESSAGES[size].format(uri)}"
+        elif size in _WARNINGS:
+            warnings[_WARNINGS[size][0] + name] = _WARNINGS[size][1].format(name=name, detail=sha256, path=uri)
+        elif size == "+changed":
+            warnings.update([change_warning(uri, *sha256.partition(":")[::2])])
+        elif size == "+metric":
+            metrics[f"{_METRICS}{name}"] = sha256
+        elif size == "+shared":
+            if name in values and sha256.isdecimal():
+                values[name][SHARED] = int(sha256)
+        elif size == PREDATES:
+            unchanged.append(name)
+        else:
+            metadata = {"size": int(size) if size.isdecimal() else UNKNOWN, "sha256": sha256}
+            values[name] = {"uri": uri, **{key: value for key, value in metadata.items() if value != UNKNOWN}}
+    for name, value in values.items():
+        if "size" in value and "sha256" not in value and SHARED not in value:
+            warning = f"artifact {name} has no checksum because neither sha256sum nor shasum is on the task's PATH"
+        elif name in unchanged and f"{DOUBTED}{name}" not in warnings:
+            warning = f"artifact {name} already existed and the task did not change it; check the artifact's `path`"
+    rest = _LINE.sub(b"", data) if values or error or warnings or metrics else data
+    return ParsedArtifacts({**values, **metrics}, error, warning, rest, kind, warnings)

@@ -1,0 +1,61 @@
+"""Write the `files` of tasks that share a working directory, by the rules of `local.inline_files`.
+
+The daemon does this and not the workers, because replicas on different nodes may have to take turns with one path.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+
+import msgspec
+
+from ffd.core.effects import Launch
+from ffd.plugins._runtime.local.inline_files import FileInUse, SharedFiles
+from ffd.plugins._runtime.local.prepare import files_of_all_roles, replica_path
+from ffd.plugins._runtime.slurm.protocol import Key
+
+
+class InlineFiles:
+    def __init__(self, runs_dir: str) -> None:
+        self._root = runs_dir
+        self._shared = SharedFiles(runs_dir)
+        self._workflows: set[int] = set()  # those that may have been given files, to spare the others the file system
+
+    def provide(self, order: Launch, keys: Sequence[Key]) -> None:
+        """Write and reserve the files of all these replicas, or of none. The errors are those of `SharedFiles`."""
+        is_private = order.staging is not None and order.staging.is_private
+        if is_private or not (order.base_dir or order.workdir.startswith("/")):
+            return
+        files = files_of_all_roles(order) if order.roles else order.files
+        cwd = os.path.join(order.base_dir, order.workdir)
+        if not files or not os.path.isdir(cwd):  # the worker reports a missing directory
+            return
+        self._workflows.add(order.attempt.workflow)
+        launch = msgspec.structs.replace(order, files=files)
+        try:
+            for key in keys:
+                prefix = replica_path(self._root, *key)
+                os.makedirs(os.path.dirname(prefix), mode=0o700, exist_ok=True)
+                self._shared.provide(launch, prefix, cwd)
+        except BaseException:
+            for key in keys:
+                self._shared.release(replica_path(self._root, *key))
+            raise
+
+    def restore(self, key: Key) -> None:
+        self._workflows.add(key[0].workflow)
+        self._shared.restore(replica_path(self._root, *key))
+
+    def release(self, key: Key) -> bool:
+        """End a replica's use of its files, and return whether any of them is now unused."""
+        if key[0].workflow not in self._workflows:
+            return False
+        self._shared.record_exit(key[0].workflow)
+        return self._shared.release(replica_path(self._root, *key))
+
+    def is_blocked(self, wait: FileInUse) -> bool:
+        return self._shared.is_still_blocked(wait)
+
+    def explain(self, wait: FileInUse) -> str:
+        return self._shared.explain(wait)

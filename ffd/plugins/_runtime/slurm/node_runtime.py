@@ -1,0 +1,180 @@
+"""The local runtime as a worker uses it: for some ranks of a gang, with the tasks' files on the shared file system.
+
+The supervisor's socket and the replicas' records stay in a directory of the node, because they rely on locks.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import re
+from collections import Counter
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from ffd._host.atomic_file import replace_file
+from ffd._runner.launchers.options import HOST_VARIABLE
+from ffd.core.effects import Launch
+from ffd.core.model import Node
+from ffd.errors import PluginError
+from ffd.plugins._runtime.gang_roles import rendezvous_variables, replica_ranks, role_variables
+from ffd.plugins._runtime.local import visible_gpus
+from ffd.plugins._runtime.local.directory_pool import DirectoryPool
+from ffd.plugins._runtime.local.inline_files import SharedFiles
+from ffd.plugins._runtime.local.machine import Devices, this_machine
+from ffd.plugins._runtime.local.prepare import HostContext, inherited, replica_path
+from ffd.plugins._runtime.local.records import name_of
+from ffd.plugins._runtime.local.runtime import LocalRuntime
+from ffd.plugins._runtime.slurm.protocol import Key, Start, TaskSettings
+
+COMMAND_VARIABLES = ("SLURM_CONF", "SLURM_CONF_SERVER")  # Slurm's commands need them, and they describe no job
+# File systems on which flock does not exclude other nodes: the type, and a pattern for the mount options.
+NODE_LOCAL_LOCKS = {
+    "nfs": r"\b(nolock|local_lock=(all|flock))\b",
+    "nfs4": r"\blocal_lock=(all|flock)\b",
+    "lustre": r"^(?!.*\bflock\b)",
+    "gpfs": "",
+    "beegfs": "",
+}
+
+
+class PlainDirectories(DirectoryPool):
+    """Creates directories directly. Renaming a spare one could replace what another node has just created."""
+
+    def make(self, path: str) -> None:
+        os.makedirs(path, mode=0o700, exist_ok=True)
+
+    def fill(self) -> None:
+        pass
+
+
+class ProvidedFiles(SharedFiles):
+    """Leaves the `files` in shared directories to the daemon, which alone knows the tasks on the other nodes."""
+
+    def provide(self, launch: Launch, prefix: str, cwd: str) -> None:
+        for name in launch.files:
+            refresh(os.path.dirname(os.path.join(cwd, name)))
+
+
+class NodeContext(HostContext, dict=True):
+    """The state for preparing replicas. `start` is the request that is being carried out."""
+
+    start: Start | None = None
+    envs_dir: str = ""
+    ip_address: str = ""
+
+    @cached_property
+    def shared_files(self) -> SharedFiles:
+        return ProvidedFiles(self.folders.root)
+
+    def _runs_all_ranks(self, launch: Launch) -> bool:
+        return launch.launcher == "mpi" and len(replica_ranks(launch)) == 1
+
+    def _gang_variables(self, launch: Launch, rank: int, directory: str) -> dict[str, str]:
+        assert self.start is not None
+        hosts, ports = self.start.hosts, self.start.ports
+        if self._runs_all_ranks(launch) and not launch.roles:
+            return super()._gang_variables(launch, rank, directory)
+        if launch.role is None:
+            env = rendezvous_variables(launch, rank, hosts, ports[0])
+        else:
+            env = role_variables(launch, rank, hosts, ports)
+        slots = Counter(hosts[each] for each in replica_ranks(launch))
+        lines = (f"{host} slots={count * int(env['NPROC_PER_NODE'])}\n" for host, count in slots.items())
+        hostfile = f"{directory}/{rank}.hosts"
+        replace_file(hostfile, "".join(lines).encode(), durable=False)
+        return {**env, "FFD_HOSTFILE": hostfile, HOST_VARIABLE: self.ip_address}
+
+    def _envs_dir(self) -> str:
+        return self.envs_dir
+
+
+class NodeRuntime(LocalRuntime):
+    """Runs replicas on this node. `runs_dir` is shared, and `node_dir` is not."""
+
+    def __init__(self, node_dir: str, runs_dir: str, devices: Devices, settings: TaskSettings, ip_address: str) -> None:
+        super().__init__(
+            Path(node_dir),
+            log_bytes=settings.log_bytes,
+            output_bytes=settings.output_bytes,
+            tail_bytes=settings.tail_bytes,
+            hide_unrequested_gpus=True,  # what a task sees must not depend on the job that it lands in
+        )
+        self._root, self._directories = runs_dir, PlainDirectories(runs_dir)
+        shares_locks = has_shared_locks(runs_dir, Path("/proc/mounts").read_text(errors="replace"))
+        self._host = self._context = NodeContext(
+            self._directories,
+            inherited() | {name: os.environ[name] for name in COMMAND_VARIABLES if name in os.environ},
+            devices,
+            envs_dir=f"{os.path.dirname(runs_dir) if shares_locks else node_dir}/envs",
+            ip_address=ip_address,
+        )
+        self.configure(settings)
+
+    def configure(self, settings: TaskSettings) -> None:
+        """Apply the settings that a restarted daemon may have changed."""
+        context = self._context
+        context.secrets_dir = Path(settings.secrets_dir) if settings.secrets_dir else None
+        context.secrets, context.python, context.envs_bytes = settings.secrets, settings.python, settings.envs_bytes
+
+    async def start_ranks(self, start: Start, env: dict[str, str]) -> None:
+        """Start the ranks of a request, or report them again. Raise OSError if the shared file system is full."""
+        await self._supervisor.open()
+        self._context.start = start
+        for artifact in start.launch.inputs:
+            refresh(os.path.dirname(artifact.path))
+        for rank in start.ranks:
+            self._launch(start.launch.for_rank(rank), rank, lambda: env)
+
+    def log_prefix(self, key: Key) -> str:
+        return replica_path(self._root, *key)
+
+    def note_signalled(self, key: Key, reason: str) -> None:
+        """Note that Slurm has sent SIGTERM to a replica, so that a stop does not send it again."""
+        replica = self._replicas.get(name_of(key))
+        if replica is not None and not replica.kill_at_s:
+            replica._write_stop_file(reason)
+            replica.kill_at_s = math.inf
+
+
+def refresh(directory: str) -> None:
+    """Open a directory, which makes an NFS client notice the files that other machines have just put there."""
+    with suppress(OSError):
+        os.close(os.open(directory, os.O_RDONLY | os.O_DIRECTORY))
+
+
+def has_shared_locks(path: str, mounts: str) -> bool:
+    """Return whether flock on `path` excludes other nodes. `mounts` is the content of /proc/mounts."""
+    real = f"{os.path.realpath(path)}/"
+    rows = [row for row in map(str.split, mounts.splitlines()) if real.startswith(f"{row[1].rstrip('/')}/")]
+    _, _, kind, options, *_ = max(reversed(rows), key=lambda row: len(row[1]), default=["", "", "", ""])
+    return kind not in NODE_LOCAL_LOCKS or not re.search(NODE_LOCAL_LOCKS[kind], options)
+
+
+def describe_node(requested: Node, node_dir: str) -> tuple[Node, Devices]:
+    """Return the node with the GPUs that Slurm has assigned. Raise PluginError if some of them are unusable."""
+    if not requested.gpu_count:
+        os.environ[visible_gpus.VARIABLE] = ""  # without cgroups, tasks could otherwise use other jobs' GPUs
+        return replace(requested, gpu_type="", gpu_product="", gpu_memory_bytes=0), Devices()
+    entries = visible_gpus.allowed_entries() or []
+    if len(entries) < requested.gpu_count:
+        raise PluginError(f"the job has {requested.gpu_count} GPUs, but CUDA_VISIBLE_DEVICES names {len(entries)}")
+    os.environ.setdefault(visible_gpus.ORDER, "PCI_BUS_ID")  # the order in which Slurm numbers them
+    found, devices = this_machine(Path(node_dir))
+    if devices.fault or (found.gpu_type and found.gpu_count < len(entries)):
+        raise PluginError(devices.fault or f"nvidia-smi finds only {found.gpu_count} of the job's {len(entries)} GPUs")
+    if not found.gpu_count:  # nvidia-smi is not installed
+        return replace(requested, gpu_count=len(entries)), Devices(tuple(entries))
+    words = dict.fromkeys(filter(None, f"{found.gpu_product}-{requested.gpu_product}".split("-")))
+    node = replace(
+        requested,
+        gpu_count=found.gpu_count,
+        gpu_type=requested.gpu_type or found.gpu_type,
+        gpu_product="-".join(words),
+        gpu_memory_bytes=max(found.gpu_memory_bytes, requested.gpu_memory_bytes),
+        numa=found.numa,
+    )
+    return node, devices

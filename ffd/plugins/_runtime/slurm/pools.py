@@ -1,0 +1,116 @@
+"""Derive the pools from the settings and the nodes that sinfo lists.
+
+A pool of the settings, or else a partition, gives one `Pool` for each kind of node in it, the most common kind first.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from ffd.core.model import Node, _BatchPool
+from ffd.errors import WrongSettings
+from ffd.plugins._runtime.gpu_models import product_name, short_model
+from ffd.plugins._runtime.slurm.commands import UNLIMITED_MS, SlurmNode
+from ffd.plugins._runtime.slurm.settings import PoolSettings, SlurmSettings
+
+LABEL = "slurm-pool"
+USUAL_TIME_MS = 86_400_000  # requested where there is no time limit, unless a task needs more
+UNKNOWN_BYTES = 1 << 50  # for what Slurm does not count, which then never keeps a task off a node
+_MIG = re.compile(r"\d+g\.\d+gb")
+
+
+class Pool(NamedTuple):
+    """Identical nodes, and the sbatch options that request them.
+
+    Attributes:
+        offer: What the core knows of the pool. Its node's name identifies this kind of node.
+        gres: The GRES to request for GPUs, such as `gpu:h100`.
+        hosts: The names of the nodes.
+        total_nodes_count: The limit for all jobs together. The one in `offer` is for one job.
+        is_exclusive: Whether every job gets whole nodes.
+        max_mib_per_cpu: The site's limit, or 0.
+    """
+
+    offer: _BatchPool
+    options: tuple[str, ...]
+    gres: str
+    hosts: frozenset[str]
+    total_nodes_count: int
+    is_exclusive: bool
+    max_mib_per_cpu: int
+
+    @property
+    def kind(self) -> str:
+        return self.offer.node.name
+
+
+def pools_of(settings: SlurmSettings, nodes: Sequence[SlurmNode]) -> list[Pool]:
+    """Return the pools in order of preference. Raise WrongSettings if a pool has no nodes."""
+    partitions = list(dict.fromkeys(node.partition for node in nodes))
+    default = os.environ.get("SBATCH_PARTITION", "").partition(",")[0]
+    if default not in partitions:
+        default = next((node.partition for node in nodes if node.is_default), next(iter(partitions), ""))
+    restricted = {node.partition for node in nodes if node.is_restricted}
+    tables = settings.pools or [
+        PoolSettings(name=re.sub(r"^\W|[^\w.-]|^_", "0", name[:63], flags=re.ASCII), sbatch=(f"--partition={name}",))
+        for name in sorted(partitions, key=lambda name: (name in restricted, name != default))
+    ]
+    pools = []
+    for table in tables:
+        partition, constraint = table.option("partition") or default, table.option("constraint")
+        features = set(constraint.split("&")) if re.fullmatch(r"[\w.&-]+", constraint) else set()
+        members = [node for node in nodes if node.partition == partition and features <= node.features]
+        if not members:
+            raise WrongSettings(
+                f"the pool {table.name} has no nodes: sinfo lists none in the partition {partition!r}"
+                + (f" with the features {constraint}" if features else ""),
+                field="slurm.pools",
+                hint=f"the partitions are {', '.join(partitions)}",
+            )
+        pools += _kinds(table, partition, members)
+    return pools
+
+
+def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> list[Pool]:
+    kinds: dict[tuple[str, int, int, int], list[SlurmNode]] = defaultdict(list)
+    for node in members:
+        whole_gpus = [(gres_type, count) for gres_type, count in node.gpus if not _MIG.search(gres_type)]
+        for gres_type, count in whole_gpus or [("", 0)]:
+            kinds[gres_type, count, node.cpus_count, node.memory_mib].append(node)
+    pools = []
+    for (gres_type, gpu_count, cpus_count, memory_mib), same in sorted(kinds.items(), key=lambda kind: -len(kind[1])):
+        product = product_name(table.gpu_type or gres_type.upper()) if gpu_count else ""
+        template = Node(
+            f"{table.name}/{gres_type}/{gpu_count}/{cpus_count}/{memory_mib}",
+            gpu_type=short_model(product.replace("-", " ")),
+            gpu_product=product,
+            gpu_count=gpu_count,
+            gpu_memory_bytes=table.gpu_memory_bytes if gpu_count else 0,
+            cpu_millis=1000 * cpus_count,
+            memory_bytes=memory_mib << 20 if memory_mib > 1 else UNKNOWN_BYTES,  # 1 is Slurm's default
+            disk_bytes=UNKNOWN_BYTES,
+            slot_count=cpus_count,
+            rdma=True,  # Slurm does not report it, and its tasks see the node's devices
+            labels={**table.labels, LABEL: table.name},
+        )
+        # Nodes that are at least as large can serve too.
+        hosts = frozenset(
+            each.name
+            for (other_type, *sizes), others in kinds.items()
+            if (other_type == gres_type or not gpu_count)
+            and all(size >= least for size, least in zip(sizes, (gpu_count, cpus_count, memory_mib), strict=True))
+            for each in others
+        )
+        total_count = min(filter(None, (table.max_nodes_count, len(hosts))))
+        count = min(total_count, same[0].max_nodes_count or total_count)
+        time_ms = min(table.max_time_ms or UNLIMITED_MS, same[0].max_time_ms) // 60_000 * 60_000
+        options = (f"--partition={partition}", *table.sbatch)
+        gres = f"gpu:{gres_type}" if gres_type else "gpu"
+        offer = _BatchPool(table.name, template, count, time_ms)
+        is_exclusive = same[0].is_exclusive or "--exclusive" in table.sbatch
+        pools.append(Pool(offer, options, gres, hosts, total_count, is_exclusive, same[0].max_mib_per_cpu))
+    return pools

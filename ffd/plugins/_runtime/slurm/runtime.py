@@ -1,0 +1,378 @@
+"""The daemon's side of the Slurm runtime, which implements `ports.Runtime` with its collaborators.
+
+allocations   submits and releases jobs for the demand
+listener      serves the workers' connections
+replicas      sends launches and stops to the workers, and reports what they say
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import time
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import anyio
+
+from ffd._host.atomic_file import replace_file
+from ffd._portable.checkpoint_dir import is_inside
+from ffd.core.effects import Artifact, Launch, Waiting, _BatchWaiting
+from ffd.core.model import AttemptId, Node
+from ffd.core.reports import AnyReport, InventoryReported, _BatchPoolsReported
+from ffd.errors import PluginError, Unavailable
+from ffd.plugins import checksums
+from ffd.plugins._interfaces.task_files import FileRequest, Sender
+from ffd.plugins._interfaces.use_samples import ReplicaSample
+from ffd.plugins._runtime.local.file_copy import LocalFiles
+from ffd.plugins._runtime.local.mark_file import MarkFile
+from ffd.plugins._runtime.local.prepare import CHECKSUMS_DIR
+from ffd.plugins._runtime.local.runtime import FULL_ERRNOS, LocalRuntime
+from ffd.plugins._runtime.local.secret_files import secret_warning
+from ffd.plugins._runtime.log_receiver import OffsetLogs
+from ffd.plugins._runtime.slurm import commands, layout, protocol
+from ffd.plugins._runtime.slurm.allocations import Allocations
+from ffd.plugins._runtime.slurm.listener import Listener
+from ffd.plugins._runtime.slurm.log_copy import LogCopies
+from ffd.plugins._runtime.slurm.pools import pools_of
+from ffd.plugins._runtime.slurm.replicas import Replicas
+from ffd.plugins._runtime.slurm.settings import SlurmSettings
+from ffd.plugins._runtime.slurm.streams import RemoteConnection, RemoteProcess
+from ffd.plugins._runtime.slurm.workers import Worker, on_shared_disk
+from ffd.plugins._support import workflow_directories
+from ffd.plugins._support.python_envs import ENVS_BYTES, PythonSettings
+from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
+from ffd.plugins.replica_access import Command, Connection, Process
+
+RECONNECT_S = 3.0  # how long a new daemon waits for the workers of an earlier one
+SAMPLES_INTERVAL_S = 2.0
+CLOSE_S = 10.0
+PROBED_NODES_COUNT = 3
+
+
+class Parts(NamedTuple):
+    allocations: Allocations
+    replicas: Replicas
+    listener: Listener
+
+
+class SlurmMarks(MarkFile):
+    """The local runtime's mark, so that a restore is noticed whichever of the two a database uses."""
+
+    def __init__(self, root: str, attempts: Callable[[], Sequence[AttemptId]]) -> None:
+        super().__init__(root)
+        self._attempts = attempts
+
+    async def unsettled(self) -> Sequence[AttemptId]:
+        return self._attempts()
+
+
+class SlurmRuntime:
+    """A runtime that runs replicas in the user's Slurm allocations. The arguments are like those of `LocalRuntime`."""
+
+    runs_images = False
+
+    @staticmethod
+    def capabilities(settings: SlurmSettings | None) -> Capabilities:
+        return LocalRuntime.capabilities(None)  # `local.secrets` applies when a task starts
+
+    @staticmethod
+    async def checks(settings: SlurmSettings | None) -> list[Finding]:
+        from ffd.plugins._runtime.slurm.doctor import check_cluster
+
+        return await check_cluster(settings or SlurmSettings(), SlurmRuntime)
+
+    def __init__(
+        self,
+        state_dir: Path,
+        logs: OffsetLogs,
+        *,
+        settings: SlurmSettings | None = None,
+        log_bytes: int = 64 << 20,
+        output_bytes: int = 1 << 20,
+        tail_bytes: int = 4 << 10,
+        secrets_dir: Path | None = None,
+        envs_bytes: int = ENVS_BYTES,
+        python: PythonSettings | None = None,
+        secrets: tuple[str, ...] = ("*",),
+    ) -> None:
+        self._settings, self._secrets_dir = settings or SlurmSettings(), secrets_dir
+        self._state_dir = os.path.abspath(state_dir)
+        self._task_settings = protocol.TaskSettings(
+            log_bytes,
+            output_bytes,
+            tail_bytes,
+            str(secrets_dir or ""),
+            secrets,
+            envs_bytes,
+            python or PythonSettings(),
+        )
+        self._logs = LogCopies(logs, f"{self._state_dir}/runs", log_bytes)
+        self._marks = SlurmMarks(f"{self._state_dir}/runs", lambda: self._open_parts.replicas.attempts())
+        self._store_id = self._store_dir = self._runs_dir = ""
+        self._parts: Parts | None = None
+        self._workers: dict[str, Worker] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._stop_allocating: Callable[[], object] = lambda: None
+        self._failure: BaseException | None = None
+        self._reports: Reports = []
+        self._nodes: tuple[Node, ...] = ()  # as last reported
+        self._pools = _BatchPoolsReported(())
+        self._is_stale = False
+        self._has_news = asyncio.Event()
+
+    def set_store(self, store: StoreIdentity) -> None:
+        self._store_id = store.id
+        self._store_dir = f"{os.path.realpath(self._settings.work_path)}/{store.id}"
+        self._runs_dir = f"{self._store_dir}/{layout.RUNS}"
+
+    @property
+    def _open_parts(self) -> Parts:
+        assert self._parts is not None, "`list` must be called first"
+        return self._parts
+
+    async def _open(self) -> None:
+        """Find the jobs and replicas of earlier daemons, and start the background work."""
+        own_dir, jobs_dir = f"{self._state_dir}/slurm/{self._store_id}", f"{self._store_dir}/{layout.JOBS}"
+        try:
+            for path in (own_dir, f"{self._state_dir}/runs", self._store_dir, self._runs_dir, jobs_dir):
+                await on_shared_disk(os.makedirs, path, 0o700, True)
+            nodes = await _nodes_of_cluster(f"{self._state_dir}/slurm/sinfo", bool(self._settings.pools))
+            pools = pools_of(self._settings, nodes)
+            allocations = Allocations(self._settings, pools, jobs_dir, f"ffd-{self._store_id[:8]}-", self._on_change)
+            await on_shared_disk(allocations.load)
+            replicas = Replicas(own_dir, self._runs_dir, self._workers, self._logs, self._report)
+            listener = Listener(
+                self._settings, self._task_settings, allocations, replicas, self._workers, self._spawn, self._on_change
+            )
+            self._parts = Parts(allocations, replicas, listener)
+            for job in allocations.jobs.values():
+                for worker in job.workers.values():
+                    listener.follow(worker)
+            replicas.recover()
+            addresses = dict.fromkeys(node.address for node in nodes if node.name in pools[0].hosts)
+            await listener.open(self._store_dir, [*addresses][:PROBED_NODES_COUNT])
+        except OSError as error:
+            hint = "set slurm.work_dir to a writable directory that the compute nodes share"
+            raise PluginError(f"cannot use {error.filename or self._store_dir}: {error.strerror}", hint=hint) from None
+        self._stop_allocating = self._spawn(allocations.run()).cancel
+        self._spawn(listener.send_heartbeats())
+        self._spawn(listener.watch_workers())
+        with anyio.move_on_after(RECONNECT_S):
+            while not all(each.is_ready or each.is_settled or each.is_revoked for each in self._workers.values()):
+                await asyncio.sleep(0.02)
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run `work` until the runtime is closed. `watch` raises its error."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
+        return task
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            self._failure = task.exception()
+            self._has_news.set()
+
+    async def close(self) -> None:
+        """Leave the replicas running, and end the allocations that have none."""
+        if self._parts is None:
+            return
+        allocations, replicas, listener = self._parts
+        with anyio.CancelScope(shield=True):
+            self._stop_allocating()
+            with anyio.move_on_after(CLOSE_S):
+                await allocations.close(replicas.used_nodes())
+            await listener.close()
+            tasks = list(self._tasks)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    # --------------------------------------------------------------------------------------------- nodes and reports
+
+    def attach(self, task_address: str, current_demand: Callable[[], tuple[Waiting, ...]]) -> None:
+        allocations, replicas, listener = self._open_parts
+        allocations.current_demand = current_demand
+        replicas.is_tunnelled = task_address.startswith("unix:")
+        listener.api_path = task_address.removeprefix("unix:") if replicas.is_tunnelled else ""
+
+    async def demand(self, waiting: tuple[Waiting, ...]) -> None:
+        allocations = self._open_parts.allocations
+        allocations.demand = [each for each in waiting if isinstance(each, _BatchWaiting)]
+        allocations.wake()
+
+    def batch_pools(self) -> _BatchPoolsReported:
+        allocations = self._open_parts.allocations
+        self._pools = _BatchPoolsReported(tuple(pool.offer for pool in allocations.pools()), allocations.note())
+        return self._pools
+
+    def degraded(self) -> str:
+        if self._parts is None:
+            return ""
+        allocations = self._parts.allocations
+        return "; ".join(filter(None, (allocations.problem, *allocations.failures(only_paused=True))))
+
+    async def inventory(self) -> tuple[Node, ...]:
+        """Return the nodes. Those of a new job appear together, so that an elastic gang starts on all of them."""
+        known, now_s = {node.name: node for node in self._nodes}, time.monotonic()
+        nodes = []
+        for job in self._open_parts.allocations.jobs.values():
+            is_whole = not job.is_starting(now_s) and all(w.ready_at_s or not w.is_alive for w in job.workers.values())
+            for worker in job.workers.values():
+                node = worker.node(job.ends_at_ms)
+                if node and (worker.replicas or worker.name in known or (worker.ready_at_s and is_whole)):
+                    nodes.append(known[node.name] if known.get(node.name) == node else node)
+        self._nodes = tuple(sorted(nodes, key=lambda node: node.name))
+        return self._nodes
+
+    def _on_change(self) -> None:
+        self._is_stale = True
+        self._has_news.set()
+
+    def _report(self, report: AnyReport) -> None:
+        self._reports.append(report)
+        self._has_news.set()
+
+    async def watch(self) -> AsyncIterator[Reports]:
+        while True:
+            await self._has_news.wait()
+            self._has_news.clear()
+            if self._failure is not None:
+                raise self._failure
+            reports: Reports = []
+            if self._is_stale:  # first, so that the next attempt does not go to a node that is ending
+                self._is_stale, nodes, pools = False, self._nodes, self._pools
+                if await self.inventory() != nodes:
+                    reports.append(InventoryReported(self._nodes))
+                if pools.pools and self.batch_pools() != pools:
+                    reports.append(self._pools)
+            reports, self._reports = reports + self._reports, []
+            if reports:
+                yield reports
+
+    async def watch_use(self) -> AsyncIterator[Sequence[ReplicaSample]]:
+        listener = self._open_parts.listener
+        while True:
+            await asyncio.sleep(SAMPLES_INTERVAL_S)
+            samples, listener.samples = listener.samples, []
+            if samples:
+                yield samples
+
+    # -------------------------------------------------------------------------------------------------------- replicas
+
+    async def launch(self, order: Launch, credentials: Credentials) -> None:
+        allocations, replicas, _ = self._open_parts
+        try:
+            replicas.launch(order, credentials)
+        except OSError as error:
+            raise _unavailable(error) from None
+        for token in {worker.token for worker in replicas.workers_of(order.attempt)}:
+            allocations.note_use(token)
+
+    async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
+        await self.stop_ranks(attempt, range(ranks), grace_ms, reason)
+
+    async def stop_ranks(
+        self, attempt: AttemptId, ranks: Sequence[int], grace_ms: int, reason: str, project: str = ""
+    ) -> None:
+        try:
+            self._open_parts.replicas.stop(attempt, ranks, grace_ms, reason)
+        except OSError as error:
+            raise _unavailable(error) from None
+
+    async def forget(self, attempts: Sequence[AttemptId]) -> None:
+        try:
+            self._open_parts.replicas.forget(attempts)
+        except OSError as error:
+            raise _unavailable(error) from None
+
+    def obstacles(self, workflow: int) -> dict[AttemptId, str]:
+        return self._open_parts.replicas.obstacles(workflow)
+
+    def is_unobserved(self, attempt: AttemptId) -> bool:
+        return not all(worker.is_ready for worker in self._open_parts.replicas.workers_of(attempt))
+
+    async def unseen_activity_ms(self, attempt: AttemptId, ranks: Collection[int] | None = None) -> int:
+        """Return the present while the logs of a worker that has just connected may still be copied, or else 0."""
+        workers = self._open_parts.replicas.workers_of(attempt)
+        is_new = any(time.monotonic() - worker.connected_at_s < RECONNECT_S for worker in workers)
+        return time.time_ns() // 1_000_000 if is_new else 0
+
+    @asynccontextmanager
+    async def exec(self, attempt: AttemptId, rank: int, command: Command) -> AsyncIterator[Process]:
+        async with self._open_parts.listener.stream((attempt, rank), command, 0) as link:
+            yield RemoteProcess(link)
+
+    @asynccontextmanager
+    async def connect(self, attempt: AttemptId, rank: int, port: int) -> AsyncIterator[Connection]:
+        async with self._open_parts.listener.stream((attempt, rank), None, port) as link:
+            yield RemoteConnection(link)
+
+    async def add_log_note(self, attempt: AttemptId, rank: int, text: bytes) -> None:
+        if worker := self._open_parts.replicas.worker_of((attempt, rank)):
+            worker.send(protocol.AddNote((attempt, rank), text))
+
+    def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[Sender]:
+        return LocalFiles(self._runs_dir, self._secrets_dir, self._state_dir).send_files(request)
+
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return await on_shared_disk(tuple, filter(None, (secret_warning(self._secrets_dir, name) for name in names)))
+
+    async def stale_artifacts(self, workflow: int, artifacts: Sequence[Artifact]) -> Sequence[Artifact]:
+        def is_stale(artifact: Artifact) -> bool:
+            if is_inside(artifact.path, f"{self._state_dir}/runs"):  # a local run made it, where nodes cannot see it
+                return True
+            try:
+                workflow_directories.add_reference(self._runs_dir, workflow, artifact.path)
+            except (OSError, ValueError):
+                return True
+            records = f"{self._runs_dir}/{CHECKSUMS_DIR}"
+            return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, records)
+
+        return await on_shared_disk(tuple, filter(is_stale, artifacts))
+
+    async def list(self) -> list[Found]:
+        if self._parts is None:
+            await self._open()
+        return self._open_parts.replicas.live()
+
+
+async def _nodes_of_cluster(copy_path: str, with_hidden: bool) -> list[commands.SlurmNode]:
+    """Ask sinfo for the nodes. While the controller is down, use its last answer, so that a daemon can still start."""
+    try:
+        listing = await commands.list_nodes(with_hidden)
+        with suppress(OSError):
+            replace_file(copy_path, listing.encode(), durable=False)
+    except commands.SlurmError as error:
+        if not error.is_temporary or not os.path.exists(copy_path):
+            hint = f"run ffd on a login node of a Slurm cluster, and check that `sinfo` works on {socket.gethostname()}"
+            raise PluginError(str(error), hint=hint) from None
+        listing = Path(copy_path).read_text(encoding="utf-8")
+    if not (nodes := commands.parse_nodes(listing)):
+        raise PluginError("sinfo lists no partition that accepts jobs")
+    return nodes
+
+
+def _unavailable(error: OSError) -> Unavailable:
+    code = "storage_full" if error.errno in FULL_ERRNOS else ""
+    return Unavailable(f"cannot write {error.filename or 'the state of a task'}: {error.strerror}", code=code)
+
+
+if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
+    from ffd.plugins import ports, replica_access
+    from ffd.plugins._interfaces import batch_system, partial_stop, unobserved
+
+    _runtime: type[ports.Runtime] = SlurmRuntime
+    _supports_demand: type[ports.SupportsDemand] = SlurmRuntime
+    _supports_ownership: type[ports.SupportsOwnership] = SlurmRuntime
+    _supports_artifact_checks: type[ports.SupportsArtifactChecks] = SlurmRuntime
+    _supports_batch_system: type[batch_system.SupportsBatchSystem] = SlurmRuntime
+    _supports_partial_stop: type[partial_stop.SupportsPartialStop] = SlurmRuntime
+    _supports_unobserved: type[unobserved.SupportsUnobserved] = SlurmRuntime
+    _supports_exec: type[replica_access.SupportsExec] = SlurmRuntime
+    _supports_port_forward: type[replica_access.SupportsPortForward] = SlurmRuntime

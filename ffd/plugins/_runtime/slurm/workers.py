@@ -1,0 +1,202 @@
+"""The daemon's view of its workers: their connections, their leases and the nodes that they provide.
+
+    connected ⇄ silent ──► revoked ──► ended
+        │          └─────────────────────▲     the guard has written `.ended`, or Slurm has killed the job
+        └──► released ───────────────────┘
+
+Only an ended worker is certain to run nothing, so only then are its replicas reported as lost (see `guard`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+import os
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeVar
+
+import anyio.to_thread
+import msgspec
+from msgspec.structs import replace
+
+import ffd
+from ffd.core.model import Node
+from ffd.core.reports import ReplicaExited
+from ffd.plugins._runtime.slurm import layout, protocol
+from ffd.plugins._runtime.slurm.journal import Journal
+from ffd.plugins._runtime.slurm.protocol import Key, Link
+
+TAINT = "slurm-unavailable"
+MAX_CHECK_GAP_S = 1.0
+
+T = TypeVar("T")
+_ids = itertools.count(1)
+
+
+async def on_shared_disk(work: Callable[..., T], *args: Any) -> T:
+    """Run a file operation in a thread that nobody has to wait for, because a network file system can hang."""
+    return await anyio.to_thread.run_sync(work, *args, abandon_on_cancel=True)
+
+
+def node_name(host: str, token: str) -> str:
+    return f"{host}.{token}"
+
+
+class Worker:
+    """One node of one job. `files` is the path of its files without their suffixes.
+
+    Attributes:
+        hello: The worker's description, or None if its lease was already gone when the daemon started.
+        replicas: Those that were sent to the worker and have no known exit. The value says whether it has `checkpoint`.
+        is_ready: Whether the worker has reported all that it knows on its current connection.
+        closing: Why the node gets no new tasks, or "".
+        has_notice: Whether the allocation's end, and not a failure, is what ends the worker.
+        suspended_at_s: When its job was last seen suspended, or 0 if the worker has answered since. A suspended worker
+            is silent, but its node has not failed.
+        is_draining: Whether Slurm starts no more jobs on its host.
+    """
+
+    def __init__(self, token: str, host: str, files: str, hello: protocol.Hello | None) -> None:
+        self.token, self.host, self.files, self.hello = token, host, files, hello
+        self.name = node_name(host, token)
+        self.link: Link | None = None
+        self.inbox: asyncio.Queue[protocol.Status | None] = asyncio.Queue()  # None stands for the worker's end
+        self.replicas: dict[Key, bool] = {}
+        self.is_ready = self.has_notice = self.is_released = self.has_ended = self.is_settled = False
+        self.closing = "" if hello is None or hello.version == ffd.__version__ else "it runs another version of ffd"
+        self.heard_at_s = self.busy_at_s = self.connected_at_s = self._checked_at_s = time.monotonic()
+        self.ready_at_s = 0.0  # when this daemon could first use the node
+        self.suspended_at_s, self.is_draining = 0.0, False
+        self.revoked_at_s = math.inf if hello else time.monotonic()
+        self.is_refused = hello is None  # whether the worker may no longer connect
+        self.saved_exits: dict[Key, ReplicaExited] = {}
+        self._answers: dict[int, asyncio.Future[Any]] = {}
+
+    @property
+    def is_revoked(self) -> bool:
+        return self.revoked_at_s < math.inf
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the node belongs in the inventory."""
+        return not (self.has_ended or self.is_released)
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the node accepts new tasks."""
+        return self.is_working and not self.is_draining
+
+    @property
+    def is_working(self) -> bool:
+        return self.is_alive and self.is_ready and not self.closing and not self.suspended_at_s
+
+    def node(self, ends_at_ms: int) -> Node | None:
+        if self.hello is None or not self.is_alive:
+            return None
+        node = replace(self.hello.node, name=self.name, ends_at_ms=ends_at_ms)
+        if self.is_open:
+            return node
+        reason = self.closing or "Slurm is draining its host"
+        condition = f"cordoned: {reason}" if self.is_ready else "lost: its worker is not connected"
+        if self.suspended_at_s:
+            condition = "cordoned: Slurm has suspended its job"
+        return replace(node, taints=(TAINT,), conditions={TAINT: condition})
+
+    def send(self, message: protocol.AnyMessage) -> None:
+        """Send a message if the worker is connected. The runtime repeats what matters on the next connection."""
+        if self.link is not None:
+            self.link.send(message)
+
+    def disconnect(self) -> None:
+        if self.link is not None:
+            self.link.abort()
+        self.link, self.is_ready = None, False
+        for future in self._answers.values():
+            if not future.done():
+                future.set_exception(ConnectionError("the worker is not connected"))
+
+    async def ask(self, request: Callable[[int], protocol.AnyMessage]) -> Any:
+        """Send the message that `request` builds from an ID, and wait for `answer`. Raise OSError if none can come."""
+        if self.link is None:
+            raise ConnectionError("the worker is not connected")
+        number = next(_ids)
+        self._answers[number] = asyncio.get_running_loop().create_future()
+        try:
+            self.link.send(request(number))
+            return await self._answers[number]
+        finally:
+            del self._answers[number]
+
+    def answer(self, number: int, value: object) -> bool:
+        """Deliver an answer, and return whether it was still awaited."""
+        future = self._answers.get(number)
+        if future is None or future.done():
+            return False
+        future.set_result(value)
+        return True
+
+    async def check(self, lost_after_s: float, is_job_over: bool) -> None:
+        """Move a worker that has been silent towards its end. May raise OSError."""
+        now_s = time.monotonic()
+        stalled_s, self._checked_at_s = now_s - self._checked_at_s - MAX_CHECK_GAP_S, now_s
+        self.heard_at_s = min(now_s, self.heard_at_s + max(0.0, stalled_s))  # the daemon's own pauses are not silence
+        if self.link is not None and now_s - self.heard_at_s > lost_after_s:
+            self.disconnect()
+        if self.link is not None or self.has_ended:
+            return
+        names = await on_shared_disk(_suffixes, self.files)
+        if self.link is not None:
+            return
+        self.has_notice |= layout.NOTICE in names
+        is_killed = is_job_over and layout.NOTICE in names  # Slurm could reach the node, and has finished there
+        if layout.ENDED in names or is_killed or now_s - self.revoked_at_s > lost_after_s:
+            self.saved_exits = (await on_shared_disk(Journal, f"{self.files}{layout.EXITS}", ReplicaExited)).values
+            self.disconnect()
+            self.has_ended = True
+            self.inbox.put_nowait(None)
+        elif not self.is_revoked and now_s - self.heard_at_s > lost_after_s:
+            self.is_refused = True
+            try:
+                await on_shared_disk(_remove, f"{self.files}{layout.LEASE}")
+                self.revoked_at_s = time.monotonic()
+            finally:
+                self.is_refused = self.is_revoked
+
+
+def load_workers(token: str, job_dir: str) -> list[Worker]:
+    """Return the workers that have left files in a job's directory."""
+    suffixes = (layout.LEASE, layout.EXITS, layout.NOTICE, layout.ENDED)
+    hosts = {host for host, suffix in map(os.path.splitext, os.listdir(job_dir)) if suffix in suffixes}
+    return [Worker(token, host, f"{job_dir}/{host}", read_lease(f"{job_dir}/{host}")) for host in sorted(hosts)]
+
+
+def ended_hosts(job_dir: str) -> list[str]:
+    return [name.removesuffix(layout.ENDED) for name in _names(job_dir) if name.endswith(layout.ENDED)]
+
+
+def read_lease(files: str) -> protocol.Hello | None:
+    try:
+        with open(f"{files}{layout.LEASE}", "rb") as file:
+            return msgspec.json.decode(file.read(), type=protocol.Hello)
+    except (FileNotFoundError, msgspec.DecodeError):
+        return None
+
+
+def _suffixes(files: str) -> set[str]:
+    directory, host = os.path.split(files)
+    return {name.removeprefix(host) for name in _names(directory)}
+
+
+def _names(directory: str) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except FileNotFoundError:
+        return []
+
+
+def _remove(path: str) -> None:
+    with suppress(FileNotFoundError):
+        os.unlink(path)

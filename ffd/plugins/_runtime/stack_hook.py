@@ -1,0 +1,51 @@
+"""Build the `sitecustomize` module that prepares a task's Python processes for `ffd stack`.
+
+Python imports the first `sitecustomize` on its path when it starts. This one calls
+`ffd._portable.stack_signal.register`, and then gets out of the way: it imports the `sitecustomize` that it hides, and
+leaves nothing in `sys.modules`.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+FILE_NAME = "sitecustomize.py"
+
+# Any Python may run this text, including 2.7. If no other `sitecustomize` exists, the last import raises the error that
+# Python expects in that case. `this` is needed because Python 2 clears the globals of a module that has no reference.
+_TEMPLATE = """\
+# Written by ffd. Registers this process for `ffd stack`, and then imports the `sitecustomize` that this file hides.
+import os
+import sys
+
+if sys.version_info >= (3, 6) and sys.implementation.name == "cpython":
+    before, names = set(sys.modules), {{"__name__": "ffd._portable.stack_signal"}}
+    try:
+        exec(compile({source!a}, "<ffd stack>", "exec"), names)
+        names["register"](is_automatic=True)
+    except Exception:
+        pass
+    for name in {{"faulthandler", "fcntl"}} - before:
+        sys.modules.pop(name, None)
+
+here = os.path.dirname(os.path.abspath(__file__))
+own = [(index, entry) for index, entry in enumerate(sys.path) if os.path.abspath(entry) == here]
+for index, entry in reversed(own):
+    del sys.path[index]
+this, archive = sys.modules.pop(__name__), os.path.join(here, "sdk.zip")
+if {is_beside_sdk}:
+    sys.path.append(archive)  # The hidden module may import ffd.
+try:
+    import sitecustomize
+finally:
+    if {is_beside_sdk}:
+        sys.path[:] = [entry for entry in sys.path if entry != archive]
+        for index, entry in own:
+            sys.path.insert(index, entry)
+"""
+
+
+def hook_source(*, is_beside_sdk: bool) -> str:
+    """Return the module's text. Its directory leaves `sys.path`, unless it also provides the SDK, as in a pod."""
+    source = (Path(__file__).parents[2] / "_portable/stack_signal.py").read_text("utf-8")
+    return _TEMPLATE.format(source=source, is_beside_sdk=is_beside_sdk)

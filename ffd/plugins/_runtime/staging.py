@@ -1,0 +1,72 @@
+"""Run a replica's command in the task wrapper (`ffd._runner.wrapper`), which stages its code, inputs and artifacts.
+
+The wrapper's instructions are a JSON object, the plan. It arrives in the variables FFD_STAGING_0, FFD_STAGING_1 and so
+on, because the size of a single variable is limited. `ffd._runner.setup.Plan` describes its fields.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from ffd.core.effects import Launch
+from ffd.core.spec import ARTIFACT
+from ffd.plugins._runtime.gang_roles import service_plan
+from ffd.plugins._runtime.shell_wrapper.artifacts import writing_ranks
+
+PLAN_VARIABLE_CHARS = 100_000
+START = """import sys
+if sys.version_info < (3, 9):
+    sys.exit("ffd: `code`, `python`, `inputs`, `metrics` and stored artifacts need Python 3.9 or newer in the image")
+sys.path.append(sys.argv.pop(1))
+from ffd._runner.wrapper import main
+main(sys.argv[1:])"""
+
+
+def wrap(
+    launch: Launch, command: Sequence[str], python: str, sdk: str, *, prelude: str = "", **extra: Any
+) -> tuple[tuple[str, ...], dict[str, str]]:
+    """Return the wrapped command, and the variables that hold the wrapper's plan.
+
+    Args:
+        python: The interpreter that runs the wrapper.
+        sdk: The directory or archive that contains the standalone SDK.
+        prelude: Python statements to run before the wrapper's imports.
+        extra: The fields of the plan that depend on the runtime. They override the others.
+    """
+    staging = launch.staging
+    assert staging is not None
+    stored = {name: [launch.split_variables(f"{ARTIFACT}{name}"), to] for name, to in staging.stored.items()}
+    plan = {
+        "code": staging.code,
+        "python": staging.python,
+        "sdk": sdk,
+        "inputs": staging.inputs,
+        "checksums": staging.checksums,
+        "editors": staging.editors,
+        "stored": stored,
+        "workdir": launch.workdir,
+        "is_gang": len(launch.places) > 1,
+        "ranks": writing_ranks(launch),
+        "idle_s": launch.idle_ms / 1000,
+        "run_s": staging.run_ms / 1000,
+        "keeps_checkpoint": launch.keeps_checkpoint,
+        **({"metrics": staging.metrics} if staging.metrics else {}),
+        **({"shell": staging.shell} if staging.shell else {}),
+        **extra,
+    }
+    if launch.role is not None:
+        plan["lead_rank"] = launch.lead_rank
+        if launch.role.is_service:
+            plan["service"] = service_plan(launch.role)
+    if staging.stored_on_failure:
+        plan["stored_on_failure"] = staging.stored_on_failure
+        plan["grace_s"], plan["upload_s"] = launch.grace_ms / 1000, staging.upload_ms / 1000
+    text = json.dumps(plan, separators=(",", ":"))
+    starts = enumerate(range(0, len(text), PLAN_VARIABLE_CHARS))
+    variables = {f"FFD_STAGING_{number}": text[start : start + PLAN_VARIABLE_CHARS] for number, start in starts}
+    start = START.replace("from ffd._runner", f"{prelude}from ffd._runner")
+    if any(role.is_service for role in launch.roles):
+        start = start.replace("`code`, `python`, `inputs`, `metrics` and stored artifacts", "gangs with a service")
+    return (python, "-I", "-S", "-c", start, sdk, *command), variables

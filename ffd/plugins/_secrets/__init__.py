@@ -1,0 +1,1 @@
+"""Stored secrets and their keys."""

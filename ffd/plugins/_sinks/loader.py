@@ -1,0 +1,26 @@
+"""Find the classes of the configured sinks."""
+
+from __future__ import annotations
+
+from ffd._config import extensions
+from ffd.core._text import did_you_mean
+from ffd.errors import WrongSettings
+from ffd.plugins._support.export_settings import KINDS, ExportSettings
+from ffd.plugins.event_sink import SinkType
+
+
+def load_sink_types(settings: ExportSettings) -> dict[str, SinkType]:
+    """Import the class of each configured kind. Raises WrongSettings if a kind is unknown or lacks its library."""
+    targets = extensions.places("ffd.sink")
+    sink_types = {}
+    for index, sink in enumerate(settings.sinks):
+        kind, field = sink.kind, f"export.sinks[{index}].kind"
+        if kind not in targets:
+            hint = did_you_mean(kind, targets) or f"available kinds: {', '.join(sorted(targets))}"
+            raise WrongSettings(f"the sink {sink.name} has the unknown kind {kind!r}", hint=hint, field=field)
+        try:
+            sink_types[kind] = extensions.load(targets[kind])
+        except (ImportError, AttributeError) as error:
+            hint = f"install the extra: pip install 'flowforge-daemon[{kind}]'" if kind in KINDS else ""
+            raise WrongSettings(f"the sink {sink.name} cannot be loaded: {error}", hint=hint, field=field) from error
+    return sink_types

@@ -1,0 +1,83 @@
+"""Delete a workflow's directory, but not while another workflow uses an artifact in it.
+
+A cache hit can give workflow 9 an artifact in the directory of workflow 4, such as a file in its checkpoint
+directory. Empty marker files record the reference in both directions:
+
+    <root>/4/used-by/9
+    <root>/9/uses/4
+
+If workflow 4 expires first, only its logs are deleted, and `<root>/4/expired` is created. The rest of its directory is
+deleted together with the last workflow that uses it. All functions block, so call them from a thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import threading
+from collections.abc import Sequence
+from pathlib import Path
+
+USED_BY, USES, EXPIRED = "used-by", "uses", "expired"  # These cannot collide with task files, which contain dots.
+_REPLICA_LOG = re.compile(r"[^.]+\.\d+\.\d+(/\d+)?\.log")
+_TASK_FILES = re.compile(r"run|[^.]+\.\d+\.checkpoint.*")  # $FFD_RUN_DIR and the checkpoint directories
+_lock = threading.Lock()  # A reference is added either before a directory is found unused, or after it is gone.
+
+
+def add_reference(root: str, user: int, path: str) -> None:
+    """Keep `path` for as long as the workflow `user` is stored. Do nothing if no workflow's directory contains it."""
+    owner = os.path.realpath(path).removeprefix(f"{os.path.realpath(root)}/").partition("/")[0]
+    if not owner.isdecimal() or owner == str(user):
+        return
+    with _lock:
+        if os.path.isdir(f"{root}/{owner}"):
+            for marker in (Path(root, str(user), USES, owner), Path(root, owner, USED_BY, str(user))):
+                for directory in (marker.parent.parent, marker.parent):
+                    directory.mkdir(mode=0o700, exist_ok=True)
+                marker.touch()
+
+
+def remove(root: str, workflow: int) -> None:
+    """Delete the files of an expired workflow, and of expired workflows that only this one still used."""
+    if not os.path.lexists(f"{root}/{workflow}"):
+        return
+    directory = Path(root, str(workflow))
+    for owner in _names(directory / USES):
+        with contextlib.suppress(OSError):
+            Path(root, owner, USED_BY, directory.name).unlink()
+        if Path(root, owner, EXPIRED).exists():
+            _remove_if_unused(Path(root, owner))
+    if not _remove_if_unused(directory):
+        with contextlib.suppress(OSError):
+            (directory / EXPIRED).touch()
+            for log in (*directory.glob("*.log"), *directory.glob("*/*.log")):
+                if _REPLICA_LOG.fullmatch(str(log.relative_to(directory))):
+                    log.unlink()
+
+
+def remove_task_files(root: str, workflows: Sequence[int]) -> bool:
+    """Delete what the tasks of expired workflows wrote, but not their logs. Return whether there was anything."""
+    has_removed = False
+    for directory in (Path(root, str(workflow)) for workflow in workflows):
+        with _lock:
+            for name in () if _names(directory / USED_BY) else filter(_TASK_FILES.fullmatch, _names(directory)):
+                shutil.rmtree(directory / name, ignore_errors=True)
+                has_removed = True
+    return has_removed
+
+
+def _remove_if_unused(directory: Path) -> bool:
+    with _lock:
+        if _names(directory / USED_BY):
+            return False
+        shutil.rmtree(directory, ignore_errors=True)
+    return True
+
+
+def _names(directory: Path) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except OSError:
+        return []

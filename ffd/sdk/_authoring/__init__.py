@@ -1,0 +1,1 @@
+"""Build workflows from Python functions."""

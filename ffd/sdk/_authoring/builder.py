@@ -1,0 +1,488 @@
+"""Write workflows in Python. This is a thin builder of the ordinary workflow document, which the daemon validates.
+
+    @ffd.task(resources={"gpus": 1})              tasks:
+    def train(lr: float) -> float: ...              train:
+                                                      resources: {gpus: 1}
+    @ffd.workflow                                     call: flow:train
+    def sweep():                                      matrix: {lr: [0.1, 0.01]}
+        train.map(lr=[0.1, 0.01])                     with: {lr: "${{ matrix.lr }}"}
+                                                      outputs: {result: float}
+
+The workflow function runs once, on the submitter's machine, with placeholders for its parameters. The document is sent
+as JSON in which each task is on the line of the Python statement that added it, so the daemon's errors have that line.
+"""
+
+from __future__ import annotations
+
+import ast
+import asyncio
+import functools
+import inspect
+import json
+import os
+import sys
+import textwrap
+import types
+import typing
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from types import FrameType
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ffd._portable.task_fields import merge_fields
+from ffd.sdk._authoring.assumptions import Assumptions, assumptions
+from ffd.sdk._authoring.call_targets import target_of, warn_of_unsent_modules
+from ffd.sdk._authoring.operator_hooks import checking_operators
+from ffd.sdk._authoring.partial_text import cuts, refuse_cut_placeholders
+from ffd.sdk._authoring.placeholders import (
+    KINDS,
+    AuthoringError,
+    ListOf,
+    Placeholder,
+    Step,
+    Value,
+    as_strings,
+    cel,
+    depends_on_run,
+    element_kind,
+    formatted,
+    kind_of,
+    plain,
+    value_of,
+)
+from ffd.sdk._authoring.returned_files import hand_over
+from ffd.sdk._authoring.string_watch import is_project_file, watching_strings
+
+if TYPE_CHECKING:
+    from ffd.sdk.runs import Run
+
+INPUTS_DIR, OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"  # in the task's private working directory
+_SCALARS: Mapping[Any, str] = {int: "int", float: "float", str: "string", bool: "bool"}
+_PARAM_TYPES: Mapping[Any, str] = {**_SCALARS, list: "list", tuple: "list", dict: "map"}
+_UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))  # the origins of Optional[int] and `int | None`
+# An argument's annotation -> the kinds of value that it accepts.
+_ACCEPTED: Mapping[Any, tuple[type, ...]] = {int: (int, bool), float: (float, int, bool), str: (str,), bool: (bool,)}
+
+
+class File(str):
+    """The path of a file or directory that tasks pass to each other through the blob store.
+
+    A task returns `File(path)` for a result that is annotated as `File`. A parameter that is annotated as `File` or
+    `list[File]` receives local copies.
+    """
+
+
+class _Draft(NamedTuple):
+    """The workflow that is being built."""
+
+    function: Callable[..., Any]
+    root: str  # the directory of the code snapshot
+    tasks: dict[str, tuple[int, dict[str, Any]]]  # name -> (line, fields)
+
+
+_draft: ContextVar[_Draft] = ContextVar("ffd_draft")
+
+
+def step(name: str, **fields: Any) -> Step:
+    """Add any task to the workflow that is being built. The keywords are the task's fields in a workflow file.
+
+    Write `with_` for `with`. `needs` takes steps or names.
+    """
+    draft = _current_draft()
+    if name in draft.tasks:
+        raise AuthoringError(f"the workflow already has a task {name!r}", hint='use .options(name="...") to rename one')
+    fields = _plain_fields(_with_role_results(fields), name)
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_code is not draft.function.__code__:
+        frame = frame.f_back
+    draft.tasks[name] = (frame.f_lineno if frame else 0, fields)
+    return Step(name, fields)
+
+
+class _FunctionRole(dict):  # type: ignore[type-arg]
+    """The fields of a gang role that calls a function, which include some that belong to its task."""
+
+
+def _with_role_results(fields: dict[str, Any]) -> dict[str, Any]:
+    """Move the `inputs`, `outputs` and `artifacts` of the gang roles that call functions to their task."""
+    if not isinstance(fields.get("roles"), dict):
+        return fields
+    roles = dict(fields["roles"])
+    fields = {**fields, "roles": roles}
+    lead = next((name for name, role in roles.items() if isinstance(role, dict) and not role.get("service")), "")
+    for name, role in roles.items():
+        if isinstance(role, TaskFunction):
+            raise AuthoringError(f"the gang role `{name}` is a function", hint="call its .role(...) with the arguments")
+        if not isinstance(role, _FunctionRole):
+            continue
+        roles[name] = role = dict(role)
+        if name != lead and (role.get("outputs") or role.get("artifacts")):
+            raise AuthoringError(
+                f"the gang role `{name}` has results, but only the first role that is not a service can",
+                hint="annotate its function with -> None, or reorder the roles",
+            )
+        _separate_files(name, role, plain(fields.get("inputs", {}), "`inputs`"))
+        for key in ("inputs", "outputs", "artifacts"):
+            for entry, value in plain(role.pop(key, {}), f"`{key}` of {name}").items():
+                if plain(fields.get(key, {}).get(entry, value), f"`{key}`") != value:
+                    message = f"the gang role `{name}` has another value for `{entry}` in `{key}` than its task"
+                    raise AuthoringError(message, hint="the roles share these names, so rename one")
+                fields[key] = {**fields.get(key, {}), entry: value}
+    return fields
+
+
+def _separate_files(name: str, role: dict[str, Any], taken: Mapping[str, Any]) -> None:
+    """Give a gang role's `File` argument a path of its own if another role gets a different file under that name."""
+    inputs = role["inputs"] = plain(role.get("inputs", {}), f"`inputs` of {name}")
+    for argument in role.get("with", {}):
+        path = f"{INPUTS_DIR}/{argument}"
+        if path in inputs and taken.get(path, inputs[path]) != inputs[path]:
+            own_path = f"{INPUTS_DIR}/role-{name}/{argument}"
+            inputs[own_path], role["with"] = inputs.pop(path), {**role["with"], argument: own_path}
+
+
+def _plain_fields(keywords: Mapping[str, Any], task: str) -> dict[str, Any]:
+    """Convert keyword arguments to the fields of a workflow file."""
+    fields = {key.rstrip("_"): value for key, value in keywords.items()}
+    needs = fields.get("needs")
+    if isinstance(needs, dict):
+        fields["needs"] = {_name_of(need): outcome for need, outcome in needs.items()}
+    elif needs is not None:
+        fields["needs"] = [_name_of(need) for need in (needs if isinstance(needs, (list, tuple)) else [needs])]
+    if "with" in fields and "use" not in fields:
+        fields["with"] = as_strings(fields["with"])
+    if isinstance(roles := fields.get("roles"), dict):
+        fields["roles"] = {
+            key: _plain_fields(role, f"{task}.{key}") if isinstance(role, dict) else role for key, role in roles.items()
+        }
+    return {key: plain(value, f"`{key}` of {task}") for key, value in fields.items()}
+
+
+def _without_none(fields: dict[str, Any]) -> dict[str, Any]:
+    """Remove the keys whose value is None, except for arguments and a sub-workflow's document, where it is a value."""
+    return {
+        key: _without_none(value) if isinstance(value, dict) and key not in ("with", "use") else value
+        for key, value in fields.items()
+        if value is not None
+    }
+
+
+def _name_of(need: Any) -> Any:
+    return need._name if isinstance(need, Step) else need
+
+
+def _current_draft() -> _Draft:
+    if (draft := _draft.get(None)) is None:
+        raise AuthoringError("tasks can be added only inside a function that is decorated with @ffd.workflow")
+    return draft
+
+
+class TaskFunction:
+    """A function that `@ffd.task` has decorated. Calling it calls the plain function."""
+
+    def __init__(self, function: Callable[..., Any], fields: Mapping[str, Any]) -> None:
+        functools.update_wrapper(self, function)
+        self._function, self._fields = function, fields
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        if any(isinstance(value, Placeholder) for value in (*args, *kwargs.values())):
+            name = self._function.__name__
+            raise AuthoringError(
+                f"{name}(...) would run the function now", hint=f"add it as a task with {name}.step(...)"
+            )
+        return self._function(*args, **kwargs)
+
+    def options(self, **fields: Any) -> TaskFunction:
+        """Return a copy with further task fields, such as `when`, or another `name`.
+
+        They override the decorator's fields as a task overrides `defaults`: maps are merged. None removes a key.
+        """
+        name = getattr(self._function, "__name__", "a task")
+        merged = merge_fields(_plain_fields(self._fields, name), _plain_fields(fields, name))
+        return TaskFunction(self._function, _without_none(merged))
+
+    def step(self, /, *args: Any, **kwargs: Any) -> Step:
+        """Add a task that calls the function with these arguments."""
+        name, fields = self._call(args, kwargs, {})
+        return step(name, **fields)
+
+    def role(self, /, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Return a gang role that calls the function with these arguments, for the `roles` of `ffd.step`."""
+        return _FunctionRole(self._call(args, kwargs, {})[1])
+
+    def map(self, /, fixed: Mapping[str, Any] | None = None, **lists: Any) -> Step:
+        """Add a task that calls the function once for each combination of the values in `lists`.
+
+        One of the lists may be a parameter or an output. `fixed` has the arguments that all calls share.
+        """
+        fan_out: dict[str, Any] = {}
+        arguments = dict(fixed or {})
+        if not lists or arguments.keys() & lists.keys():
+            raise AuthoringError("map() needs at least one list, and its name must not be in `fixed`")
+        for name, values in lists.items():
+            if not isinstance(values, (Placeholder, list, tuple, range)):
+                hint = f"pass a list, or move it to fixed={{{name!r}: ...}}"
+                raise AuthoringError(f"`{name}` in map() is {type(values).__name__}, not a list", hint=hint)
+            if not depends_on_run(values):
+                fan_out.setdefault("matrix", {})[name] = values
+                arguments[name] = Value(f"matrix.{name}", kind=element_kind(values))
+            elif "foreach" in fan_out:
+                raise AuthoringError("only one list in map() can depend on parameters or outputs")
+            else:
+                fan_out["foreach"] = Value(cel(values))
+                kind = element_kind(values)
+                if not isinstance(values, Placeholder) and any(isinstance(each, str) for each in values):
+                    kind = str if all(isinstance(each, str) for each in values) else None  # f-strings are joined
+                arguments[name] = Value("item", _is_file(values), kind)
+        name, fields = self._call((), arguments, fan_out)
+        return step(name, **fields)
+
+    def _call(
+        self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fan_out: Mapping[str, Any]
+    ) -> tuple[str, dict[str, Any]]:
+        """Return the name and the fields of a task that calls the function."""
+        function, draft = self._function, _current_draft()
+        target = target_of(function, self._is_same_task, draft.function.__globals__, draft.root)
+        own_name, hints = target.partition(":")[2], _hints_of(function)
+        fields = merge_fields(_plain_fields(self._fields, own_name), _plain_fields(fan_out, own_name))
+        signature = inspect.signature(function)
+        try:
+            signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise AuthoringError(f"{own_name}{signature}: {error}") from None
+        arguments = {**dict(zip(signature.parameters, args)), **kwargs}
+        inputs = {}
+        for name, value in arguments.items():
+            value = as_strings(value) if _expects_strings(hints.get(name), value) else value
+            if _holds_files(hints.get(name)):
+                arguments[name] = f"{INPUTS_DIR}/{name}"
+                inputs[arguments[name]] = value
+            elif _is_file(value):
+                raise AuthoringError(f"`{name}` receives a file", hint="annotate it as ffd.File or list[ffd.File]")
+            elif _accepts(hints.get(name), kind := kind_of(value)):
+                arguments[name] = plain(value, f"`with` of {own_name}")
+            else:
+                expected = inspect.formatannotation(hints[name])
+                given = "list" if isinstance(kind, ListOf) else kind.__name__
+                raise AuthoringError(
+                    f"the argument `{name}` of {own_name} is annotated as {expected}, but receives {given}",
+                    hint="pass a value of that type, or change the annotation",
+                )
+        results = _results_of(function, hints) if "outputs" not in fields else {}
+        files = {name: {"path": f"{OUTPUTS_DIR}/{name}", "store": True} for name in results if results[name] is File}
+        outputs = {name: _SCALARS.get(kind, "json") for name, kind in results.items() if kind is not File}
+        for key, added in (("with", arguments), ("inputs", inputs), ("outputs", outputs), ("artifacts", files)):
+            if added:
+                fields[key] = {**fields.get(key, {}), **added}
+        name = fields.pop("name", own_name)
+        is_wrapped = inputs or files or (results and _is_open(hints["return"]))
+        return name, dict(call=f"{target}.with_files" if is_wrapped else target, **fields)
+
+    def _is_same_task(self, other: object) -> bool:
+        return isinstance(other, TaskFunction) and other._function is self._function
+
+    def with_files(self, /, **arguments: Any) -> Any:
+        """Call the function in a task, converting between `File` values and the task's inputs and artifacts.
+
+        If the return annotation allows None or a dict, such a value becomes the output `result` too.
+        """
+        hints = _hints_of(self._function)
+        for name, path in arguments.items():
+            if hints.get(name) is File:
+                arguments[name] = File(os.path.abspath(path))
+            elif _holds_files(hints.get(name)):
+                count = len(os.listdir(path)) if os.path.exists(path) else 0
+                arguments[name] = [File(os.path.abspath(f"{path}/{index}")) for index in range(count)]
+        places = {name: os.path.abspath(path) for name, path in os.environ.items() if name.startswith("FFD_ARTIFACT_")}
+        result = self._function(**arguments)
+        result = asyncio.run(result) if inspect.iscoroutine(result) else result
+        if _is_open(hints.get("return")) and os.environ.get("FFD_OUTPUT_NAMES", "result") == "result":
+            return {"result": result}
+        outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
+        for name, kind in _results_of(self._function, hints).items():
+            path = outputs.pop(name, None) if kind is File else None
+            if path is not None:
+                hand_over(os.fspath(path), places[f"FFD_ARTIFACT_{name}"])
+        return outputs
+
+
+def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
+    """Mark a function as a task. The keywords are task fields, such as `resources` or `retry`."""
+    return TaskFunction(function, fields) if function else lambda function: TaskFunction(function, fields)
+
+
+def _is_file(value: Any) -> bool:
+    if isinstance(value, (list, tuple, dict)):
+        return any(map(_is_file, value.values() if isinstance(value, dict) else value))
+    return isinstance(value, Placeholder) and value_of(value).is_file
+
+
+def _holds_files(hint: Any) -> bool:
+    return hint is File or (typing.get_origin(hint) is list and typing.get_args(hint) == (File,))
+
+
+def _mentions_file(hint: Any) -> bool:
+    return hint is File or any(map(_mentions_file, typing.get_args(hint)))
+
+
+def _is_open(hint: Any) -> bool:
+    """Return whether an annotation allows values of several types."""
+    return hint is Any or typing.get_origin(hint) in _UNIONS
+
+
+def _expects_strings(hint: Any, value: Any) -> bool:
+    """Return whether an annotation allows a string as the `value`, or as an element if that is a list or dict."""
+    origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
+    if origin in _UNIONS:
+        return any(_expects_strings(each, value) for each in arguments)
+    if origin in (list, tuple, dict):
+        elements = arguments[origin is dict :] or (Any,)
+        return not isinstance(value, str) and any(_expects_strings(each, None) for each in elements)
+    return hint not in (int, float, bool, File, type(None), Ellipsis)
+
+
+def _accepts(hint: Any, kind: Any) -> bool:
+    """Return whether an argument's annotation allows a kind of value. What is not known is allowed."""
+    if kind is None:
+        return True
+    if typing.get_origin(hint) in _UNIONS:
+        return any(_accepts(each, kind) for each in typing.get_args(hint) if each is not type(None))
+    if (typing.get_origin(hint) or hint) is list:
+        return isinstance(kind, ListOf)
+    return kind in _ACCEPTED[hint] if isinstance(hint, type) and hint in _ACCEPTED else True
+
+
+def _is_json(hint: Any) -> bool:
+    origin = typing.get_origin(hint) or hint
+    if origin in _UNIONS:
+        return all(map(_is_json, typing.get_args(hint)))
+    is_known = origin in _PARAM_TYPES or origin in (Any, type(None))
+    return is_known or not isinstance(origin, type) or hasattr(origin, "__total__")
+
+
+def _hints_of(owner: Any) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(owner)
+    except (NameError, TypeError) as error:
+        raise AuthoringError(f"cannot resolve the annotations of {owner.__name__}: {error}") from None
+
+
+def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the type of each of a function's outputs, according to its return annotation."""
+    kind = hints.get("return", type(None))
+    is_typed_dict = isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__total__")
+    results = _hints_of(kind) if is_typed_dict else {} if kind is type(None) else {"result": kind}
+    hint = "return a number, a string, a list, an ffd.File, or a TypedDict of these"
+    for name, each in results.items():
+        origin = typing.get_origin(each) or each
+        if each is not File and (not _is_json(each) or _mentions_file(each) or (origin is dict and not is_typed_dict)):
+            raise AuthoringError(f"ffd cannot store the output `{name}` of {function.__name__}, {each}", hint=hint)
+    return results
+
+
+class Workflow:
+    """A function that `@ffd.workflow` has decorated. Pass it to `ffd.submit`, or call `submit`."""
+
+    def __init__(self, function: Callable[..., Any], fields: Mapping[str, Any]) -> None:
+        self.__doc__ = function.__doc__
+        self._function, self._fields = function, {"name": function.__name__, "code": ".", **fields}
+
+    def submit(self, /, *args: Any, **kwargs: Any) -> Run:
+        """Submit the workflow. The arguments are those of `ffd.submit`, so keywords set parameters."""
+        from ffd.sdk.runs import submit
+
+        return submit(self, *args, **kwargs)  # type: ignore[arg-type]
+
+    def document(self) -> dict[str, Any]:
+        """Return the equivalent workflow file as a dict."""
+        document: dict[str, Any] = json.loads(self.source_text()[0])
+        return document
+
+    def source_text(self) -> tuple[str, str]:
+        """Build the document. Return it as JSON, and its name for error messages, `FILE:FUNCTION`."""
+        return self._build("")
+
+    def _build(self, code_dir: str) -> tuple[str, str]:
+        """Do the work of `source_text`. `code_dir` is the directory that is sent in place of `code`, or ""."""
+        function, code = self._function, self._fields["code"]
+        path = function.__code__.co_filename
+        directory = code.get("path", ".") if isinstance(code, dict) else code
+        root = os.path.realpath(os.path.join(os.path.dirname(path), directory))
+        # A directory that does not contain the file is taken to be another copy of `code`.
+        if code_dir and os.path.realpath(path).startswith(os.path.join(os.path.realpath(code_dir), "")):
+            root = os.path.realpath(code_dir)
+        draft = _Draft(function, root, {})
+        params, values = _params_of(function)
+        token, formatted_token = _draft.set(draft), formatted.set({})
+        assumptions_token, cuts_token = assumptions.set(Assumptions(draft.tasks)), cuts.set({})
+        try:
+            operators = checking_operators(lambda file: file == path or is_project_file(file, root))
+            with operators, watching_strings(formatted.get()):
+                function(**values)
+            refuse_cut_placeholders([fields for _, fields in draft.tasks.values()])
+            assumptions.get().add_checks({"params": params, **self._fields})
+        finally:
+            _draft.reset(token)
+            formatted.reset(formatted_token)
+            assumptions.reset(assumptions_token)
+            cuts.reset(cuts_token)
+        if not draft.tasks:
+            raise AuthoringError(f"{function.__name__} adds no task", hint="add tasks with .step(...) or .map(...)")
+        warn_of_unsent_modules(function, root)
+        header = plain({**({"params": params} if params else {}), **self._fields}, "a workflow field")
+        dump = functools.partial(json.dumps, ensure_ascii=False)
+        line = function.__code__.co_firstlineno
+        pieces = ["{", "\n" * (line - 1), dump(header)[1:-1], ', "tasks": {']
+        for name, (task_line, fields) in sorted(draft.tasks.items(), key=lambda entry: entry[1][0]):
+            pieces += ["\n" * (task_line - line), f"{dump(name)}: {dump(fields)}", ", "]
+            line = max(line, task_line)
+        return "".join([*pieces[:-1], "}}\n"]), f"{path}:{function.__name__}"
+
+
+def workflow(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
+    """Mark a function as a workflow. Its parameters become the workflow's, and the keywords are workflow fields.
+
+    `code` is relative to the function's file, and is "." by default.
+    """
+    return Workflow(function, fields) if function else lambda function: Workflow(function, fields)
+
+
+def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Value]]:
+    """Return the declaration and the placeholder of each parameter of a workflow function."""
+    hints, params, values = _hints_of(function), {}, {}
+    for name, parameter in inspect.signature(function).parameters.items():
+        is_required = parameter.default is parameter.empty
+        hint = hints.get(name, None if is_required else type(parameter.default))
+        hint = str if hint is type(None) else _without_optional(hint)
+        if parameter.default is None:
+            _check_optional(function, name, hint)
+        kind = "string" if hint is File else _PARAM_TYPES.get(typing.get_origin(hint) or hint)
+        if kind is None:
+            advice = "annotate it as int, float, str, bool, list, dict or ffd.File, or as one of these | None"
+            raise AuthoringError(f"the parameter `{name}` of {function.__name__} has no supported type", hint=advice)
+        params[name] = {"type": kind, **({"required": True} if is_required else {"default": parameter.default})}
+        values[name] = Value(f"params.{name}", _holds_files(hint), KINDS.get(kind))
+    return params, values
+
+
+def _without_optional(hint: Any) -> Any:
+    """Return `T` for `T | None`, and any other annotation as it is."""
+    others = [each for each in typing.get_args(hint) if each is not type(None)]
+    return others[0] if typing.get_origin(hint) in _UNIONS and len(others) == 1 else hint
+
+
+def _check_optional(function: Callable[..., Any], name: str, hint: Any) -> None:
+    """Refuse the uses of an optional parameter that cannot work. A placeholder cannot detect `is None` by itself."""
+    if _holds_files(hint):
+        advice = "use list[ffd.File] with the default []"
+        raise AuthoringError(f"the file parameter `{name}` of {function.__name__} cannot be None", hint=advice)
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
+    except (OSError, SyntaxError):
+        return
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Compare) and ast.unparse(node) in (f"{name} is None", f"{name} is not None"):
+            raise AuthoringError(
+                f"`{name}` has no value until the workflow runs, so `{ast.unparse(node)}` cannot be decided yet",
+                hint=f"write when=({name} != None), or test it inside the task",
+            )

@@ -1,0 +1,108 @@
+"""Bring the `ffd.File` that a task function returns to the path of its artifact.
+
+A task's only process copies the file at once. In a gang or under a launcher, other processes may still be writing to
+the same directory. Each process then only adds a line to the list `PATH.returned`, and the task wrapper copies:
+
+    rank 0 returns ckpt, in its private directory     its wrapper copies it when the replica's processes have ended
+    rank 1 returns ckpt, in its private directory     likewise; `_runner.artifacts.store` then merges it into rank 0's
+    rank 2 returns /data/ckpt, which all can read     its wrapper sends the path, and rank 0's copies it at the end
+"""
+
+from __future__ import annotations
+
+import filecmp
+import json
+import os
+import shutil
+from collections.abc import Callable, Iterable, Mapping
+
+from ffd.sdk._blobs.client import BlobClient
+from ffd.sdk._reporting.local_rank import LOCAL_RANK_VARIABLES
+from ffd.sdk.context import read_env
+from ffd.sdk.lines import notice
+
+SUFFIX = ".returned"
+
+
+def hand_over(source: str, destination: str) -> None:
+    """Make the file or directory `source` the content, or a part of the content, of the artifact at `destination`."""
+    env = read_env()
+    local_ranks = [int(os.environ[name]) for name in LOCAL_RANK_VARIABLES if os.environ.get(name, "").isdigit()]
+    os.makedirs(os.path.dirname(destination), exist_ok=True)
+    if env.world_size == 1 and env.rank == env.first_rank and not local_ranks:
+        _copy(source, destination)
+        return
+    with open(destination + SUFFIX, "a", encoding="ascii") as file:
+        file.write(json.dumps([env.rank, max(local_ranks, default=0), os.path.realpath(source)]) + "\n")
+
+
+def send_returned(
+    blobs: BlobClient, name: str, destination: str, is_shared: Callable[[str], bool], dropped: list[str]
+) -> dict[str, str]:
+    """Copy the private paths that a replica other than rank 0 returned. Return the part that lists the shared ones.
+
+    The files that lose to another file with the same name are added to `dropped`.
+    """
+    sources = [] if is_shared(os.path.realpath(destination)) else _take_sources(destination)
+    _add_sources((path for path in sources if not is_shared(path)), destination, dropped)
+    shared = list(filter(is_shared, sources))
+    return {name + SUFFIX: blobs.put(json.dumps(shared).encode())} if shared else {}
+
+
+def collect_returned(blobs: BlobClient, name: str, destination: str, parts: Iterable[Mapping[str, str]]) -> list[str]:
+    """Copy the paths that rank 0 returned, and the shared ones that the other replicas' `parts` list.
+
+    Return the files that lost to another file with the same name.
+    """
+    sources = _take_sources(destination)
+    for digest in filter(None, dict.fromkeys(part.get(name + SUFFIX) for part in parts)):
+        sources += json.loads(blobs.get(digest))
+    dropped: list[str] = []
+    _add_sources(dict.fromkeys(sources), destination, dropped)
+    return dropped
+
+
+def _take_sources(destination: str) -> list[str]:
+    """Return the paths that were handed over for an artifact, in the order of the ranks, and delete their list."""
+    try:
+        with open(destination + SUFFIX, encoding="ascii") as file:
+            entries = sorted(map(json.loads, file))
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    os.unlink(destination + SUFFIX)
+    return list(dict.fromkeys(path for _, _, path in entries))
+
+
+def _add_sources(sources: Iterable[str], destination: str, dropped: list[str]) -> None:
+    """Merge files or directories into `destination`. Where they differ, the first wins and the others are `dropped`.
+
+    A path that does not exist is skipped, because all ranks often return a file that only one of them writes.
+    """
+    for source in filter(os.path.lexists, sources):
+        if os.path.isdir(source) and (os.path.isdir(destination) or not os.path.lexists(destination)):
+            os.makedirs(destination, exist_ok=True)
+            for name in sorted(os.listdir(source)):
+                _add_sources([os.path.join(source, name)], os.path.join(destination, name), dropped)
+        elif not os.path.lexists(destination):
+            _copy(source, destination)
+        elif os.path.exists(source) and not _is_same(source, destination):
+            notice(f"{source} differs from the file that another rank returned, which is stored in its place")
+            dropped.append(source)
+
+
+def _is_same(first: str, second: str) -> bool:
+    return os.path.exists(second) and (os.path.samefile(first, second) or filecmp.cmp(first, second, shallow=False))
+
+
+def _copy(source: str, destination: str) -> None:
+    """Copy a file or directory, with hard links where possible."""
+    if os.path.isdir(source):
+        shutil.copytree(source, destination, copy_function=_copy, dirs_exist_ok=True)
+        return
+    if os.path.islink(source) and not os.path.exists(source):  # The upload decides about a broken link.
+        os.symlink(os.readlink(source), destination)
+        return
+    try:
+        os.link(os.path.realpath(source), destination)
+    except OSError:
+        shutil.copy(source, destination)

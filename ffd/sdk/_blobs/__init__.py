@@ -1,0 +1,1 @@
+"""Transfer files and directories through the blob store."""

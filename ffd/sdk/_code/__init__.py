@@ -1,0 +1,1 @@
+"""Select, pack and upload a code snapshot."""

@@ -1,0 +1,360 @@
+"""Choose the files of a code snapshot from a working tree.
+
+For each file or directory, the first rule that applies decides:
+
+1. It matches `include`: it is sent. In an included directory, git's ignore rules no longer apply.
+2. It matches `exclude` or `LEFT_OUT`, contains one of `MARKERS`, is hidden in the user's home directory, or is the
+   workflow file: it is left out.
+3. Its directory is left out: so is it.
+4. Git ignores it: it is left out. Outside a repository, nothing is ignored.
+
+The workflow file is stored beside the tree (see `archive`), so that editing one task keeps the cached results of
+the others.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import os
+import re
+import subprocess
+import sys
+import unicodedata
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+
+from ffd.errors import Refusal
+from ffd.sdk._code.archive import DOCUMENTS, FILES_COUNT
+
+DEFAULT_BYTES = 64 << 20  # the default of `limits.code_bytes`
+WALKED_COUNT = 10 * FILES_COUNT  # stop looking for more files once the limit is this far exceeded
+LISTED_COUNT = 5  # paths named in one error
+GIT_TIMEOUT_S = 120.0
+LEFT_OUT = {
+    ".git": "git's own data",
+    ".ffd": "ffd's own data",
+    ".env*": "may contain secrets",
+    "__pycache__": "Python bytecode",
+}
+MARKERS = {  # a directory that contains one of these names is left out
+    "pyvenv.cfg": "a virtual environment",
+    "conda-meta": "a conda environment",
+    "ffd.db": "a daemon's state directory",
+}
+IGNORED = "ignored by git"
+_LEFT_OUT = re.compile("|".join(map(fnmatch.translate, LEFT_OUT)))
+_GIT_LOCATION = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR")  # set inside git hooks
+
+
+class Pattern:
+    """An entry of `exclude` or `include`.
+
+    A pattern without a slash matches a name at any depth, and any other matches the path from the root. A trailing
+    slash restricts it to directories.
+    """
+
+    def __init__(self, text: str) -> None:
+        self.text = text
+        self._wants_directory = text.endswith("/")
+        text = text.rstrip("/")
+        is_anchored = "/" in text and not text.startswith("**/")
+        glob = text.removeprefix("**/").removeprefix("./").lstrip("/")
+        globs = dict.fromkeys((glob, glob.replace("/**/", "/")))
+        self._regex = re.compile("|".join(map(fnmatch.translate, globs)))
+        self._is_anchored = is_anchored
+        self._prefix = re.split(r"[*?\[]", glob)[0] if is_anchored else ""
+        self._has_wildcard = self._prefix != glob
+
+    def matches(self, path: str, is_directory: bool) -> bool:
+        if self._wants_directory and not is_directory:
+            return False
+        if self._is_anchored:
+            return self._regex.match(path) is not None
+        parts = path.split("/")
+        depth = self.text.strip("/").removeprefix("**/").count("/") + 1
+        return self._regex.match("/".join(parts[-depth:])) is not None
+
+    def reaches_into(self, directory: str) -> bool:
+        """Return whether the pattern spells out a path into `directory`, which must then be searched."""
+        if self._prefix.startswith(f"{directory}/"):
+            return True
+        return bool(self._prefix) and self._has_wildcard and f"{directory}/".startswith(self._prefix)
+
+
+class Tree:
+    """The files that a snapshot of the directory `root` contains.
+
+    Args:
+        document: The path of the workflow file relative to `root`, if it is inside.
+
+    Attributes:
+        files: The size of each file and link, by relative path.
+        left_out: The reason for each path that is not sent. The path of a directory ends with a slash.
+        outside_links: The target of each link that leaves the tree. `check` refuses these.
+        unmatched: The `include` patterns that matched nothing.
+        commit: The git commit, followed by "-dirty" if `root` has uncommitted changes. Empty outside a repository.
+        is_managed_by_git: Whether git's ignore rules were applied.
+    """
+
+    def __init__(self, root: str, exclude: Sequence[str] = (), include: Sequence[str] = (), document: str = "") -> None:
+        self.root = os.path.realpath(root)
+        self.files: dict[str, int] = {}
+        self.left_out: dict[str, str] = {}
+        self.outside_links: dict[str, str] = {}
+        self.unmatched = list(dict.fromkeys(include))
+        self._exclude, self._include = [Pattern(text) for text in exclude], [Pattern(text) for text in include]
+        self._document = document
+        self._links: dict[str, str] = {}
+        self._hidden_in_home = os.path.join(home_directory(), ".")
+        known = _known_to_git(self.root, "") if repository_of(self.root) else None
+        self.is_managed_by_git = known is not None
+        self.commit = "" if known is None else _commit(self.root)
+        pending: list[tuple[str, set[str] | None, str]] = [("", known, "")]
+        try:
+            while pending and len(self.files) <= WALKED_COUNT:
+                pending += self._visit(*pending.pop())
+        except OSError as error:
+            raise read_error(self.root, error) from None
+        self._add_links()
+
+    def check(self, max_bytes: int) -> None:
+        """Raise `Refusal` if the tree cannot be sent."""
+        if self.outside_links:
+            links = [f"{path} -> {target}" for path, target in sorted(self.outside_links.items())]
+            more = f" and {len(links) - LISTED_COUNT} more" if len(links) > LISTED_COUNT else ""
+            raise Refusal(
+                f"a symbolic link leads out of the code directory {self.root}: {', '.join(links[:LISTED_COUNT])}{more}",
+                field="code",
+                hint="add the link to `code.exclude` or .gitignore, or replace it with a copy",
+            )
+        check_size(self.files, max_bytes)
+        for path in self.files:
+            if not path.isascii() and re.search(r"[\ud800-\udfff]", path):
+                hint = "rename the file, or add it to `code.exclude`"
+                raise Refusal(f"the file name {os.fsencode(path)!r} is not valid UTF-8", field="code", hint=hint)
+
+    def ignored_paths(self) -> tuple[str, ...]:
+        """Return the ignored paths that a task might miss: those that are not hidden, the shallowest first."""
+        paths = [path for path, reason in self.left_out.items() if reason == IGNORED and "/." not in f"/{path}"]
+        return tuple(sorted(paths, key=lambda path: (path.rstrip("/").count("/"), not path.endswith("/"), path)))
+
+    def is_included(self, path: str) -> bool:
+        """Return whether `include` matches a file or one of its directories."""
+        return any(
+            pattern.matches(each, each != path) for each in (path, *_parents([path])) for pattern in self._include
+        )
+
+    def _visit(self, prefix: str, known: set[str] | None, inherited: str) -> list[tuple[str, set[str] | None, str]]:
+        """Sort the entries of one directory, and return the arguments for visiting its subdirectories.
+
+        Args:
+            prefix: The directory's relative path with a trailing slash, or "" for the root.
+            known: The paths that git does not ignore, or None if its rules do not apply here.
+            inherited: The reason why the directory is left out, if it is visited only to look for included files.
+        """
+        with os.scandir(os.path.join(self.root, prefix)) as listing:
+            entries = list(listing)
+        if prefix and known is not None and not inherited and any(entry.name == ".git" for entry in entries):
+            known = _known_to_git(os.path.join(self.root, prefix), prefix) or known  # a submodule has its own rules
+        below: list[tuple[str, set[str] | None, str]] = []
+        for entry in entries:
+            path, is_link = prefix + entry.name, entry.is_symlink()
+            is_directory = os.path.isdir(entry.path) if is_link else entry.is_dir()
+            included = [pattern.text for pattern in self._include if pattern.matches(path, is_directory)]
+            if included:
+                self.unmatched = [text for text in self.unmatched if text not in included]
+            reason = "" if included else self._reason(entry, path, is_directory) or inherited
+            is_ordinary = is_directory or is_link or entry.is_file()  # git never lists other kinds, such as a FIFO
+            if is_ordinary and not (reason or included) and known is not None and _git_key(path) not in known:
+                reason = "empty" if is_directory and _is_empty(entry.path) else IGNORED
+            if f"{path}/" == DOCUMENTS:
+                self.left_out[path] = "a name that ffd reserves"
+            elif is_directory and not is_link:
+                if not reason or any(pattern.reaches_into(path) for pattern in self._include):
+                    below.append((f"{path}/", None if included else known, reason))
+                else:
+                    self.left_out[f"{path}/"] = reason
+            elif reason:
+                self.left_out[path] = reason
+            elif is_link:
+                self._links[path] = os.path.realpath(entry.path)
+            elif entry.is_file():
+                self.files[path] = entry.stat().st_size
+            else:
+                self.left_out[path] = "not a regular file"
+        if prefix and not entries:
+            self.left_out[prefix] = inherited or "empty"
+        return below
+
+    def _reason(self, entry: os.DirEntry[str], path: str, is_directory: bool) -> str:
+        """Return why rule 2 leaves out an entry, or ""."""
+        for pattern in self._exclude:
+            if pattern.matches(path, is_directory):
+                return f"matches {pattern.text} in `code.exclude`"
+        if _LEFT_OUT.match(entry.name):
+            return next(reason for glob, reason in LEFT_OUT.items() if fnmatch.fnmatchcase(entry.name, glob))
+        if entry.path.startswith(self._hidden_in_home):
+            return "hidden in your home directory, and may contain secrets"
+        for marker, reason in MARKERS.items() if is_directory else ():
+            if os.path.exists(os.path.join(entry.path, marker)):
+                return reason
+        return "the workflow file, which is stored separately" if path == self._document else ""
+
+    def _add_links(self) -> None:
+        """Add the links whose targets are sent too."""
+        sent = {".", *self.files, *_parents(self.files)} if self._links else set()
+        for path, full_target in self._links.items():
+            target = os.path.relpath(full_target, self.root)
+            if not is_inside(full_target, self.root):
+                self.outside_links[path] = full_target
+            elif target in sent:
+                self.files[path] = 0
+            else:
+                self.left_out[path] = f"a link to {target}, which is not sent"
+
+
+def check_size(sizes: Mapping[str, int], max_bytes: int) -> None:
+    """Raise `Refusal` if the files with these sizes are too many or too large for a snapshot."""
+    if len(sizes) > FILES_COUNT:
+        largest = ", ".join(f"{path} ({count:,} files)" for path, count in largest_parts(dict.fromkeys(sizes, 1)))
+        raise _limit_error(f"has more than {FILES_COUNT:,} files", largest, "code")
+    if sum(sizes.values()) > max_bytes:
+        problem = f"has {size_text(sum(sizes.values()))}, more than limits.code_bytes ({size_text(max_bytes)})"
+        raise too_large_error(problem, sizes, "limits.code_bytes")
+
+
+def too_large_error(problem: str, sizes: Mapping[str, int], field: str) -> Refusal:
+    return _limit_error(problem, ", ".join(f"{path} ({size_text(size)})" for path, size in largest_parts(sizes)), field)
+
+
+def _limit_error(problem: str, largest: str, field: str) -> Refusal:
+    hint = "add data to `code.exclude` or .gitignore, and pass it in `inputs` or on a volume; see `ffd code ls FILE`"
+    return Refusal(
+        f"the code snapshot {problem}; the largest parts are {largest}", code="limit", field=field, hint=hint
+    )
+
+
+def largest_parts(amounts: Mapping[str, int], prefix: str = "") -> list[tuple[str, int]]:
+    """Return the largest entries of the directory `prefix`, looking into one that holds almost everything."""
+    totals: Counter[str] = Counter()
+    for path, amount in amounts.items():
+        if path.startswith(prefix):
+            name, slash, _ = path[len(prefix) :].partition("/")
+            totals[prefix + name + slash] += amount
+    parts = totals.most_common(LISTED_COUNT)
+    if parts and parts[0][0].endswith("/"):
+        name, amount = largest_parts(amounts, parts[0][0])[0]
+        if name.endswith("/") and amount >= 0.9 * parts[0][1]:
+            parts[0] = (name, amount)
+    return parts
+
+
+def size_text(size_bytes: int) -> str:
+    for unit, size in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
+        if size_bytes >= size:
+            return f"{size_bytes / size:.1f}".removesuffix(".0") + f" {unit}"
+    return f"{size_bytes} B"
+
+
+def read_error(root: str, error: OSError) -> Refusal:
+    path = os.path.relpath(error.filename, root) if error.filename else root
+    hint = "make it readable, or add it to `code.exclude`"
+    return Refusal(f"cannot read {path} for the code snapshot of {root}: {error.strerror}", field="code", hint=hint)
+
+
+def home_directory() -> str:
+    return os.path.realpath(os.path.expanduser("~"))
+
+
+def is_inside(path: str, directory: str) -> bool:
+    """Return whether `path` is `directory` or is below it. Both must be real, absolute paths."""
+    return os.path.commonpath((path, directory)) == directory
+
+
+def _is_empty(directory: str) -> bool:
+    try:
+        with os.scandir(directory) as listing:
+            return next(listing, None) is None
+    except OSError:
+        return False
+
+
+def _parents(paths: Iterable[str]) -> set[str]:
+    parents: set[str] = set()
+    for path in paths:
+        parent = path.rpartition("/")[0]
+        while parent and parent not in parents:
+            parents.add(parent)
+            parent = parent.rpartition("/")[0]
+    return parents
+
+
+# ------------------------------------------------------------------------------------------------------------------ git
+
+
+def repository_of(directory: str) -> str:
+    """Return the root of the git repository that contains the absolute path `directory`, or ""."""
+    while not os.path.lexists(os.path.join(directory, ".git")):
+        if directory == os.path.dirname(directory):
+            return ""
+        directory = os.path.dirname(directory)
+    return directory
+
+
+def _known_to_git(directory: str, prefix: str) -> set[str] | None:
+    """Return the files below `directory` that git does not ignore, and their directories, each after `prefix`.
+
+    Return None if git does not manage the directory. That includes a project in a directory that a surrounding
+    repository ignores as a whole.
+    """
+    listing = _git(directory, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
+    if listing is None:
+        return None
+    paths = {_git_key(prefix + name.rstrip("/")) for name in listing.split("\0") if name}
+    if not paths and repository_of(directory) != directory.rstrip("/") and _git(directory, "check-ignore", "."):
+        return None
+    return paths | _parents(paths)
+
+
+def _git_key(path: str) -> str:
+    """Normalize a path for comparison. On macOS, git may spell a name with other case or accents than the disk does."""
+    return unicodedata.normalize("NFC", path).casefold() if sys.platform == "darwin" else path
+
+
+def _commit(directory: str) -> str:
+    status = _git(directory, "status", "--porcelain=v2", "--branch", "--no-ahead-behind", "-unormal", "--", ".") or ""
+    commit = re.search(r"^# branch\.oid ([0-9a-f]+)$", status, re.MULTILINE)
+    if commit is None:
+        return ""
+    return commit[1] + ("-dirty" if re.search(r"^[^#]", status, re.MULTILINE) else "")
+
+
+def _git(directory: str, *arguments: str) -> str | None:
+    """Run git and return its output, or None if `directory` is not in a repository.
+
+    Any other failure raises `Refusal`, because a snapshot without the ignore rules could contain secrets.
+    """
+    env = {name: value for name, value in os.environ.items() if name not in _GIT_LOCATION}
+    try:
+        done = subprocess.run(
+            ["git", "--no-optional-locks", *arguments],
+            cwd=directory,
+            env={**env, "LC_ALL": "C"},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=GIT_TIMEOUT_S,
+            check=False,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        problem = str(error)
+    else:
+        problem = done.stderr.decode(errors="replace").strip().partition("\n")[0]
+        if done.returncode == 0 or (done.returncode == 1 and not problem):  # `check-ignore` answers "no" with 1
+            return os.fsdecode(done.stdout)
+        if "not a git repository (or any" in problem:
+            return None
+    raise Refusal(
+        f"cannot ask git which files to leave out of the code snapshot of {directory}: {problem}",
+        field="code",
+        hint="make sure that `git status` works in that directory",
+    )

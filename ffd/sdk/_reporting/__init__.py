@@ -1,0 +1,1 @@
+"""Decide what a process reports to the daemon, and when."""

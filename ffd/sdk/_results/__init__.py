@@ -1,0 +1,1 @@
+"""Read the artifacts and metrics of other tasks."""

@@ -1,0 +1,258 @@
+"""Screens for nodes, GPUs, the queue, fair shares, quotas and the daemon's status."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, cast
+
+from rich.text import Text
+from textual.app import ComposeResult
+from textual.containers import Vertical
+from textual.widget import Widget
+
+from ffd._view import formatting, refs, terminal
+from ffd.core.pages import DaemonPage, HoldPage, NodeDetail, NodePage, QuotaPage
+from ffd.errors import FfdError
+from ffd.tui import _lists, _state_styles
+from ffd.tui._actions import NODE_ACTIONS
+from ffd.tui._screens.frame import MIN_FRAMED_WIDTH, Frame, action_bindings
+from ffd.tui._screens.live_list import LiveList
+from ffd.tui._screens.map_panel import MapPanel
+from ffd.tui._screens.report import Report, facts, table, title
+from ffd.tui._widgets.bars import Bar, Part
+from ffd.tui._widgets.gpu_map import LEGEND, GpuMap
+from ffd.tui._widgets.panel import border_title
+from ffd.tui._widgets.table import Column
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+
+MAX_MAP_NODES = 1_000  # maximum number of nodes on the GPU map
+ALLOCATION_COLUMNS = (
+    Column("STATE", lambda hold, now: hold.state, 12, 12, is_state=True),
+    Column("SINCE", lambda hold, now: terminal.duration(now - hold.since_at_ms), 6, 7, is_right=True),
+    Column("GPUS", lambda hold, now: formatting.ranges(hold.gpus), 4, 10),
+    Column("PROJECT", lambda hold, now: hold.project, 8, 16),
+    Column("ATTEMPT", lambda hold, now: formatting.attempt(hold) if hold.workflow else _lists.OTHERS, 24),
+)
+
+
+def _amount(page: QuotaPage, amount: float | None) -> str:
+    if amount is None:
+        return "unlimited"
+    return terminal.size(int(amount)) if page.resource in ("memory", "storage") else f"{amount:.12g}"
+
+
+QUOTAS = (
+    Column("TENANT", lambda page, now: page.tenant, 14, 30),
+    Column("RESOURCE", lambda page, now: page.resource, 10, 16),
+    Column("USED", lambda page, now: _amount(page, page.used), 9, 9, is_right=True),
+    Column("NOMINAL", lambda page, now: _amount(page, page.nominal), 9, 9, is_right=True),
+    Column("BORROWED", lambda page, now: _amount(page, page.borrowed), 9, 9, is_right=True),
+    Column("MAY BORROW", lambda page, now: _amount(page, page.borrow_max), 10),
+)
+
+
+class Nodes(LiveList):
+    """A screen that lists all nodes by name."""
+
+    BINDINGS = action_bindings(NODE_ACTIONS)
+    actions = NODE_ACTIONS
+    crumb = "nodes"
+    listing = _lists.NODES
+
+    def acted_on(self) -> NodePage | None:
+        return self.row
+
+    def action_open(self) -> None:
+        if self.row:
+            self.app.push_screen(Node(self.row.name))
+
+
+class Node(Report):
+    """A screen that shows a node's details and the tasks that hold resources on that node."""
+
+    BINDINGS = action_bindings(NODE_ACTIONS)
+    actions = NODE_ACTIONS
+
+    def __init__(self, name: str) -> None:
+        super().__init__()
+        self.crumb = name
+
+    def cli_command(self) -> str:
+        return f"ffd nodes {self.crumb}"
+
+    def acted_on(self) -> NodePage | None:
+        return self.found.node if self.found else None
+
+    async def find(self, client: Client) -> NodeDetail:
+        return await client.node(self.crumb)
+
+    def text(self, found: NodeDetail, now_ms: int) -> Sequence[Text]:
+        node = found.node
+        fields = [
+            ("State", node.state),
+            ("Why", node.why),
+            (
+                "GPUs",
+                f"{formatting.gpus(node)}; free: {formatting.free_gpus(node.gpu_free_millis)}"
+                if node.gpu_count
+                else "",
+            ),
+            ("CPUs", f"{formatting.cpus(node.cpu_used_millis)}/{formatting.cpus(node.cpu_millis)}"),
+            ("Memory", f"{terminal.size(node.memory_used_bytes)}/{terminal.size(node.memory_bytes)}"),
+            ("Labels", formatting.pairs(node.labels)),
+            ("Taints", ",".join(node.taints)),
+        ]
+        return [
+            *facts([(label, value) for label, value in fields if value]),
+            *self._allocation_lines(found.holds, now_ms),
+        ]
+
+    def _allocation_lines(self, holds: Sequence[HoldPage], now_ms: int) -> Iterator[Text]:
+        if holds:
+            yield from title("Attempts on this node")
+            yield from table(holds, ALLOCATION_COLUMNS, now_ms)
+
+
+class NodeMap(Vertical):
+    """A live map of GPU usage without tenants or racks, for a daemon that does not serve `RackPage`."""
+
+    DEFAULT_CSS = "NodeMap { height: 1fr; }"
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._title, self._map = Bar("  "), GpuMap()
+
+    def compose(self) -> ComposeResult:
+        yield self._title
+        yield self._map
+
+    def on_mount(self) -> None:
+        self.run_worker(self._follow())
+
+    async def _follow(self) -> None:
+        frame = cast(Frame, self.screen)
+        try:
+            async with aclosing(frame.live(NodePage, limit=MAX_MAP_NODES)) as updates:
+                async for page in updates:
+                    self._map.show(page.rows)
+                    self._title.show(_map_header(page.rows))
+        except FfdError as error:
+            frame.show_error(error)
+
+
+def _map_header(nodes: Sequence[NodePage]) -> list[Part]:
+    """Build the GPU map's header, which shows the number of nodes in each state and a legend."""
+    counts = Counter(node.state for node in nodes)
+    prefix = "FIRST " if len(nodes) == MAX_MAP_NODES else ""
+    parts = [Part(f"{count:,} {state}", _state_styles.style(state)) for state, count in counts.most_common()]
+    return [Part(f"{prefix}NODES", _state_styles.DIM, worth=9), *parts, Part(LEGEND, _state_styles.DIM, worth=1)]
+
+
+class Gpus(LiveList):
+    """A screen that shows GPU totals by model above a map of all nodes."""
+
+    DEFAULT_CSS = """
+    Gpus Rows, Gpus Rows Lines { height: auto; max-height: 8; }
+    Gpus MapPanel { margin-top: 1; }
+    Gpus.-wide MapPanel { margin-top: 0; }
+    Gpus.-wide Rows { border: round ansi_bright_black; border-title-color: ansi_default; padding: 0 1; }
+    """
+    has_panels = True
+    crumb = "gpus"
+    listing = _lists.GPUS
+
+    def below(self) -> Iterator[Widget]:
+        self.rows.border_title = border_title("GPU models")
+        self._map = MapPanel(self.dashboard.tenant_styles, NodeMap)
+        yield self._map
+
+    def on_mount(self) -> None:
+        self._map.map.focus()
+
+    def on_resize(self) -> None:
+        self._map.set_class(self.size.width >= MIN_FRAMED_WIDTH, "-framed")
+
+    def on_descendant_focus(self) -> None:
+        self.update_frame()
+
+    def facts(self) -> list[Part]:
+        return self._map.selection() if self._map.map.has_focus else super().facts()
+
+    def action_open(self) -> None:
+        if self._map.map.has_focus and self._map.map.node:
+            self.app.push_screen(Node(self._map.map.node.name))
+
+
+class Queue(LiveList):
+    """A screen that lists pending tasks in scheduling order, grouped by project and resource request."""
+
+    crumb = "queue"
+    listing = _lists.QUEUE
+
+    def facts(self) -> list[Part]:
+        """Add the selected row's reason, which its column may be too narrow for."""
+        return [*super().facts(), Part(self.row.reason if self.row else "", worth=4)]
+
+    def target(self) -> refs.Target | None:
+        return refs.parse(self.row.head) if self.row and self.row.head else None
+
+    def target_label(self) -> str:
+        return self.row.head if self.row else ""
+
+    def action_open(self) -> None:
+        self.dashboard.action_show("why")
+
+
+class Shares(LiveList):
+    """A screen that shows each tenant's share of the cluster relative to its weight."""
+
+    crumb = "shares"
+    listing = _lists.SHARES
+
+
+class Quotas(Report):
+    """A screen that shows each tenant's resource usage and quotas."""
+
+    crumb = "quotas"
+
+    def cli_command(self) -> str:
+        return "ffd quota ls"
+
+    async def find(self, client: Client) -> list[QuotaPage]:
+        return [page for page in await client.quotas() if page.nominal is not None]
+
+    def text(self, found: Any, now_ms: int) -> Sequence[Text]:
+        return list(table(found, QUOTAS, now_ms)) if found else [_state_styles.line(("no quotas", _state_styles.DIM))]
+
+
+class Daemon(Report):
+    """A screen that shows the same information as `ffd daemon status`."""
+
+    crumb = "daemon"
+
+    def cli_command(self) -> str:
+        return "ffd daemon status"
+
+    async def find(self, client: Client) -> DaemonPage:
+        return await client.status()
+
+    def text(self, found: Any, now_ms: int) -> Sequence[Text]:
+        page: DaemonPage = found
+        fields = [
+            ("Daemon", f"ffd {page.version}"),
+            ("Role", f"{page.role}, epoch {page.epoch}"),
+            ("Leader", page.leader_address),
+            ("Runtime", page.runtime),
+            ("Store", f"{page.store}, commit {page.commit_number:,}"),
+            ("Process", str(page.pid or "")),
+            ("Up", terminal.duration(now_ms - page.started_at_ms) if page.started_at_ms else ""),
+            ("Workflows", f"{page.workflow_count:,} active"),
+            ("Items", f"{page.ready_count:,} queued, {page.running_count:,} running"),
+            ("Degraded", page.degraded),
+            ("Latency", f"{self.feed.latency_ms} ms"),
+        ]
+        return list(facts([(label, value) for label, value in fields if value]))

@@ -1,0 +1,253 @@
+"""The six views of a workflow (tasks, graph, timeline, events, outputs and definition), and a task's item list."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from rich.text import Text
+from textual.binding import Binding
+from textual.content import Content
+
+from ffd._view import details, document, formatting, terminal
+from ffd._view.refs import Target
+from ffd.core.model import TERMINAL
+from ffd.core.pages import TaskPage, WorkflowPage
+from ffd.errors import FfdError
+from ffd.tui import _lists, _state_styles
+from ffd.tui._actions import TASK_ACTIONS, WORKFLOW_ACTIONS, Action, SelectedTask
+from ffd.tui._screens.frame import Frame, action_bindings
+from ffd.tui._screens.live_list import LiveList, Rows
+from ffd.tui._screens.pager import Pager
+from ffd.tui._screens.report import Report, facts
+from ffd.tui._widgets import graph, timeline
+from ffd.tui._widgets.bars import Part
+from ffd.tui._widgets.log import Entry
+
+if TYPE_CHECKING:
+    from ffd.client._client import Client
+
+MAX_GRAPH_TASKS = 1_000  # maximum number of tasks in a graph or timeline
+OUTPUT_CHARS = 2_000  # display limit per output, because a large fan-out produces long lists
+VIEWS = ("tasks", "graph", "timeline", "events", "outputs", "document")
+
+
+class WorkflowScreen(Frame):
+    """The base class for the views of one workflow.
+
+    `chosen` is the name of the selected task, which is preserved when the user switches views.
+    """
+
+    BINDINGS = [
+        *action_bindings(WORKFLOW_ACTIONS),
+        *(
+            Binding(str(number), f"side('{side}')", "views", key_display="1-6", tooltip=side)
+            for number, side in enumerate(VIEWS, start=1)
+        ),
+    ]
+    actions: ClassVar[tuple[Action, ...]] = WORKFLOW_ACTIONS
+    side = "tasks"
+
+    def __init__(self, workflow: WorkflowPage, chosen: str = "") -> None:
+        self.workflow = workflow
+        self.chosen = chosen
+        super().__init__()
+        self.crumb = f"{workflow.handle} {self.side}".removesuffix(" tasks")
+
+    def on_mount(self) -> None:
+        self.run_worker(self._follow_workflow())
+
+    async def _follow_workflow(self) -> None:
+        """Keep `self.workflow` up to date by subscribing to this workflow's row in the daemon's workflow list."""
+        after = str(self.workflow.id + 1)
+        try:
+            async with aclosing(self.live(WorkflowPage, after=after, limit=1)) as updates:
+                async for page in updates:
+                    self.workflow = page.rows[0] if page.rows else self.workflow
+                    self.update_frame()
+        except FfdError as error:
+            self.show_error(error)
+
+    def facts(self) -> list[Part]:
+        page = self.workflow
+        state = formatting.workflow(page)
+        return [
+            Part(_state_styles.with_symbol(state), _state_styles.style(state), worth=8),
+            Part(formatting.took(page.started_at_ms, page.ended_at_ms, self.dashboard.now_ms()), worth=5),
+            Part(formatting.counts(page.counts), worth=2),
+            *super().facts(),
+        ]
+
+    def frame_title(self) -> Content:
+        """List the views as tabs."""
+        tabs = [
+            (f" {number} {side} ", "bold reverse" if side == self.side else "dim")
+            for number, side in enumerate(VIEWS, start=1)
+        ]
+        return Content.assemble(*tabs)
+
+    def target(self) -> Target:
+        return Target(str(self.workflow.id), self.chosen)
+
+    def target_label(self) -> str:
+        return self.chosen or self.workflow.handle
+
+    def cli_command(self) -> str:
+        return f"ffd describe {self.workflow.handle}"
+
+    def acted_on(self) -> WorkflowPage:
+        return self.workflow
+
+    def action_side(self, name: str) -> None:
+        """Switch to the named view of the workflow."""
+        if self.side != name:
+            screens: tuple[type[WorkflowScreen], ...] = (Tasks, Graph, Timeline, Events, Outputs, Document)
+            self.app.switch_screen(screens[VIEWS.index(name)](self.workflow, self.target().task))
+
+
+class Tasks(WorkflowScreen, LiveList):
+    """A view that lists a workflow's tasks in the order of the workflow file.
+
+    A fan-out task appears as a single row. Opening that row lists the task's instances.
+    """
+
+    BINDINGS = action_bindings(TASK_ACTIONS)
+    actions = (*WORKFLOW_ACTIONS, *TASK_ACTIONS)
+    listing = _lists.TASKS
+
+    def subject_of(self, one: Action) -> Any | None:
+        if one not in TASK_ACTIONS:
+            return self.workflow
+        return SelectedTask(self.workflow, self.row) if self.row else None
+
+    def listed(self) -> Rows:
+        rows = Rows(self.listing, str(self.workflow.id))
+        rows.table.choose(self.chosen or None)
+        return rows
+
+    def target(self) -> Target:
+        return Target(str(self.workflow.id), self.row.name if self.row else self.chosen)
+
+    def target_label(self) -> str:
+        return self.row.name if self.row else self.workflow.handle
+
+    def action_open(self) -> None:
+        if self.row:
+            self.app.push_screen(Items(self.workflow, self.row))
+
+
+class Graph(Tasks):
+    """A view of the dependency graph, with each task drawn below its dependencies."""
+
+    side = "graph"
+    drawn: type[graph.Graph | timeline.Timeline] = graph.Graph
+    listing = _lists.GRAPH
+
+    def listed(self) -> Rows:
+        rows = Rows(self.listing, str(self.workflow.id), limit=MAX_GRAPH_TASKS, drawn=self.drawn)
+        rows.table.choose(self.chosen or None)
+        return rows
+
+
+class Timeline(Graph):
+    """A view that shows when each task was queued and when it ran."""
+
+    side = "timeline"
+    drawn = timeline.Timeline
+    listing = _lists.TIMELINE
+
+    def facts(self) -> list[Part]:
+        return [*super().facts(), Part(timeline.LEGEND, _state_styles.DIM, worth=2)]
+
+
+class Events(WorkflowScreen, Pager):
+    """A view that follows the workflow's event log."""
+
+    side = "events"
+
+    def cli_command(self) -> str:
+        return f"ffd events {self.workflow.handle}"
+
+    def on_mount(self) -> None:
+        self.run_worker(self._follow_events())
+
+    async def _follow_events(self) -> None:
+        try:
+            async with aclosing(self.feed.events(str(self.workflow.id))) as batches:
+                async for batch in batches:
+                    self.add([_entry(event) for event in batch.events])
+        except FfdError as error:
+            self.show_error(error)
+
+
+def _entry(event: Any) -> Entry:
+    return Entry(terminal.clock(event.at_ms), _state_styles.DIM, terminal.cell(event.text))
+
+
+class Outputs(WorkflowScreen, Report):
+    """A view that lists the outputs of the workflow's tasks."""
+
+    side = "outputs"
+
+    def cli_command(self) -> str:
+        return f"ffd describe {self.workflow.handle} -o yaml"
+
+    async def find(self, client: Client) -> list[TaskPage]:
+        return [page async for page in client.all_tasks(str(self.workflow.id)) if page.outputs]
+
+    def is_final(self, found: Any) -> bool:
+        return self.workflow.state in TERMINAL
+
+    def text(self, found: Any, now_ms: int) -> Sequence[Text]:
+        outputs = [
+            (f"{page.name}.{name}", terminal.fit(details.value(value), OUTPUT_CHARS))
+            for page in found
+            for name, value in page.outputs.items()
+        ]
+        return list(facts(outputs)) or [_state_styles.line(("no outputs yet", _state_styles.DIM))]
+
+
+class Document(WorkflowScreen, Report):
+    """A view that shows the compiled workflow definition as YAML."""
+
+    side = "document"
+
+    def cli_command(self) -> str:
+        return f"ffd describe {self.workflow.handle} --document"
+
+    async def find(self, client: Client) -> str:
+        return document.to_yaml(document.readable(await client.spec(str(self.workflow.id))))
+
+    def is_final(self, found: Any) -> bool:
+        return True
+
+    def text(self, found: str, now_ms: int) -> Sequence[Text]:
+        return [_state_styles.line(line) for line in found.splitlines()]
+
+
+class Items(LiveList):
+    """A screen that lists the instances (items) of one task."""
+
+    listing = _lists.ITEMS
+
+    def __init__(self, workflow: WorkflowPage, task: TaskPage) -> None:
+        self._workflow = workflow
+        self._task_name = task.name
+        super().__init__()
+        self.crumb = task.name
+
+    def listed(self) -> Rows:
+        return Rows(self.listing, str(self._workflow.id), self._task_name)
+
+    def target(self) -> Target:
+        return Target(str(self._workflow.id), self._task_name, self.row.item if self.row else -1)
+
+    def target_label(self) -> str:
+        return str(self.row.item) if self.row else ""
+
+    def action_open(self) -> None:
+        self.dashboard.action_show("describe")
+
+    def cli_command(self) -> str:
+        return f"ffd items {self._workflow.handle}/{self._task_name}"
