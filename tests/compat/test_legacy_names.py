@@ -33,6 +33,7 @@ HAD_ALL = {
         if "\n__all__ = " in path.read_text()
     },
 }
+HAD_ALL["3926849"] = HAD_ALL["6702789"]
 
 
 def released(release):
@@ -190,11 +191,8 @@ def test_an_old_module_is_found_through_its_package(statement):
 def test_star_imports_include_old_names(release):
     expected = defaultdict(set)
     for module, name, _ in released(release):
-        if (
-            name.isidentifier()
-            and not name.startswith("_")
-            and not {module, current_path(module, MOVED) if release == "6702789" else ""} & HAD_ALL[release]
-        ):
+        path = module if release in ("2f07827", "d9722ce") else current_path(module, MOVED)
+        if name.isidentifier() and not name.startswith("_") and path not in HAD_ALL[release]:
             expected[module].add(name)
     expected["ffd.core.space"] = {"NodeSpace", "Space", "Trial", "could_host", "misfit"}
     expected["ffd.protocol.address"] = {"led_by"}
