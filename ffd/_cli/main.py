@@ -36,79 +36,94 @@ class CommandEntry(NamedTuple):
 # A command's imports create up to 200,000 objects and almost no garbage. Python's default of 700 scans them repeatedly.
 _GC_THRESHOLD = 100_000
 
-DAILY, DOCUMENTS, CLUSTER, SETUP = "Workflows", "Workflow files", "Cluster and daemon", "Setup"
+# The sections of `ffd --help`. Each is named after the package that holds its commands.
+AUTHORING = "Write workflows"
+RUNNING = "Run workflows"
+VIEWING = "View runs and results"
+DEBUGGING = "Debug tasks"
+CAPACITY = "Manage capacity"
+ACCESS = "Manage access"
+ADMIN = "Set up and maintain"
 
 COMMANDS: dict[str, CommandEntry] = {
-    "run": CommandEntry(DAILY, "running.run:run", "Run a workflow and follow its progress."),
-    "submit": CommandEntry(DAILY, "running.submit:submit", "Submit workflows without waiting for them to finish."),
-    "ls": CommandEntry(DAILY, "viewing.show:ls", "List workflows, newest first."),
-    "get": CommandEntry(DAILY, "viewing.show:get", "Show a one-line summary of a workflow, task or item."),
-    "describe": CommandEntry(DAILY, "viewing.describe:describe", "Show the details of a workflow, task or item."),
-    "items": CommandEntry(DAILY, "viewing.items:items", "List a task's instances (items) and their outputs."),
-    "why": CommandEntry(DAILY, "viewing.why:why", "Explain why a workflow or task is waiting or has failed."),
-    "logs": CommandEntry(DAILY, "viewing.logs:logs", "Print or follow task logs."),
-    "metrics": CommandEntry(DAILY, "viewing.metrics:metrics", "Plot or export loss curves and other task metrics."),
-    "exec": CommandEntry(DAILY, "debugging.exec:exec_", "Run a command or a shell inside a running task."),
-    "cp": CommandEntry(DAILY, "debugging.cp:cp", "Copy files from a running or ended task."),
+    "init": CommandEntry(AUTHORING, "authoring.init:init", "Write a workflow file for the project in this directory."),
+    "lint": CommandEntry(AUTHORING, "authoring.document:lint", "Check workflow files for errors."),
+    "explain": CommandEntry(
+        AUTHORING, "authoring.document:explain", "Show a resolved workflow file and its resource needs."
+    ),
+    "graph": CommandEntry(AUTHORING, "authoring.document:graph", "Draw the dependency graph of a workflow file."),
+    "schema": CommandEntry(AUTHORING, "authoring.document:schema", "Print the JSON Schema of workflow files."),
+    "sdk": CommandEntry(AUTHORING, "authoring.sdk:sdk", "Copy the Python SDK for use without installing ffd."),
+    "run": CommandEntry(RUNNING, "running.run:run", "Run a workflow and follow its progress."),
+    "submit": CommandEntry(RUNNING, "running.submit:submit", "Submit workflows without waiting for them to finish."),
+    "wait": CommandEntry(RUNNING, "running.control:wait", "Wait for workflows to finish."),
+    "cancel": CommandEntry(RUNNING, "running.control:cancel", "Cancel workflows."),
+    "suspend": CommandEntry(RUNNING, "running.control:suspend", "Suspend workflows so that no new tasks start."),
+    "resume": CommandEntry(RUNNING, "running.control:resume", "Resume suspended workflows."),
+    "approve": CommandEntry(
+        RUNNING, "running.control:approve", "Approve or reject tasks that require manual approval."
+    ),
+    "retry": CommandEntry(
+        RUNNING, "running.retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."
+    ),
+    "set": CommandEntry(RUNNING, "running.control:set_", "Change the priority of an unfinished workflow."),
+    "code": CommandEntry(RUNNING, "running.code:code", "Preview and restore code snapshots."),
+    "schedule": CommandEntry(RUNNING, "running.schedule:schedule", "Run workflows at recurring times."),
+    "ls": CommandEntry(VIEWING, "viewing.show:ls", "List workflows, newest first."),
+    "get": CommandEntry(VIEWING, "viewing.show:get", "Show a one-line summary of a workflow, task or item."),
+    "describe": CommandEntry(VIEWING, "viewing.describe:describe", "Show the details of a workflow, task or item."),
+    "items": CommandEntry(VIEWING, "viewing.items:items", "List a task's instances (items) and their outputs."),
+    "why": CommandEntry(VIEWING, "viewing.why:why", "Explain why a workflow or task is waiting or has failed."),
+    "logs": CommandEntry(VIEWING, "viewing.logs:logs", "Print or follow task logs."),
+    "metrics": CommandEntry(VIEWING, "viewing.metrics:metrics", "Plot or export loss curves and other task metrics."),
+    "artifact": CommandEntry(VIEWING, "viewing.artifact:artifact", "List and download the files that tasks produced."),
+    "watch": CommandEntry(VIEWING, "viewing.events:watch", "Print events as they happen."),
+    "events": CommandEntry(VIEWING, "viewing.events:events", "Print or export past events."),
+    "tui": CommandEntry(VIEWING, "viewing.tui:tui", "Open the interactive dashboard."),
+    "web": CommandEntry(VIEWING, "viewing.web:web", "Open the web interface, or a workflow's page."),
+    "exec": CommandEntry(DEBUGGING, "debugging.exec:exec_", "Run a command or a shell inside a running task."),
+    "cp": CommandEntry(DEBUGGING, "debugging.cp:cp", "Copy files from a running or ended task."),
     "shell": CommandEntry(
-        DAILY, "debugging.shell:shell", "Open a shell on the cluster, or with a failed task's files."
+        DEBUGGING, "debugging.shell:shell", "Open a shell on the cluster, or with a failed task's files."
     ),
     "port-forward": CommandEntry(
-        DAILY, "debugging.port_forward:port_forward", "Forward a local port to a running task."
+        DEBUGGING, "debugging.port_forward:port_forward", "Forward a local port to a running task."
     ),
-    "artifact": CommandEntry(DAILY, "viewing.artifact:artifact", "List and download the files that tasks produced."),
-    "stack": CommandEntry(DAILY, "debugging.stack:stack", "Print the Python stack of each rank of a running task."),
-    "watch": CommandEntry(DAILY, "viewing.events:watch", "Print events as they happen."),
-    "events": CommandEntry(DAILY, "viewing.events:events", "Print or export past events."),
-    "tui": CommandEntry(DAILY, "viewing.tui:tui", "Open the interactive dashboard."),
-    "web": CommandEntry(DAILY, "viewing.web:web", "Open the web interface, or a workflow's page."),
-    "wait": CommandEntry(DAILY, "running.control:wait", "Wait for workflows to finish."),
-    "cancel": CommandEntry(DAILY, "running.control:cancel", "Cancel workflows."),
-    "suspend": CommandEntry(DAILY, "running.control:suspend", "Suspend workflows so that no new tasks start."),
-    "resume": CommandEntry(DAILY, "running.control:resume", "Resume suspended workflows."),
-    "approve": CommandEntry(DAILY, "running.control:approve", "Approve or reject tasks that require manual approval."),
-    "retry": CommandEntry(DAILY, "running.retry:retry", "Rerun failed or cancelled tasks and their downstream tasks."),
-    "set": CommandEntry(DAILY, "running.control:set_", "Change the priority of an unfinished workflow."),
-    "init": CommandEntry(DOCUMENTS, "authoring.init:init", "Write a workflow file for the project in this directory."),
-    "code": CommandEntry(DOCUMENTS, "running.code:code", "Preview and restore code snapshots."),
-    "schedule": CommandEntry(DAILY, "running.schedule:schedule", "Run workflows at recurring times."),
-    "secret": CommandEntry(DAILY, "access.secret:secret", "Store secrets for the tasks of a project."),
-    "cache": CommandEntry(DAILY, "capacity.storage:cache", "List and drop a project's cached results."),
-    "storage": CommandEntry(CLUSTER, "capacity.storage:storage", "Show how much of the blob store a project uses."),
-    "lint": CommandEntry(DOCUMENTS, "authoring.document:lint", "Check workflow files for errors."),
-    "explain": CommandEntry(
-        DOCUMENTS, "authoring.document:explain", "Show a resolved workflow file and its resource needs."
+    "stack": CommandEntry(DEBUGGING, "debugging.stack:stack", "Print the Python stack of each rank of a running task."),
+    "nodes": CommandEntry(CAPACITY, "capacity.cluster:nodes", "List, cordon and drain nodes."),
+    "gpus": CommandEntry(
+        CAPACITY, "capacity.cluster:gpus", "Show allocated and free GPUs by model, or list idle GPUs."
     ),
-    "graph": CommandEntry(DOCUMENTS, "authoring.document:graph", "Draw the dependency graph of a workflow file."),
-    "schema": CommandEntry(DOCUMENTS, "authoring.document:schema", "Print the JSON Schema of workflow files."),
-    "nodes": CommandEntry(CLUSTER, "capacity.cluster:nodes", "List, cordon and drain nodes."),
-    "gpus": CommandEntry(CLUSTER, "capacity.cluster:gpus", "Show allocated and free GPUs by model, or list idle GPUs."),
-    "queue": CommandEntry(CLUSTER, "capacity.cluster:queue", "List pending tasks in scheduling order."),
-    "demo": CommandEntry(CLUSTER, "capacity.demo:demo", "Try ffd on a busy simulated cluster."),
-    "simulate": CommandEntry(CLUSTER, "capacity.simulate:simulate", "Simulate a workload to plan capacity and policy."),
-    "tenant": CommandEntry(CLUSTER, "capacity.tenants:tenant", "Manage tenants."),
-    "quota": CommandEntry(CLUSTER, "capacity.tenants:quota", "Manage resource quotas."),
-    "share": CommandEntry(CLUSTER, "capacity.tenants:share", "Show fair shares and set tenant weights."),
-    "usage": CommandEntry(CLUSTER, "capacity.usage:usage", "Report GPU-hours by project, user or GPU model."),
-    "role": CommandEntry(CLUSTER, "access.roles:role", "Manage the roles of users and groups."),
-    "user": CommandEntry(CLUSTER, "access.user:user", "Block users, and show what they still run."),
-    "audit": CommandEntry(CLUSTER, "access.roles:audit", "Show who changed what."),
-    "export": CommandEntry(CLUSTER, "admin.export:export", "Show and replay the delivery of events to sinks."),
-    "daemon": CommandEntry(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
-    "backup": CommandEntry(CLUSTER, "admin.backup:backup", "Back up the daemon's state, and check a backup."),
-    "restore": CommandEntry(CLUSTER, "admin.backup:restore", "Restore the daemon's state from a backup."),
-    "store": CommandEntry(CLUSTER, "admin.store:store", "Copy the daemon's state between SQLite and Postgres."),
-    "fsck": CommandEntry(CLUSTER, "admin.fsck:fsck", "Check the integrity of a daemon's state."),
-    "login": CommandEntry(SETUP, "access.login:login", "Log in to a daemon with single sign-on."),
-    "logout": CommandEntry(SETUP, "access.login:logout", "Delete and revoke a saved login."),
-    "whoami": CommandEntry(SETUP, "admin.about:whoami", "Show your user and permissions."),
-    "can": CommandEntry(SETUP, "access.roles:can", "Tell whether you may perform an operation, and why."),
-    "doctor": CommandEntry(SETUP, "admin.doctor:doctor", "Check whether this machine can run a daemon."),
-    "sdk": CommandEntry(SETUP, "authoring.sdk:sdk", "Copy the Python SDK for use without installing ffd."),
-    "ctx": CommandEntry(SETUP, "admin.config:ctx", "Manage contexts (saved daemon connections)."),
-    "config": CommandEntry(SETUP, "admin.config:config", "Show client and daemon settings."),
-    "completion": CommandEntry(SETUP, "admin.about:completion", "Print a shell completion script."),
-    "version": CommandEntry(SETUP, "admin.about:version", "Print the version."),
+    "queue": CommandEntry(CAPACITY, "capacity.cluster:queue", "List pending tasks in scheduling order."),
+    "demo": CommandEntry(CAPACITY, "capacity.demo:demo", "Try ffd on a busy simulated cluster."),
+    "simulate": CommandEntry(
+        CAPACITY, "capacity.simulate:simulate", "Simulate a workload to plan capacity and policy."
+    ),
+    "tenant": CommandEntry(CAPACITY, "capacity.tenants:tenant", "Manage tenants."),
+    "quota": CommandEntry(CAPACITY, "capacity.tenants:quota", "Manage resource quotas."),
+    "share": CommandEntry(CAPACITY, "capacity.tenants:share", "Show fair shares and set tenant weights."),
+    "usage": CommandEntry(CAPACITY, "capacity.usage:usage", "Report GPU-hours by project, user or GPU model."),
+    "cache": CommandEntry(CAPACITY, "capacity.storage:cache", "List and drop a project's cached results."),
+    "storage": CommandEntry(CAPACITY, "capacity.storage:storage", "Show how much of the blob store a project uses."),
+    "login": CommandEntry(ACCESS, "access.login:login", "Log in to a daemon with single sign-on."),
+    "logout": CommandEntry(ACCESS, "access.login:logout", "Delete and revoke a saved login."),
+    "whoami": CommandEntry(ACCESS, "access.roles:whoami", "Show your user and permissions."),
+    "role": CommandEntry(ACCESS, "access.roles:role", "Manage the roles of users and groups."),
+    "user": CommandEntry(ACCESS, "access.user:user", "Block users, and show what they still run."),
+    "audit": CommandEntry(ACCESS, "access.roles:audit", "Show who changed what."),
+    "can": CommandEntry(ACCESS, "access.roles:can", "Tell whether you may perform an operation, and why."),
+    "secret": CommandEntry(ACCESS, "access.secret:secret", "Store secrets for the tasks of a project."),
+    "daemon": CommandEntry(ADMIN, "daemon:daemon", "Run, inspect and stop the daemon."),
+    "doctor": CommandEntry(ADMIN, "admin.doctor:doctor", "Check whether this machine can run a daemon."),
+    "backup": CommandEntry(ADMIN, "admin.backup:backup", "Back up the daemon's state, and check a backup."),
+    "restore": CommandEntry(ADMIN, "admin.backup:restore", "Restore the daemon's state from a backup."),
+    "store": CommandEntry(ADMIN, "admin.store:store", "Copy the daemon's state between SQLite and Postgres."),
+    "fsck": CommandEntry(ADMIN, "admin.fsck:fsck", "Check the integrity of a daemon's state."),
+    "ctx": CommandEntry(ADMIN, "admin.config:ctx", "Manage contexts (saved daemon connections)."),
+    "config": CommandEntry(ADMIN, "admin.config:config", "Show client and daemon settings."),
+    "completion": CommandEntry(ADMIN, "admin.about:completion", "Print a shell completion script."),
+    "version": CommandEntry(ADMIN, "admin.about:version", "Print the version."),
+    "export": CommandEntry(ADMIN, "admin.export:export", "Show and replay the delivery of events to sinks."),
 }
 
 # Map command names from other tools to their ffd equivalents, for "did you mean" hints.
@@ -275,6 +290,7 @@ def main(ctx: click.Context) -> None:
     """Run workflows on this machine or on a GPU cluster.
 
     \b
+      ffd init              write a workflow file for this project
       ffd run train.yaml    run a workflow and follow its progress
       ffd logs train        print its logs
       ffd why train         explain why it is waiting or has failed

@@ -607,6 +607,7 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd._cli.admin.about": {
         "VARIABLE": "COMPLETION_ENV_VAR",
+        "whoami": "ffd._cli.access.roles:whoami",
     },
     "ffd._cli.admin.config": {
         "TOKEN_CHARS": "MAX_TOKEN_CHARS",
@@ -666,8 +667,12 @@ RENAMED: dict[str, dict[str, str]] = {
         "Query.is_one": "is_single_stream",
     },
     "ffd._cli.main": {
+        "CLUSTER": "CAPACITY",
+        "DAILY": "RUNNING",
+        "DOCUMENTS": "AUTHORING",
         "ELSEWHERE": "COMMAND_SUGGESTIONS",
         "Place": "CommandEntry",
+        "SETUP": "ADMIN",
         "VERBS": "COMMANDS",
         "Verbs": "LazyGroup",
     },

@@ -1,4 +1,4 @@
-"""The `ffd role`, `ffd can` and `ffd audit` commands."""
+"""The `ffd role`, `ffd whoami`, `ffd can` and `ffd audit` commands."""
 
 from __future__ import annotations
 
@@ -97,6 +97,27 @@ def ls(session: Session, subject: str, form: str) -> None:
         Column("SOURCE", lambda binding: binding.source),
     ]
     output.emit_list(roles, columns, form, lambda binding: binding.subject, "no roles")
+
+
+@click.command(cls=ClientCommand)
+@output.object_option
+@pass_session
+def whoami(session: Session, form: str) -> None:
+    """Show your user name, permissions, projects and groups."""
+    caller = session.call(lambda client: client.whoami())
+    projects = ["all projects" if project == "*" else f"{project} and below" for project in caller.projects]
+    access = [
+        ("Role", f"{role.role} in {'all projects' if role.project == '*' else role.project}, from {role.source}")
+        for role in caller.roles
+    ] or [("Permissions", ", ".join(caller.permissions) or "none"), ("Projects", ", ".join(projects) or "none")]
+    rows = [("Name", user_label(caller.name, caller.display_name)), *access, ("Groups", ", ".join(caller.groups))]
+    width = max(len(key) for key, value in rows if value) + 2
+    text = "".join(f"{key + ':':<{width}}{terminal.cell(value)}\n" for key, value in rows if value)
+    output.emit_object(caller, form, lambda: text, caller.name)
+    for warning in caller.warnings:
+        terminal.say(f"warning: {warning}")
+    if caller.partial:
+        terminal.say("note: this daemon is not the leader, so roles from `ffd role grant` are not shown")
 
 
 @click.command(cls=ClientCommand)

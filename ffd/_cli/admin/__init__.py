@@ -1,1 +1,1 @@
-"""Commands that set up and maintain a daemon."""
+"""Commands that set up and maintain a daemon, and configure the client."""

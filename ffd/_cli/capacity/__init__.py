@@ -1,1 +1,1 @@
-"""Commands for nodes, quotas and usage."""
+"""Commands for nodes, quotas, usage and storage, and for simulated clusters."""

@@ -1,1 +1,1 @@
-"""Commands that reach into a task."""
+"""Commands that give access to the processes and files of a task."""
