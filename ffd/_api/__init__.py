@@ -1,13 +1,17 @@
 """The API server, which exposes the daemon over gRPC and HTTP.
 
-Read the modules in this order:
+A layer imports only from the layers below it, and modules in one row do not import each other:
 
-1. `engine` defines the interface to the daemon.
-2. `connections` accepts and limits connections, and `auth` authenticates callers and checks their permissions.
-3. `access` restricts each caller to its own projects.
-4. `submit` compiles workflow files, `logs` streams task logs, and `operations` has the other features.
-5. `grpc` and `http` decode requests, call the modules above and encode the responses.
-6. `server` starts and stops the listeners.
+    server                       starts and stops the listeners
+    grpc                         services, which decode a request, call an operation and encode its response
+    http                         the same for HTTP, and the OpenAPI description
+    server_context               the state that both servers share
+    operations                   one module for each feature, such as secrets, schedules and usage
+    submit                       compiles and validates submitted workflows
+    access                       restricts each caller to its own projects
+    logs                         reads and follows task logs
+    auth, connections            authentication, permissions and the audit log; listeners and rate limits
+    engine, limits, log_cursor   the interface to the daemon, limits on requests, and positions in logs
 
 This package contains no workflow, storage or display logic. The client is in `ffd.client`, and the code shared by both
 sides is in `ffd.protocol`.

@@ -5,15 +5,21 @@ them, for example by launching tasks:
 
     inbox -> controller -> launcher -> (runtime) -> watcher -> inbox
 
-Suggested reading order:
+A layer imports only from the layers below it, and modules in one row do not import each other:
 
-1. Startup: `bootstrap`, `dependencies`, `app`.
-2. Leadership: `leader_election`, `lease_guard`, `leader_term`.
-3. `write_path` orders inputs, commits decisions and recovers the state.
-4. `execution` launches tasks and reports what happens to them.
-5. `backend` serves the API, with the help of `queries`.
-6. Background work: `jobs`, `export`, `series`, `blob_collector`, `telemetry`.
-7. `offline` has the tools that need exclusive access to the store.
+    bootstrap                                          builds the plugins and the API server from the settings
+    app, offline                                       the daemon's tasks; tools that work without one, such as fsck
+    jobs                                               retention, archiving, log shipping and schedules
+    backend, leader_election                           the API's `Engine`; acquiring and renewing the lease
+    leader_term                                        everything that runs while this daemon is the leader
+    export, series, blob_collector                     event export, metric series and garbage collection of blobs
+    queries, cache_eviction                            the read path; evicting cached results to free blobs
+    execution, project_blobs                           launching and watching tasks; each project's blobs
+    write_path                                         the inbox, the controller, commits and recovery
+    dependencies, lease_guard, telemetry, token_keys   injected plugins, the lease's deadline, metrics, signing keys
+    clock, failpoints, error_boundary, tls_ca          time, failure injection, unexpected exceptions, the tasks' CA
+
+Start with `bootstrap`, `app` and `leader_term`, and then read `write_path` and `execution`.
 
 Rules for this package:
 

@@ -1,1 +1,1 @@
-"""This installation of ffd and its machine."""
+"""Facts about this installation of ffd, and file operations on its machine, for the daemon and the CLI."""

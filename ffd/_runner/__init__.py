@@ -1,1 +1,9 @@
-"""The programs that run beside a task's own. They need only the standard library of Python 3.9."""
+"""The programs that run beside a task's own program. Users' programs never import them.
+
+Start with `wrapper`, the task wrapper. It prepares the task (`setup`, `python_env`, `s3`), runs the program and stores
+its `artifacts`. It reports each phase through `daemon_link`. The packages `curves`, `launchers`, `sampling`, `shell`
+and `sidecar` have processes of their own.
+
+This package is part of the standalone SDK, so it runs on Python 3.9 without dependencies. It may import `ffd.sdk` and
+`ffd._portable`.
+"""

@@ -1,1 +1,1 @@
-"""The web interface: its pages in `static/`, the code that serves them, and the local proxy of `ffd web`."""
+"""The web interface: its pages in `static/`, the code that serves them, and links to them."""

@@ -30,17 +30,10 @@ Modules of the workflow client:
     runs, aruns: The public blocking and asyncio interfaces, such as `ffd.submit`.
     run_calls: Builds the API requests.
     calls: Sends and retries requests, using the HTTP client in `http1`.
-    authoring, placeholders: Build workflows from Python functions.
+    target, retry: Follow the leader, and retry. The task API uses them too.
 
-Modules of the task wrapper, which prepares a task and stores its results:
-    wrapper: Runs the program between the steps in `_runner.setup`, `_runner.artifacts.store` and
-    `_runner.s3.transfers`. wrapper_daemon: Reports the wrapper's phase, and waits for the other replicas. python_lock,
-    python_setup, env_store: Resolve, install and share Python environments.
-
-Shared modules:
-    blobs, blob_client, blob_manifest: Transfer files and directories through the blob store.
-    code_tree, code_archive, code_upload: Select, pack and upload a code snapshot.
-    target, retry, _problems, _blocking_retries: Follow the leader, decode errors and retry.
+The modules above have plain paths because tasks of version 0.1.0 load them by name. New code goes into a private
+package, such as `_authoring` or `_reporting`. Code that users' programs do not import belongs in `ffd._runner`.
 """
 
 from ffd import _compat  # noqa: F401 (keeps old module paths importable)

@@ -1,6 +1,6 @@
 """Metric series: every point that a task reports with `ffd.progress`.
 
-    sdk.points ── numbered batches ──► files (one per attempt, beside its log) ──► cold (with a cold store)
+    task (SDK) ── numbered batches ──► files (one per attempt, beside its log) ──► cold (with a cold store)
                                          └──► curves (deduplicate, join, downsample) ──► reader ──► API
 
 Points never pass through the controller or the store, so they cause no commit. The measured use of an

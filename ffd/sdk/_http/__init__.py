@@ -1,1 +1,1 @@
-"""The parts that the SDK's clients share."""
+"""HTTP connections, TLS, error responses and retries for the SDK's clients."""

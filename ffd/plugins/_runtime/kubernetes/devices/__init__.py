@@ -2,15 +2,9 @@
 
 ffd chooses nodes and counts their devices. The Kubernetes scheduler allocates the devices.
 
-    kinds             the settings that describe each vendor's devices
     objects           the parts of ResourceSlices and ResourceClaims that ffd reads
     node_devices      the devices of one node that tasks can use
     held_nics         the NICs that a driver stops listing while tasks use them
     inventory         the watches that keep those current
     alignment         the choice of GPUs and NICs on the same PCIe roots
-    claim_templates   the ResourceClaimTemplates that request devices, with their CEL selectors
-    quota             the check of a gang's claims against ResourceQuotas
-    compute_domains   NVLink between nodes
-    requests          what all this adds to the creation of a gang's pods
-    checks            the findings for `ffd doctor`
 """
