@@ -54,10 +54,12 @@ def nav_entry(path: Path) -> str | dict[str, list[str]]:
 
 
 def on_config(config: MkDocsConfig) -> None:
-    """Build the navigation."""
+    """Build the navigation. A page that both the introduction and a section link to appears only in the section."""
     index = DOCS / "README.md"
     introduction, *sections = re.split(r"^## ", index.read_text(), flags=re.MULTILINE)
-    config.nav = [{"Contents": "README.md"}, *map(nav_entry, linked_files(index, introduction))]
+    in_sections = linked_files(index, "".join(sections))
+    first_pages = [path for path in linked_files(index, introduction) if path not in in_sections]
+    config.nav = [{"Contents": "README.md"}, *map(nav_entry, first_pages)]
     for section in sections:
         config.nav.append({section.partition("\n")[0]: [nav_entry(path) for path in linked_files(index, section)]})
 
