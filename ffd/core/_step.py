@@ -18,7 +18,17 @@ from ffd.core import commands, effects, reports
 from ffd.core import events as ev
 from ffd.core._decision import Decision
 from ffd.core._expr import Meter
-from ffd.core._handlers import cache_lookup, completion, control, launch, nodes, queue_timeouts, report_handlers
+from ffd.core._handlers import (
+    cache_lookup,
+    completion,
+    control,
+    inventory,
+    launch,
+    nodes,
+    queue_timeouts,
+    report_handlers,
+    timers,
+)
 from ffd.core._handlers.cancel_item import cancel_item
 from ffd.core._handlers.drop_results import drop_results
 from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
@@ -68,11 +78,11 @@ HANDLE: dict[type, Stage] = {
     reports._FailureArtifactsStored: artifacts_stored,
     reports.ReplicaExited: report_handlers.replica_exited,
     reports.LaunchFailed: report_handlers.launch_failed,
-    reports.InventoryReported: report_handlers.inventory_reported,
+    reports.InventoryReported: inventory.inventory_reported,
     reports.NodePoolsReported: queue_timeouts.node_pools_reported,
     reports._BatchPoolsReported: queue_timeouts.batch_pools_reported,
     reports.QuotaAwaited: queue_timeouts.quota_awaited,
-    reports.TimerFired: report_handlers.timer_fired,
+    reports.TimerFired: timers.timer_fired,
     reports._GpusIdle: gpus_idle,
     reports.OutputsReported: report_handlers.outputs_reported,
     reports.CheckpointReported: report_handlers.checkpoint_reported,

@@ -4,7 +4,7 @@
               (timers do not run)           (timers run, unless the workflow is suspended)
 
 A task that can never run with the current nodes and quotas is exempt from `max_parallel`, so that it does not block
-other tasks. The limit applies again if the task becomes able to run. `report_handlers` handles expired timers.
+other tasks. The limit applies again if the task becomes able to run. `timers` handles expired timers.
 
 A scheduled task can still wait for a quota of the runtime. That wait gets what is left of `timeout.queue`.
 """

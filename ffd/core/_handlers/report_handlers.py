@@ -1,6 +1,7 @@
-"""Turn reports from runtimes, timers and tasks into events.
+"""Turn reports from runtimes and tasks into events.
 
-A report is an observation, such as a process exit or an expired timer. `completion` handles the resulting events.
+A report is an observation, such as a process exit. `completion` handles the resulting events. For expired timers and
+the list of nodes, see `timers` and `inventory`.
 
 A report is stale if it is about any attempt other than the item's current one. Stale reports are counted and discarded,
 and only this module detects them (invariant S11).
@@ -17,44 +18,36 @@ from msgspec.structs import replace
 from ffd.core import effects, reports
 from ffd.core import events as ev
 from ffd.core._cluster.gpu_assignment import place_on
-from ffd.core._cluster.node_health import blamed_node, end_at_ms, gpu_error_line, proven_nodes
-from ffd.core._handlers.drain import drain_timer_fired
+from ffd.core._cluster.node_health import blamed_node, gpu_error_line, proven_nodes
 from ffd.core._handlers.failure_artifacts import completed_cause, record_artifacts
 from ffd.core._handlers.lost_progress import with_lost_progress
-from ffd.core._handlers.quarantine import node_timer_fired, review_hardware
+from ffd.core._handlers.quarantine import review_hardware
 from ffd.core._handlers.role_exits import failure_of, has_succeeded, ignored_outputs_warning
-from ffd.core._handlers.role_start import start_timeout_cause, unstarted_cause, with_unready_log
+from ffd.core._handlers.role_start import unstarted_cause, with_unready_log
 from ffd.core._handlers.role_stop import stop_spared_services
 from ffd.core._handlers.root_cause import is_root_cause
 from ffd.core._handlers.step_context import StepContext
-from ffd.core._queue.groups import NEVER
-from ffd.core._quota.tenant_rules import run_timeout_ms
 from ffd.core._roles import role_task
 from ffd.core._state.indexes import AttemptLookup
-from ffd.core._text import duration_text, exit_status_text, some
-from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._text import exit_status_text, some
 from ffd.core._workflow.metric_outputs import MetricValues, outputs_from_metrics, split_metric_values
 from ffd.core._workflow.outputs import OutputError, missing_output_warnings, read_outputs, size_bytes
 from ffd.core._workflow.same_work import EDITED_FILES_WARNING
 from ffd.core._workflow.staging import needs_staging
 from ffd.core.model import (
     CANCELLATION_CAUSES,
-    IDLE_TIMEOUT,
     RUNTIME_CAUSES,
     Attempt,
     AttemptId,
     Cause,
     CauseKind,
     Item,
-    Node,
     Outcome,
     Place,
-    Timer,
 )
 from ffd.core.spec import Task
 from ffd.errors import Refusal
 
-FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
 WARNINGS_COUNT, WARNING_CHARS = 10, 300  # limits on the output warnings kept per attempt
 
 
@@ -392,173 +385,7 @@ def _refuse_stale(work: StepContext) -> None:
     work.answer(Refusal("this attempt has ended or was replaced by a newer attempt", code="superseded"))
 
 
-# --------------------------------------------------------------------------------------- timers, nodes, restart
-
-
-def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
-    TIMERS[report.timer.kind](work, report)
-
-
-def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
-    attempt = report.timer.attempt
-    current = work.state.find(attempt)
-    if current is None:
-        return
-    live, _, item = current
-    if item.state != "ready" or item.number != attempt.attempt:
-        return
-    queue_ms, since_ms = live.dag.tasks[attempt.task].timeouts.queue_ms, live.waits_since_ms(attempt.task, attempt.item)
-    if since_ms is not None and _is_due(work, report.timer, since_ms + queue_ms):
-        cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
-        work.emit(ev.ItemEnded(attempt, "failed", cause))
-
-
-def _is_due(work: StepContext, timer: Timer, due_at_ms: int) -> bool:
-    """Return whether a fired timer's deadline has really passed. If it has not, set the timer again.
-
-    The deadline can move after a timer is set. For example, a manual retry restarts the workflow's timeout, but the old
-    timer may still fire.
-    """
-    if due_at_ms > work.now_ms:
-        work.effect(effects.SetTimer(timer, due_at_ms))
-    return due_at_ms <= work.now_ms
-
-
-def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
-    """Let an elastic gang start with fewer replicas once its `gang.wait` period has elapsed."""
-    attempt = report.timer.attempt
-    current = work.state.find(attempt)
-    if current is None:
-        return
-    live, _, item = current
-    if item.state != "ready" or item.number != attempt.attempt:
-        return
-    wait_ms, since_ms = live.dag.tasks[attempt.task].gang.wait_ms, live.waits_since_ms(attempt.task, attempt.item)
-    if since_ms is not None and _is_due(work, report.timer, since_ms + wait_ms):
-        work.state.allow_smaller_gang(live, attempt.task, attempt.item)
-
-
-def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
-    current = work.state.current(report.timer.attempt)
-    if current is None:
-        return
-    live, task, item, running = current
-    if item.state == "running":
-        timeout_ms = run_timeout_ms(task.vertex.spec, running)
-        whose = "" if timeout_ms == task.vertex.spec.timeouts.run_ms else ", the project's maximum run time"
-        cause = Cause("timeout", f"ran longer than {duration_text(timeout_ms)}{whose}")
-        _time_out(work, report.timer.attempt, live, cause)
-
-
-def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
-    current = work.state.current(report.timer.attempt)
-    if current is None:
-        return
-    live, task, item, attempt = current
-    spec = task.vertex_of(report.timer.attempt.item).spec
-    if item.state == "launching" and spec.gang.roles:
-        _time_out(work, report.timer.attempt, live, start_timeout_cause(spec, attempt))
-    elif item.state == "launching":
-        verb = "were set up" if needs_staging(live, task) else "started"
-        _time_out(work, report.timer.attempt, live, Cause("launch", f"not all replicas {verb} in time"))
-
-
-def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
-    current = work.state.current(report.timer.attempt)
-    if current is None:
-        return
-    live, _, item, running = current
-    if item.state != "running":
-        return
-    idle_ms = live.dag.tasks[report.timer.attempt.task].timeouts.idle_ms
-    if _is_due(work, report.timer, max(report.active_at_ms, running.running_at_ms) + idle_ms):
-        cause = Cause("timeout", f"{IDLE_TIMEOUT} for {duration_text(idle_ms)}")
-        _time_out(work, report.timer.attempt, live, cause)
-
-
-def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: Cause) -> None:
-    work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(live.dag.tasks[attempt.task])))
-
-
-def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
-    live = work.state.workflows.get(report.timer.attempt.workflow)
-    if live is None or live.row.finalizing or (live.row.verdict and not live.failure_handlers):
-        return
-    if _is_due(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
-        before = f", after {live.row.cause.task} had failed" if live.row.cause else ""
-        text = f"the workflow ran longer than {duration_text(live.dag.spec.timeout_ms)}{before}"
-        cause = Cause("workflow-timeout", text)
-        work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, cause, ""))
-
-
-def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
-    current = work.state.find(report.timer.attempt)
-    if current is None:
-        return
-    _, _, item = current
-    if item.state == "backoff" and item.number == report.timer.attempt.attempt:
-        work.emit(ev.ItemReady(report.timer.attempt))
-
-
-def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
-    node = report.timer.attempt.task
-    mark = work.state.health.mark(node)
-    if mark.quarantine == "closed" and _is_due(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
-        work.emit(ev.NodeOnProbation(node))
-
-
-def _schedule_timer(work: StepContext, report: reports.TimerFired) -> None:
-    """Note that the scheduler's timer has fired. The scheduler runs at the end of the step and sets it again."""
-    work.state.ready_queue.timer_at_ms = NEVER
-
-
-TIMERS = {
-    "schedule": _schedule_timer,
-    "run": _run_timer,
-    "queue": _queue_timer,
-    "wait": _wait_timer,
-    "start": _start_timer,
-    "idle": _idle_timer,
-    "backoff": _backoff_timer,
-    "workflow": _workflow_timer,
-    "quarantine": _quarantine_timer,
-    "node": node_timer_fired,
-    "drain": drain_timer_fired,
-}
-
-
-def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
-    """Record changes to the list of cluster nodes.
-
-    Usually, the emitted event contains only the changed nodes. From time to time it contains the full list instead, so
-    that the event log can be trimmed without losing track of any node. For a small cluster, the full list is always
-    recorded.
-    """
-    state, nodes = work.state, report.nodes
-    if nodes == state.nodes:
-        return
-    changed, removed = _difference(state.nodes, nodes)
-    count = state.updated_count + len(changed) + len(removed)
-    if count >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or not state.has_node_rows:
-        work.emit(ev.NodesChanged(nodes))
-    else:
-        work.emit(ev.NodesUpdated(changed, removed))
-
-
-def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[Node, ...], tuple[str, ...]]:
-    """Compare the old node list (`before`) with the new one (`now`). Return (new or changed nodes, removed names).
-
-    Both lists are sorted and share most of their `Node` objects. For speed, identical objects at the start and the end
-    of the lists are skipped.
-    """
-    shorter = min(len(before), len(now))
-    first = next((index for index, (old, new) in enumerate(zip(before, now, strict=False)) if old is not new), shorter)
-    backwards = zip(reversed(before), reversed(now), strict=False)
-    last = next((index for index, (old, new) in enumerate(backwards) if old is not new), shorter)
-    last = min(last, shorter - first)
-    known = {node.name: node for node in before[first : len(before) - last]}
-    pairs = [(known.pop(node.name, None), node) for node in now[first : len(now) - last]]
-    return tuple([node for old, node in pairs if old is not node and old != node]), tuple(known)
+# ------------------------------------------------------------------------------------------------ other reports
 
 
 def poked(work: StepContext, report: reports.Poke) -> None:

@@ -1,0 +1,46 @@
+"""Turn the runtime's list of nodes into events."""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core._handlers.step_context import StepContext
+from ffd.core.model import (
+    Node,
+)
+
+FEW_NODES_COUNT = 16  # an inventory up to this size is always stored in full
+
+
+def inventory_reported(work: StepContext, report: reports.InventoryReported) -> None:
+    """Record changes to the list of cluster nodes.
+
+    Usually, the emitted event contains only the changed nodes. From time to time it contains the full list instead, so
+    that the event log can be trimmed without losing track of any node. For a small cluster, the full list is always
+    recorded.
+    """
+    state, nodes = work.state, report.nodes
+    if nodes == state.nodes:
+        return
+    changed, removed = _difference(state.nodes, nodes)
+    count = state.updated_count + len(changed) + len(removed)
+    if count >= len(nodes) or len(nodes) <= FEW_NODES_COUNT or not state.has_node_rows:
+        work.emit(ev.NodesChanged(nodes))
+    else:
+        work.emit(ev.NodesUpdated(changed, removed))
+
+
+def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[Node, ...], tuple[str, ...]]:
+    """Compare the old node list (`before`) with the new one (`now`). Return (new or changed nodes, removed names).
+
+    Both lists are sorted and share most of their `Node` objects. For speed, identical objects at the start and the end
+    of the lists are skipped.
+    """
+    shorter = min(len(before), len(now))
+    first = next((index for index, (old, new) in enumerate(zip(before, now, strict=False)) if old is not new), shorter)
+    backwards = zip(reversed(before), reversed(now), strict=False)
+    last = next((index for index, (old, new) in enumerate(backwards) if old is not new), shorter)
+    last = min(last, shorter - first)
+    known = {node.name: node for node in before[first : len(before) - last]}
+    pairs = [(known.pop(node.name, None), node) for node in now[first : len(now) - last]]
+    return tuple([node for old, node in pairs if old is not node and old != node]), tuple(known)
