@@ -750,6 +750,12 @@ RENAMED: dict[str, dict[str, str]] = {
         "SILENT_S": "NOTIFY_AFTER_S",
         "add_authority": "ffd._portable.contexts:add_authority",
     },
+    "ffd.core._handlers.report_handlers": {
+        "FEW_NODES_COUNT": "ffd.core._handlers.inventory:FEW_NODES_COUNT",
+        "inventory_reported": "ffd.core._handlers.inventory:inventory_reported",
+        "TIMERS": "ffd.core._handlers.timers:TIMERS",
+        "timer_fired": "ffd.core._handlers.timers:timer_fired",
+    },
     "ffd.core._cache.cache_key": {
         "AFTER_FAILURE": "UNCACHEABLE_OUTCOMES",
         "DOES": "HASHED_FIELDS",

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._handlers.report_handlers import FEW_NODES_COUNT
+from ffd.core._handlers.inventory import FEW_NODES_COUNT
 from ffd.core._invariants import check
 from ffd.core._state.apply import State
 from ffd.core._step import step
