@@ -63,10 +63,7 @@ from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.reports import RecordsQueued
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins._interfaces import optional
-from ffd.plugins._interfaces.batch_system import batch_system_of
 from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt, require_log_batches
-from ffd.plugins._interfaces.rank_activity import logged_at_ms
-from ffd.plugins._interfaces.unobserved import unseen_activity_ms
 from ffd.plugins._interfaces.use_samples import SupportsUseSamples
 from ffd.plugins.ports import Batch, Runtime, TellDemand, WorkflowHistory
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
@@ -229,7 +226,7 @@ class LeaderTerm:
         self.restores = restores = Restores(parts, runtime)
         self._recovery_inputs = await recovery.initial_inputs(parts, state, head, runtime, restores, self.is_startup)
         self.lineage, self._initial_commit = restores.lineage, restores.first_commit - 1
-        if batch_system := batch_system_of(runtime):
+        if batch_system := optional.batch_system_of(runtime):
             batch_system.attach(self._address, partial(current_demand, state))
             self._recovery_inputs.insert(0, Entry(batch_system.batch_pools(), None))
         self.attach_state(state, head.number)
@@ -451,6 +448,6 @@ class LeaderTerm:
         An attempt whose logs cannot be read counts as active, so that an outage does not make it time out.
         """
         ranks = watched_ranks(self.state, attempt)
-        unseen_ms = await unseen_activity_ms(self._runtime, attempt, self._deps.clock.wall_ms(), ranks)
-        logged_ms = await logged_at_ms(self._deps.logs, attempt, ranks)
+        unseen_ms = await optional.unseen_activity_ms(self._runtime, attempt, self._deps.clock.wall_ms(), ranks)
+        logged_ms = await optional.logged_at_ms(self._deps.logs, attempt, ranks)
         return max(unseen_ms, logged_ms, self.ephemeral.active_at_ms(attempt))

@@ -11,7 +11,7 @@ from fake_api import error_response
 from kubernetes_world import A, KubernetesWorld, in_cluster, with_settings
 from test_kubernetes_logs import log_of
 
-from ffd.plugins._interfaces.unobserved import unseen_activity_ms
+from ffd.plugins._interfaces.optional import unseen_activity_ms
 from ffd.plugins._runtime.kubernetes.client.objects import timestamp_ms
 from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP
 from ffd.testing.conformance.runtime import launched_waiting, opened

@@ -32,7 +32,7 @@ from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED, ActivityPage, AnswerPage, Check, Explain, ItemPage
 from ffd.errors import FfdError
-from ffd.plugins._interfaces import rank_activity
+from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import LogStore
 
 ACTIVITY_WAIT_S = 2.0  # a slow log store must not hold up the rest of a response
@@ -181,7 +181,7 @@ async def _activities(term: LeaderTerm, logs: LogStore, attempts: list[AttemptId
 
 
 async def _logged_at_ms(term: LeaderTerm, logs: LogStore, attempt: AttemptId) -> int:
-    return await rank_activity.logged_at_ms(logs, attempt, watched_ranks(term.state, attempt))
+    return await optional.logged_at_ms(logs, attempt, watched_ranks(term.state, attempt))
 
 
 def _activity(term: LeaderTerm, attempt: AttemptId, logged_at_ms: int) -> ActivityPage | None:

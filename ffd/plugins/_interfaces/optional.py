@@ -1,27 +1,67 @@
 """Call the optional features of plugins, and supply the defaults for plugins that lack them.
 
-`ports` declares each feature as a Protocol. Signatures are inspected only for `stop` and `checks`, which gained a
-parameter that older plugins do not accept.
+Each feature is a Protocol. The public ones are in `ports`, and small internal ones are here. Signatures are inspected
+only for `stop` and `checks`, which gained a parameter that older plugins do not accept.
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
-from typing import Any, TypeGuard, TypeVar, cast
+from typing import Any, Protocol, TypeGuard, TypeVar, cast
 
 import anyio.to_thread
 
-from ffd.core.effects import Artifact, Stop
+from ffd.core.effects import Artifact, Stop, Waiting
 from ffd.core.model import AttemptId
+from ffd.core.reports import _BatchPoolsReported
 from ffd.errors import Refusal, WrongSettings
 from ffd.plugins import checksums, ports, replica_access
-from ffd.plugins._interfaces.partial_stop import SupportsPartialStop
 from ffd.plugins._interfaces.search import SupportsHistoryTables
 from ffd.plugins.ports import Capabilities, CopiedStore, Finding, LogStore, Runtime, Store, TellDemand
 
 Feature = TypeVar("Feature")
+
+
+class SupportsBatchSystem(Protocol):
+    """A runtime that borrows its nodes from a batch system."""
+
+    def batch_pools(self) -> _BatchPoolsReported:
+        """Return the pools, which the core must know before it accepts a workflow. `watch` reports later changes."""
+
+    def attach(self, task_address: str, current_demand: Callable[[], tuple[Waiting, ...]]) -> None:
+        """Learn where the daemon listens for tasks, and how to get the demand without the delay of `demand`."""
+
+
+class SupportsPartialStop(Protocol):
+    """A runtime that can leave the services of a gang running while it stops the other gang roles."""
+
+    async def stop_ranks(
+        self, attempt: AttemptId, ranks: Sequence[int], grace_ms: int, reason: str, project: str = ""
+    ) -> None:
+        """Stop these replicas as `SupportsProjectStop.stop` does. A call of `stop` for the whole gang follows."""
+        ...
+
+
+class SupportsRankActivity(Protocol):
+    """A log store that lets `timeout.idle` ignore the output of a gang's services."""
+
+    async def ranks_touched_at_ms(self, attempt: AttemptId, ranks: Collection[int]) -> int:
+        """Return the time of the latest output of some ranks in Unix milliseconds, or 0 if no output is known."""
+
+
+class SupportsUnobserved(Protocol):
+    """A runtime that can lose sight of an attempt's activity during an outage."""
+
+    def is_unobserved(self, attempt: AttemptId) -> bool:
+        """Return whether an outage keeps the runtime from reading the attempt's logs."""
+
+    async def unseen_activity_ms(self, attempt: AttemptId, ranks: Collection[int] | None = None) -> int:
+        """Return the latest time at which the attempt counts as active although its stored logs lag behind, or 0.
+
+        Only `ranks` count, unless that is None.
+        """
 
 
 def supports(plugin: object, feature: Callable[..., Feature]) -> TypeGuard[Feature]:
@@ -222,3 +262,23 @@ def hand_over_of(logs: LogStore) -> ports.SupportsHandOver | None:
 async def offset_after(logs: LogStore, attempt: AttemptId, rank: int, at_ms: int) -> int | None:
     """Return an offset that follows all of a replica's output before `at_ms`, or None for the end of the log."""
     return await logs.offset_after(attempt, rank, at_ms) if supports(logs, ports.SupportsEndOffsets) else None
+
+
+def batch_system_of(runtime: Runtime) -> SupportsBatchSystem | None:
+    return runtime if supports(runtime, SupportsBatchSystem) else None
+
+
+async def logged_at_ms(logs: LogStore, attempt: AttemptId, ranks: Collection[int] | None) -> int:
+    """Return when one of `ranks` last printed. All ranks count if that is None, or if the store lacks the feature."""
+    if ranks is None or not supports(logs, SupportsRankActivity):
+        return await logs.touched_at_ms(attempt)
+    return await logs.ranks_touched_at_ms(attempt, ranks)
+
+
+async def unseen_activity_ms(
+    runtime: Runtime | None, attempt: AttemptId, now_ms: int, ranks: Collection[int] | None = None
+) -> int:
+    """Return the latest time at which an attempt counts as active because nobody saw it be silent, or 0."""
+    if not supports(runtime, SupportsUnobserved):
+        return 0
+    return now_ms if runtime.is_unobserved(attempt) else await runtime.unseen_activity_ms(attempt, ranks)

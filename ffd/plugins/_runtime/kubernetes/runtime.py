@@ -580,7 +580,7 @@ class KubernetesRuntime(PodStreams):
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports
-    from ffd.plugins._interfaces import log_batches, unobserved
+    from ffd.plugins._interfaces import log_batches, optional
 
     _runtime: type[ports.Runtime] = KubernetesRuntime
     _declares_capabilities: type[ports.DeclaresCapabilities] = KubernetesRuntime
@@ -592,4 +592,4 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _supports_ownership: type[ports.SupportsOwnership] = KubernetesRuntime
     _supports_project_checks: type[ports.SupportsProjectChecks] = KubernetesRuntime
     _supports_project_stop: type[ports.SupportsProjectStop] = KubernetesRuntime
-    _supports_unobserved: type[unobserved.SupportsUnobserved] = KubernetesRuntime
+    _supports_unobserved: type[optional.SupportsUnobserved] = KubernetesRuntime

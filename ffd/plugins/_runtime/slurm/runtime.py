@@ -365,14 +365,14 @@ def _unavailable(error: OSError) -> Unavailable:
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports, replica_access
-    from ffd.plugins._interfaces import batch_system, partial_stop, unobserved
+    from ffd.plugins._interfaces import optional
 
     _runtime: type[ports.Runtime] = SlurmRuntime
     _supports_demand: type[ports.SupportsDemand] = SlurmRuntime
     _supports_ownership: type[ports.SupportsOwnership] = SlurmRuntime
     _supports_artifact_checks: type[ports.SupportsArtifactChecks] = SlurmRuntime
-    _supports_batch_system: type[batch_system.SupportsBatchSystem] = SlurmRuntime
-    _supports_partial_stop: type[partial_stop.SupportsPartialStop] = SlurmRuntime
-    _supports_unobserved: type[unobserved.SupportsUnobserved] = SlurmRuntime
+    _supports_batch_system: type[optional.SupportsBatchSystem] = SlurmRuntime
+    _supports_partial_stop: type[optional.SupportsPartialStop] = SlurmRuntime
+    _supports_unobserved: type[optional.SupportsUnobserved] = SlurmRuntime
     _supports_exec: type[replica_access.SupportsExec] = SlurmRuntime
     _supports_port_forward: type[replica_access.SupportsPortForward] = SlurmRuntime
