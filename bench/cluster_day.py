@@ -199,7 +199,7 @@ def _fsck(site: Deployment) -> list[str]:
 
 async def run(divisor: int) -> tuple[Evidence, list[Row], dict[str, list[str]]]:
     """Run a fraction of the day, print the results, and return the evidence, measurements and each check's problems."""
-    from servers.redis import redis_server  # `deployment` has put it on the path
+    from support.servers.redis import redis_server  # `deployment` has put it on the path
 
     nodes_count, redis_port = max(MIN_NODES_COUNT, NODES_COUNT // divisor), free_port()
     unit_s = nodes_count * NODE_GPUS / (GPU_UNITS * WORKFLOWS_PER_S)

@@ -19,9 +19,9 @@ ROOT = Path(__file__).parent.parent
 SECONDS = 30
 PROGRAM = f"""
 import os, sys, time
-sys.path[:0] = [{str(ROOT)!r}, {str(ROOT / "tests" / "curves")!r}]
+sys.path[:0] = [{str(ROOT)!r}, {str(ROOT / "tests")!r}]
 from bench.task_cost import descendants, process_cpu_s
-from event_writer import file_name, scalar, start
+from support.curves.event_writer import file_name, scalar, start
 
 def cpu_s():
     return sum(process_cpu_s(pid) for pid in {{os.getppid(), *descendants(os.getppid())}} - {{os.getpid()}})

@@ -134,8 +134,8 @@ async def timed_run(server: Daemon, count: int) -> tuple[float, float, int]:
 
 
 def main(percent: str = "100") -> None:
-    sys.path[:0] = [str(TESTS), str(TESTS / "export")]
-    from destinations import backend_of
+    sys.path.append(str(TESTS))
+    from support.export.destinations import backend_of
 
     count, rows = TASKS_COUNT * int(percent) // 100, []
     with scratch() as directory:

@@ -35,10 +35,10 @@ from ffd.core.spec import Resources
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 
-sys.path.append(str(Path(__file__).parents[1] / "tests" / "kubernetes"))
+sys.path.append(str(Path(__file__).parents[1] / "tests"))
 
-from control_plane import TOKEN, ControlPlane, NotInstalled
-from fake_nodes import FakeNodes, Json, Life
+from support.kubernetes.control_plane import TOKEN, ControlPlane, NotInstalled
+from support.kubernetes.fake_nodes import FakeNodes, Json, Life
 
 NODES_COUNT, PODS_COUNT, REPETITIONS = 1000, 1000, 3
 CHAIN_COUNT, SUBMITS_COUNT = 200, 200

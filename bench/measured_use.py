@@ -20,9 +20,9 @@ from ffd._daemon.execution.measured_use import MeasuredUse
 from ffd.core.model import AttemptId
 from ffd.plugins._interfaces.use_samples import GpuUse, UseSample
 
-sys.path.append(str(Path(__file__).parents[1] / "tests" / "sampling"))
+sys.path.append(str(Path(__file__).parents[1] / "tests"))
 
-import nvml_stand_in
+from support.sampling import nvml_stand_in
 
 RELAY = "import sys; sys.path.append(%r); from ffd._runner.sidecar import relay; %s; relay.main(sys.argv[1:])"
 WITHOUT_SAMPLING = "relay._sample_use = len"

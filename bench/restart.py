@@ -31,12 +31,12 @@ from ffd.plugins._runtime.kubernetes.client.reflector import Reflector
 from ffd.plugins._runtime.kubernetes.pod_client import STRATEGIC_PATCH
 
 ROOT = Path(ffd.__file__).parents[1]
-sys.path += [str(ROOT / "tests" / name) for name in ("kubernetes", "e2e")]
+sys.path.append(str(ROOT / "tests"))
 
-from control_plane import ControlPlane, NotInstalled  # noqa: E402
-from images import BUSYBOX  # noqa: E402
-from real_daemon import configure_daemon  # noqa: E402
-from real_nodes import GATEWAY, NAMESPACES, kubelet_pid, programs, real_cluster, remove_cgroups  # noqa: E402
+from support.kubernetes.control_plane import ControlPlane, NotInstalled  # noqa: E402
+from support.kubernetes.images import BUSYBOX  # noqa: E402
+from support.kubernetes.real_daemon import configure_daemon  # noqa: E402
+from support.kubernetes.real_nodes import GATEWAY, NAMESPACES, kubelet_pid, programs, real_cluster, remove_cgroups  # noqa: E402
 
 PORT, RANKS_COUNT, TARGET = 7000, 2, 3
 PODS = "/api/v1/namespaces/ffd/pods"

@@ -26,7 +26,7 @@ from bench.table import show, verdict
 
 sys.path.append(str(Path(__file__).parents[1] / "tests"))
 
-from servers.s3 import garage_server, s3_server
+from support.servers.s3 import garage_server, s3_server
 
 RANKS_COUNT = 8
 ODD_BYTES = 1_234_567  # added to each shard, so that no shard ends where a chunk does

@@ -34,9 +34,9 @@ from bench.table import show, verdict
 from ffd._runner.sidecar import shipper
 from ffd.client._client import Client
 
-sys.path.append(str(Path(__file__).parents[1] / "tests" / "kubernetes"))
+sys.path.append(str(Path(__file__).parents[1] / "tests"))
 
-from fake_api import FakeApi
+from support.kubernetes.fake_api import FakeApi
 
 LINE_BYTES = 80
 BASELINE_COUNT = 2_000

@@ -4,7 +4,7 @@
     gang    the time from submission until the program has started on all four nodes; ffd already holds the nodes
 
 Each task appends the time to a file, so both sides are measured in the same way and neither needs to poll Slurm. As
-root, the benchmark starts the test cluster (`tests/servers/slurm.py`) and runs itself there as an ordinary user.
+root, the benchmark starts the test cluster (`tests/support/servers/slurm.py`) and runs there as an ordinary user.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def main(tasks: str = "1000", repetitions: str = "5") -> None:
         with tempfile.TemporaryDirectory(prefix="ffd-bench-", dir=Path.home(), ignore_cleanup_errors=True) as shared:
             anyio.run(_compare, Path(shared), int(tasks), int(repetitions))
         return
-    cluster = [sys.executable, str(CHECKOUT / "tests/servers/slurm.py")]
+    cluster = [sys.executable, str(CHECKOUT / "tests/support/servers/slurm.py")]
     with scratch() as parent:
         os.chmod(parent, 0o755)
         directory = f"{parent}/cluster"

@@ -129,8 +129,8 @@ def measure_loads(browser: Any, real_url: str, virtual_url: str, loads_count: in
 
 def main(divisor: str = "1") -> None:
     sys.path.append(str(Path(__file__).parents[1] / "tests"))
-    chromium = importlib.import_module("web.chromium")
-    ports = importlib.import_module("servers.lifecycle").free_ports(2)
+    chromium = importlib.import_module("support.web.chromium")
+    ports = importlib.import_module("support.servers.lifecycle").free_ports(2)
     real_url, virtual_url = (f"http://127.0.0.1:{port}" for port in ports)
     loads_count, seconds = (LOADS_COUNT, RECORD_S) if divisor == "1" else (1, RECORD_S / 4)
     with scratch() as real_dir, scratch() as virtual_dir:

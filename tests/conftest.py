@@ -10,12 +10,19 @@ import subprocess
 import pytest
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["disk_space", "forked_cli", "garbage_collection", "leftover_processes", "tls_shutdown"]
+pytest.register_assert_rewrite("support")
+pytest_plugins = [
+    "support.disk_space",
+    "support.forked_cli",
+    "support.garbage_collection",
+    "support.leftover_processes",
+    "support.tls_shutdown",
+]
 
 SLOW_TIMEOUT_S = 3_600
 # These files start first, in this order. Otherwise, one worker would end long after the others.
 LONGEST_FILES = (
-    "kubernetes/test_real_*.py", "test_real_sinks.py", "test_docs.py", "test_control_plane.py",
+    "real/test_real_*.py", "test_real_sinks.py", "test_docs.py", "test_control_plane.py",
     "test_example_project.py", "test_oidc_keycloak.py", "test_volcano.py", "web/test_web_*.py",
 )  # fmt: skip
 

@@ -11,6 +11,7 @@ and `kubelet-launchers` runs Ray, Open MPI and MPICH on real kubelets (`kubernet
 from __future__ import annotations
 
 import argparse
+import os
 import re
 import shlex
 import shutil
@@ -24,7 +25,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
-from test_docs import ROOT, PageRunner, first_missing
+from support.doc_pages import ROOT, PageRunner, first_missing
 
 PAGE = ROOT / "docs" / "how-to" / "recipes.md"
 SKIP_MARKER = " skip=needs-packages"  # makes test_docs.py skip a console block
@@ -115,8 +116,7 @@ def run_recipe(name: str, recipe: str, is_named: bool) -> None:
 
 
 def run_disturbed_training(home: Path, environment: Path) -> None:
-    sys.path.append(str(ROOT / "tests" / "e2e"))
-    from training_scenario import check_training_locally
+    from support.e2e.training_scenario import check_training_locally
 
     python = str(environment / "bin" / "python")
     install = subprocess.run([python, "-m", "pip", "install", "--quiet", "torch"], capture_output=True, text=True)
@@ -127,9 +127,8 @@ def run_disturbed_training(home: Path, environment: Path) -> None:
 
 
 def run_kubelet_launchers(environment: Path) -> None:
-    sys.path[:0] = [str(ROOT / "tests" / "kubernetes")]
-    from real_launchers import MPIS
-    from real_nodes import NAMESPACES, remove_cgroups
+    from support.kubernetes.real_launchers import MPIS
+    from support.kubernetes.real_nodes import NAMESPACES, remove_cgroups
 
     packages = environment.parent
     if not _succeeds("unshare", *NAMESPACES, "true"):
@@ -143,8 +142,11 @@ def run_kubelet_launchers(environment: Path) -> None:
         ):
             raise Skipped(f"micromamba cannot install {package}")
     with tempfile.TemporaryDirectory(dir=packages) as home:
-        command = [sys.executable, f"{ROOT}/tests/kubernetes/real_launchers.py", home, str(packages)]
-        result = subprocess.run(["unshare", *NAMESPACES, *command], cwd=home, stderr=subprocess.PIPE, text=True)
+        command = [sys.executable, f"{ROOT}/tests/support/kubernetes/real_launchers.py", home, str(packages)]
+        env = os.environ | {"PYTHONPATH": str(ROOT / "tests")}
+        result = subprocess.run(
+            ["unshare", *NAMESPACES, *command], cwd=home, env=env, stderr=subprocess.PIPE, text=True
+        )
         remove_cgroups(Path(home))
     assert result.returncode == 0, result.stderr[-12_000:]
 

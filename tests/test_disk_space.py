@@ -19,7 +19,7 @@ def test_fails(tmp_path):
 def test_only_a_failed_test_keeps_its_files(tmp_path):
     (tmp_path / "test_files.py").write_text(TESTS)
     env = {**os.environ, "PYTHONPATH": str(Path(__file__).parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "disk_space", "--basetemp", "base"]
+    command = [sys.executable, "-m", "pytest", "-p", "support.disk_space", "--basetemp", "base"]
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
     assert "1 failed, 1 passed" in result.stdout
     assert os.listdir(tmp_path / "base/test_passes0") == []

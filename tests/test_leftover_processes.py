@@ -20,7 +20,7 @@ def test_leak():
 def test_a_detached_process_fails_the_session(tmp_path):
     (tmp_path / "test_leak.py").write_text(LEAKING_TEST)
     env = {**os.environ, "PYTHONPATH": str(Path(__file__).parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    command = [sys.executable, "-m", "pytest", "-p", "leftover_processes"]
+    command = [sys.executable, "-m", "pytest", "-p", "support.leftover_processes"]
     result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
     assert result.returncode == 1
     assert "1 passed" in result.stdout and "left running by test_leak.py::test_leak (call): " in result.stdout

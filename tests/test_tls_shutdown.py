@@ -9,7 +9,7 @@ import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from servers.certificates import write_certificate
+from support.servers.certificates import write_certificate
 
 
 @pytest.mark.parametrize("is_closed", [True, False])

@@ -21,7 +21,7 @@ from ffd.plugins._auth.tokens import add_token
 from ffd.testing._postgres import PostgresServer, free_port
 
 ROOT = Path(__file__).parents[2]
-sys.path.append(str(ROOT / "tests"))  # for the package `servers`
+sys.path.append(str(ROOT / "tests"))  # for the package `support`
 NODE_GPUS = 8
 CALL_TIMEOUT_MS = 120_000  # a client retries for this long, which outlasts a restart
 CONFIG = """
@@ -105,7 +105,7 @@ async def deployed(nodes: Nodes, nodes_count: int, settings: str = "") -> AsyncI
 
 def _write_files(directory: Path) -> dict[str, str]:
     """Write the keys and the runtime's entry point, and return the environment variables that refer to them."""
-    from servers.certificates import write_certificate
+    from support.servers.certificates import write_certificate
 
     pem = write_certificate(directory / "tls.pem").read_text()
     (directory / "ca.pem").write_text(pem[pem.index("-----BEGIN CERTIFICATE") :])

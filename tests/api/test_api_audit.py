@@ -14,8 +14,8 @@ import anyio
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
-from scripted import MemoryRecords
-from shared_daemon import WAITS, Shared, ended, shared_daemon
+from support.api.scripted import MemoryRecords
+from support.api.shared_daemon import WAITS, Shared, ended, shared_daemon
 
 from ffd._api.auth import audit
 from ffd._api.auth.permissions import covers

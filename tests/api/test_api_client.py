@@ -16,7 +16,7 @@ import aiohttp
 import anyio
 import pytest
 import structlog
-from scripted import HELLO, ScriptedEngine, served
+from support.api.scripted import HELLO, ScriptedEngine, served
 
 from ffd._api.connections.listen import Tls
 from ffd._api.limits import ApiLimits

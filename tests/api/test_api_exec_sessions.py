@@ -10,9 +10,9 @@ from typing import Any
 
 import anyio
 import pytest
-from fake_replicas import FakeStream
 from msgspec.structs import replace
-from scripted import Served, served
+from support.api.fake_replicas import FakeStream
+from support.api.scripted import Served, served
 
 from ffd._api import server_context
 from ffd.client import _exec_client

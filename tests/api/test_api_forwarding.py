@@ -11,7 +11,7 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 from multidict import CIMultiDict
-from scripted import channel, served
+from support.api.scripted import channel, served
 
 from ffd._api.auth.forwarding import FORWARDING_HEADERS, TrustedProxies
 from ffd._api.connections.listen import GRPC_SCHEMES, parse_listen_address

@@ -9,8 +9,8 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from scripted import served
-from test_api_secrets import daemon, ended
+from support.api.local_daemon import daemon, ended
+from support.api.scripted import served
 
 from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities

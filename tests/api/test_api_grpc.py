@@ -18,7 +18,7 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 from grpclib.health.v1.health_grpc import HealthStub
 from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
-from scripted import HELLO, FixedAuth, ScriptedEngine, channel, served
+from support.api.scripted import HELLO, FixedAuth, ScriptedEngine, channel, served
 
 from ffd._api.connections.listen import Tls
 from ffd._api.limits import ApiLimits

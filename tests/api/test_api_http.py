@@ -14,10 +14,10 @@ import aiohttp
 import anyio
 import jsonschema
 import pytest
-from http_api import YAML, W, http
 from multidict import CIMultiDict
-from permission_table import records_of
-from scripted import HELLO, ScriptedEngine
+from support.api.http_api import YAML, W, http
+from support.api.permission_table import records_of
+from support.api.scripted import HELLO, ScriptedEngine
 
 from ffd._api.auth.authz import REQUIRED_PERMISSIONS
 from ffd._api.http.openapi import describe

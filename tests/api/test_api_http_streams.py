@@ -12,8 +12,8 @@ from typing import Any
 import aiohttp
 import anyio
 import pytest
-from http_api import Http, W, http
-from scripted import ScriptedEngine
+from support.api.http_api import Http, W, http
+from support.api.scripted import ScriptedEngine
 
 from ffd._api.limits import ApiLimits
 from ffd.core.model import AttemptId

@@ -11,7 +11,7 @@ from typing import Any
 import anyio
 import msgspec
 import pytest
-from scripted import FixedAuth, ScriptedEngine, served
+from support.api.scripted import FixedAuth, ScriptedEngine, served
 
 from ffd._api.access import Access
 from ffd._api.limits import ApiLimits

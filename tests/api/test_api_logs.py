@@ -12,7 +12,7 @@ import anyio
 import anyio.lowlevel
 import msgspec
 import pytest
-from scripted import ScriptedEngine, served
+from support.api.scripted import ScriptedEngine, served
 
 from ffd._api import logs
 from ffd._api.limits import ApiLimits

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from scripted import served
+from support.api.scripted import served
 
 from ffd._api.grpc.series import Metrics
 from ffd.errors import Refusal

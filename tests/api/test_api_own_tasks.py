@@ -7,17 +7,16 @@ from pathlib import Path
 import anyio
 import pytest
 from msgspec.structs import replace
-from scripted import FixedAuth, Served, served
+from support.api.scripted import FixedAuth, served
+from support.api.task_owners import ANA, READER, add_run
 
 from ffd._api import server_context
 from ffd.core.model import AttemptId
 from ffd.errors import Refusal
-from ffd.plugins.ports import Grant, Principal
+from ffd.plugins.ports import Principal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 
 pytestmark = pytest.mark.anyio
-ANA = Principal("ana", projects=(), permissions=(), grants=(Grant("team", "write"),))
-READER = replace(ANA, grants=(Grant("team", "read"), Grant("other", "write")))
 CASES = (  # the caller, who submitted, who retried, and whether the setting lets the caller in
     (ANA, "ana", "", True),
     (ANA, "ana", "ana", True),
@@ -32,13 +31,6 @@ CASES = (  # the caller, who submitted, who retried, and whether the setting let
 
 async def ignore(response: object) -> None:
     pass
-
-
-def add_run(daemon: Served, by: str, retried_by: str = "") -> str:
-    page = daemon.engine.add("llm", "team")
-    daemon.engine.add_task(page.id, "train")
-    daemon.engine.pages[page.id] = replace(daemon.engine.pages[page.id], by=by, retried_by=retried_by)
-    return str(page.id)
 
 
 async def first_attempt(workflow: int, task: str, item: int) -> list[AttemptId]:

@@ -18,8 +18,8 @@ import msgspec
 import pytest
 from grpclib.client import Channel
 from grpclib.exceptions import GRPCError
-from permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
-from scripted import ScriptedEngine, Served, channel, served
+from support.api.permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
+from support.api.scripted import ScriptedEngine, Served, channel, served
 
 from ffd._api.auth import audit
 from ffd._api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited

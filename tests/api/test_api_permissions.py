@@ -9,7 +9,7 @@ from pathlib import Path
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
-from scripted import HELLO, FixedAuth, channel, served
+from support.api.scripted import HELLO, FixedAuth, channel, served
 
 from ffd._api import server_context
 from ffd._api.connections.inflight import RequestTracker

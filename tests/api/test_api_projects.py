@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from scripted import served
+from support.api.scripted import served
 
 from ffd.core._document.scalars import PROJECT
 from ffd.core.commands import Submit

@@ -12,7 +12,7 @@ from typing import Any
 import aiohttp
 import anyio
 import pytest
-from scripted import ScriptedEngine, Served, served
+from support.api.scripted import ScriptedEngine, Served, served
 
 from ffd._api.connections import protocol_sniffer
 from ffd._api.connections.listen import Tls

@@ -10,9 +10,9 @@ import h2.config
 import h2.connection
 import h2.events
 import pytest
-from fake_replicas import FakeStream
-from scripted import FixedAuth, served
-from test_api_exec import USER, run, with_tasks
+from support.api.exec_tasks import USER, run, with_tasks
+from support.api.fake_replicas import FakeStream
+from support.api.scripted import FixedAuth, served
 
 from ffd._api.auth.forwarding import Forwarding, TrustedProxies
 from ffd._api.limits import ApiLimits

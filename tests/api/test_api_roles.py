@@ -10,9 +10,9 @@ from pathlib import Path
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
-from http_api import http
-from scripted import HELLO, FixedAuth, MemoryRecords, channel, served
-from shared_daemon import TOKENS, WAITS, Shared, shared_daemon, write_tokens
+from support.api.http_api import http
+from support.api.scripted import HELLO, FixedAuth, MemoryRecords, channel, served
+from support.api.shared_daemon import TOKENS, WAITS, Shared, shared_daemon, write_tokens
 
 from ffd._api import server_context
 from ffd._api.access import Access

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from shared_daemon import WAITS, ended, shared_daemon
+from support.api.shared_daemon import WAITS, ended, shared_daemon
 
 from ffd.errors import Refusal
 

@@ -6,8 +6,6 @@ import asyncio
 import base64
 import json
 import random
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,10 +15,10 @@ import anyio
 import anyio.lowlevel
 import msgspec
 import pytest
+from support.api.local_daemon import daemon, ended
 
 from ffd._api.operations import project_secrets
-from ffd._config.limits import Limits
-from ffd._config.settings import DaemonSettings, LocalSettings, Settings
+from ffd._config.settings import Settings
 from ffd._daemon import bootstrap
 from ffd._daemon.execution.launch_secrets import SecretValues
 from ffd.client._client import Client
@@ -38,29 +36,9 @@ DIGEST = 'echo "got=$(printf %s "$KEY" | sha256sum | cut -c-64)" >$FFD_OUTPUT'
 OLD_KEY, NEW_KEY = "o" * 32 + "\n", "n" * 32 + "\n"
 
 
-@asynccontextmanager
-async def daemon(directory: Path, allowed: tuple[str, ...] = ("*",), **settings: Any) -> AsyncIterator[Any]:
-    """Yield a client whose attribute `engine` is the daemon's engine."""
-    own = DaemonSettings(state_dir=str(directory / "state"), listen=(f"unix:{directory}/s",), **settings)
-    local = LocalSettings(secrets_dir=str(directory / "files"), secrets=allowed)
-    async with (
-        bootstrap.running(Settings(daemon=own, local=local, limits=Limits(page_count=50))) as running,
-        await Client.connect(running.address) as client,
-    ):
-        client.engine = running.engine
-        yield client
-
-
 def workflow(project: str = "default", **fields: Any) -> bytes:
     task = {"secrets": {"KEY": "wandb/key"}, "run": DIGEST, "outputs": {"got": "string"}, **fields}
     return json.dumps({"name": "w", "project": project, "tasks": {"t": task}}).encode()
-
-
-async def ended(client: Client, ref: str) -> Any:
-    with anyio.fail_after(60):
-        async for _ in client.watch(ref, token="0.0"):
-            pass
-    return (await client.items(ref, "t"))[0]
 
 
 async def receives(client: Client, value: str, project: str = "default", **fields: Any) -> bool:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from scripted import FixedAuth, served
-from test_api_own_tasks import ANA, READER, add_run
+from support.api.scripted import FixedAuth, served
+from support.api.task_owners import ANA, READER, add_run
 
 from ffd._api.auth import audit
 from ffd.client._shell_client import submit_shell

@@ -14,8 +14,8 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 import pytest
-from shared_daemon import Shared, shared_daemon
-from world import leader_term, pages
+from support.api.shared_daemon import Shared, shared_daemon
+from support.daemon.world import leader_term, pages
 
 from ffd._api.connections.listen import ACCEPTS_COUNT, GRPC_SCHEMES, Tls, bind
 from ffd._api.server import ApiServer

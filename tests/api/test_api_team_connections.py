@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from shared_daemon import shared_daemon
+from support.api.shared_daemon import shared_daemon
 
 from ffd._api.connections.listen import tcp_descriptors_count
 from ffd._api.connections.team_connections import TeamConnections

@@ -15,7 +15,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import ConnectionTerminated
-from shared_daemon import WAITS, Shared, shared_daemon
+from support.api.shared_daemon import WAITS, Shared, shared_daemon
 
 from ffd._api.connections import anonymous_connections, protocol_sniffer, rate_limits
 from ffd._api.connections.rate_limits import RateLimits

@@ -7,7 +7,7 @@ from typing import Any
 
 import aiohttp
 import pytest
-from scripted import FixedAuth, served
+from support.api.scripted import FixedAuth, served
 
 from ffd.core._resources import parse_amount
 from ffd.core.commands import RemoveTenant, SetQuota, SetTenant, TenantSet

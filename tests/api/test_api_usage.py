@@ -7,7 +7,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-from scripted import FixedAuth, served
+from support.api.scripted import FixedAuth, served
 
 from ffd._config.limits import Limits
 from ffd.core.pages import IdleReplica, IdleReport, UsagePage, UsageReport

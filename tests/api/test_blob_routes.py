@@ -8,25 +8,19 @@ import os
 import shutil
 import socket
 import threading
-from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
-from anyio.from_thread import start_blocking_portal
 from click.testing import CliRunner
+from support.api.blob_api import refusal, running_task, serving
 
 import ffd
 import ffd.aio
 from ffd._cli.main import main
-from ffd._config import settings
 from ffd._daemon import blob_collector
 from ffd._daemon.blob_collector import UNUSED_COUNT
-from ffd._daemon.bootstrap import running
-from ffd.core.model import AttemptId
-from ffd.errors import Refusal, Unavailable
-from ffd.plugins._auth.tokens import add_token
+from ffd.errors import Unavailable
 from ffd.sdk._blobs.client import BlobClient, exchange
 from ffd.sdk._blobs.manifest import Chunk, Entry, Manifest
 from ffd.sdk._blobs.transfer import download, upload
@@ -34,51 +28,10 @@ from ffd.sdk._http import blocking_retries
 from ffd.sdk.errors import Superseded
 
 
-@contextmanager
-def serving(directory, blobs=None, **more):
-    """Run a daemon in a thread. It has tokens for a writer and a reader of project `a`, and a writer of `b`."""
-    path, seen = directory / "tokens.toml", SimpleNamespace(state=directory / "state")
-    seen.tokens = {
-        name: add_token(path, name, [project], False, [permission])
-        for name, project, permission in (("writer", "a", "write"), ("reader", "a", "read"), ("other", "b", "write"))
-    }
-    daemon = {"state_dir": str(seen.state), "tokens_file": str(path), "listen": [f"unix:{directory}/s"]}
-    tables = {"daemon": daemon | more, "blobs": blobs or {}, "telemetry": {"log_level": "error"}}
-
-    async def keep(deps):
-        seen.deps = deps
-        return deps
-
-    started = running(settings.build(tables, "test"), keep)
-    with start_blocking_portal() as portal, portal.wrap_async_context_manager(started) as handle:
-        seen.address, seen.engine, seen.call = handle.address, handle.engine, portal.call
-        seen.client = lambda user="writer", project="a": BlobClient(seen.address, seen.tokens[user], project, 0)
-        seen.connect = lambda user="writer": ffd.connect(seen.address, token=seen.tokens[user], project="a")
-        yield seen
-
-
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory):
     with serving(tmp_path_factory.mktemp("d")) as seen:
         yield seen
-
-
-@contextmanager
-def running_task(daemon):
-    """Yield the token of a running attempt in project `a`."""
-    run = daemon.connect().submit({"tasks": {"t": {"run": "echo started; sleep 600"}}})
-    try:
-        next(run.follow())
-        yield daemon.deps.mint(AttemptId(run._calls.workflow, "t", 0, 1))
-    finally:
-        run.cancel()
-        run.wait()
-
-
-def refusal(call, *args, **kwargs):
-    with pytest.raises(Refusal) as raised:
-        call(*args, **kwargs)
-    return raised.value
 
 
 def send_head(daemon, digest, size):

@@ -23,7 +23,7 @@ import h2.connection
 import h2.events
 import h2.exceptions
 import pytest
-from scripted import HELLO, KEY, ScriptedEngine, Served, served
+from support.api.scripted import HELLO, KEY, ScriptedEngine, Served, served
 
 from ffd._api.auth.authz import TokenMinter
 from ffd._runner.daemon_link import DaemonLink

@@ -15,8 +15,8 @@ from urllib.parse import quote, urlsplit
 import anyio
 import obstore
 import pytest
-from servers.s3 import BUCKET, garage_server, minio_server, s3_server
-from test_blob_routes import refusal, running_task, serving
+from support.api.blob_api import refusal, running_task, serving
+from support.servers.s3 import BUCKET, garage_server, minio_server, s3_server
 
 from ffd._api.http import blob_batch_routes
 from ffd._daemon import blob_collector, project_blobs

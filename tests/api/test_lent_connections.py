@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from hashlib import sha256
 
 import pytest
-from test_blob_routes import refusal, serving
+from support.api.blob_api import refusal, serving
 
 from ffd._api.http import blob_routes
 from ffd._api.http.lent_connection import LentConnection

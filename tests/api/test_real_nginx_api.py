@@ -16,17 +16,17 @@ from pathlib import Path
 
 import anyio
 import pytest
-import scripted
 import test_api_client
 import test_api_exec
 import test_api_live
 import test_api_logs
 from msgspec.structs import replace
-from scripted import HELLO, FixedAuth, Served, served
-from servers.certificates import write_certificate
-from servers.lifecycle import free_ports
-from servers.nginx import Nginx
-from test_api_exec import USER, with_tasks
+from support.api import scripted
+from support.api.exec_tasks import USER, with_tasks
+from support.api.scripted import HELLO, FixedAuth, Served, served
+from support.servers.certificates import write_certificate
+from support.servers.lifecycle import free_ports
+from support.servers.nginx import Nginx
 
 import ffd
 from ffd.client._client import Client

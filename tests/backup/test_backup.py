@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from installation import Installation, small_disk, tree, until
+from support.backup.installation import Installation, small_disk, tree, until
 
 from ffd._backup import database, layout, repository, restore, sources
 from ffd.plugins._secrets.keys import Keyring

@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from installation import Installation, until
+from support.backup.installation import Installation, until
 
 pytestmark = pytest.mark.long
 

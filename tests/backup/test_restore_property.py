@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from installation import ROOT, Installation, small_disk, until
-from servers.s3 import minio_server
+from support.backup.installation import ROOT, Installation, small_disk, until
+from support.servers.s3 import minio_server
 
 from ffd.plugins._runtime.local.supervisor import LOCK
 from ffd.testing._postgres import NO_POSTGRES, new_database, programs

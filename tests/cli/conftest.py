@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import cast
 
 import pytest
-from cli_network import NOW_MS, Ffd, Network
 from click.testing import CliRunner, Result
+from support.cli.cli_network import NOW_MS, Ffd, Network
 
 from ffd._cli import main
 from ffd._cli.session import Connect, Session

@@ -7,7 +7,7 @@ import stat
 from pathlib import Path
 
 import pytest
-from cli_network import Ffd
+from support.cli.cli_network import Ffd
 
 from ffd._portable import contexts as address
 from ffd.errors import Refusal

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from forked_cli import run_ffd
+from support.forked_cli import run_ffd
 
 import ffd
 from ffd.errors import Refusal

@@ -7,7 +7,7 @@ import os
 import sys
 from pathlib import Path
 
-from forked_cli import run_ffd as ffd
+from support.forked_cli import run_ffd as ffd
 
 from ffd.sdk._results.artifact_download import ProgressBar
 

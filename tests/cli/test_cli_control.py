@@ -7,7 +7,7 @@ from pathlib import Path
 import anyio
 import msgspec
 import pytest
-from cli_network import EventLog, Ffd, Network
+from support.cli.cli_network import EventLog, Ffd, Network
 
 from ffd.core.pages import NodePage, RetryPage, RetryTaskPage, WorkflowPage
 from ffd.errors import Refusal

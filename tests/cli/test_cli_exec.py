@@ -1,4 +1,4 @@
-"""The arguments and output of `ffd exec` and `ffd port-forward`. `tests/e2e/exec_scenario.py` runs both commands."""
+"""The arguments and output of `ffd exec` and `ffd port-forward`. `support/e2e/exec_scenario.py` runs both commands."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_network import Ffd, Network
+from support.cli.cli_network import Ffd, Network
 
 from ffd._cli import exit_codes
 from ffd.core.pages import WorkflowPage

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_network import NOW_MS, EventLog, Ffd, Network
+from support.cli.cli_network import NOW_MS, EventLog, Ffd, Network
 
 from ffd.core.model import Cause
 from ffd.core.pages import (

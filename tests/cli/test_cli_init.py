@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from cli_network import Ffd
+from support.cli.cli_network import Ffd
 
 PROJECT = '[project]\nname = "p"\n'
 

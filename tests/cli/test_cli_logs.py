@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from cli_network import Ffd, Network, lines
 from msgspec.structs import replace
+from support.cli.cli_network import Ffd, Network, lines
 
 from ffd._view import terminal
 from ffd.core.model import Cause

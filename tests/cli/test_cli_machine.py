@@ -10,7 +10,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cli_network import Ffd, Network
+from support.cli.cli_network import Ffd, Network
 
 from ffd import __version__
 from ffd._cli.daemon import settings_of

@@ -7,7 +7,7 @@ import json
 from unittest.mock import AsyncMock
 
 import pytest
-from cli_network import Client, Ffd
+from support.cli.cli_network import Client, Ffd
 
 from ffd.core.pages import IdleReplica, IdleReport, MeasuredUsage, UsagePage, UsageReport
 

@@ -11,7 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from forked_cli import run_ffd
+from support.forked_cli import run_ffd
 
 from ffd._portable.subworkflow_files import FILES_BYTES, used_files
 from ffd.errors import Refusal

@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 import msgspec
 import pytest
-from cli_network import Client, EventLog, Ffd, Network, lines, public
+from support.cli.cli_network import Client, EventLog, Ffd, Network, lines, public
 
 from ffd._cli import embedded
 from ffd._portable.contexts import Config

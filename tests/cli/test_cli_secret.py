@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from forked_cli import run_ffd
+from support.forked_cli import run_ffd
 
 FFD = (sys.executable, "-m", "ffd._cli.main")
 WORKFLOW = 'tasks: {t: {secrets: {A: a/piped, B: a/typed}, run: \'test "${#A} ${#B}" = "11 12"\'}}'

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 import pytest
-from cli_network import Ffd, Network
+from support.cli.cli_network import Ffd, Network
 
 from ffd._cli.capacity.tenants import read_changes
 from ffd.errors import Refusal

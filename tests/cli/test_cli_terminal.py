@@ -10,9 +10,9 @@ import sys
 import msgspec
 import pytest
 import yaml
-from cli_network import Ffd, Network, lines
 from hypothesis import given
 from hypothesis import strategies as st
+from support.cli.cli_network import Ffd, Network, lines
 
 from ffd._cli import output
 from ffd._cli.viewing import logs

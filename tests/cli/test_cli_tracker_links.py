@@ -6,8 +6,8 @@ import json
 import random
 
 import anyio
-import cli_network
 import pytest
+from support.cli import cli_network
 
 from ffd.client import _tracker_links
 from ffd.client._tracker_links import MAX_ITEMS, MAX_LOGS, WINDOW_BYTES, find_links, parse_links

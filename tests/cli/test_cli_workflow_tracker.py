@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
-from cli_network import EventLog, Network, public
 from hypothesis import given
 from hypothesis import strategies as st
+from support.cli.cli_network import EventLog, Network, public
 
 from ffd._view.workflow_tracker import Change, WorkflowTracker
 from ffd.core._lifecycle import ITEM

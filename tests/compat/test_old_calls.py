@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
-import sys
 import time
-from pathlib import Path
 from unittest import mock
 
 import anyio
@@ -55,6 +53,7 @@ from ffd.simulate.live import quota_of
 from ffd.simulate.trace import Cell
 from ffd.testing.builders import attempt, from_yaml, nodes, spec, submit, task
 from ffd.testing.cluster import Cluster
+from support.daemon import world
 
 from ffd.core import deed, events, launch, views
 from ffd.core.spec import Need, Timeouts, share_parts
@@ -62,9 +61,6 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 from ffd.sdk.context import TaskEnv
 from ffd.sdk.transport import Transport
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "daemon"))
-import world
 
 pytestmark = pytest.mark.anyio
 TOKENS = TokenMinter(bytes(32), time.time)

@@ -9,7 +9,7 @@ import asyncio
 import sys
 from pathlib import Path
 
-from runtime_worlds import LocalWorld
+from support.conformance.runtime_worlds import LocalWorld
 
 from ffd.testing.conformance.runtime import attempt_of, launched_waiting, opened
 

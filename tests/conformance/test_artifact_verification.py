@@ -10,8 +10,8 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of
-from test_runtime_artifacts import SHELLS, _sh
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of
+from support.conformance.shells import SHELLS, run_shell
 
 from ffd.core.effects import Artifact
 from ffd.core.spec import Gang
@@ -49,7 +49,7 @@ class Wrapper:
         output = self.path / "output"
         output.write_text("")
         env = {"PATH": f"{self.path}/bin:{os.environ['PATH']}", "FFD_OUTPUT": str(output), "FFD_RANK": "0"}
-        process = subprocess.run([*_sh(self.shell), *command[1:]], cwd=self.path, env=env, check=False)
+        process = subprocess.run([*run_shell(self.shell), *command[1:]], cwd=self.path, env=env, check=False)
         parsed = parse_artifacts(output.read_bytes())
         assert (process.returncode != 0) == (parsed.fault != "")
         return parsed

@@ -10,8 +10,8 @@ import pytest
 
 pytest.register_assert_rewrite("ffd.testing.conformance._blobs")
 
-from servers.lifecycle import free_ports  # noqa: E402
-from servers.s3 import s3_server  # noqa: E402
+from support.servers.lifecycle import free_ports  # noqa: E402
+from support.servers.s3 import s3_server  # noqa: E402
 
 from ffd._cli.admin.doctor_blobs import check_blobs  # noqa: E402
 from ffd._config import settings  # noqa: E402

@@ -54,12 +54,12 @@ def backend(request, tmp_path_factory):
     if request.param == "directory":
         yield Backend(lambda: BlobColdLogs(open_blob_store(BlobSettings(), directory)))
     elif request.param == "s3":
-        from servers.s3 import minio_server
+        from support.servers.s3 import minio_server
 
         with minio_server(directory) as server:
             yield Backend(lambda: BlobColdLogs(open_blob_store(BlobSettings(**server.settings()), directory)), server)
     else:
-        from servers.clickhouse import clickhouse
+        from support.servers.clickhouse import clickhouse
 
         with clickhouse(directory) as server:
             yield Backend(lambda: ClickHouseColdLogs(ColdLogSettings(store="clickhouse", url=server.url)), server)

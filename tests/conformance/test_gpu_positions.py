@@ -7,8 +7,8 @@ import random
 
 import msgspec
 import pytest
-from runtime_worlds import A, LocalWorld, launch_of, log_of
-from test_visible_gpus import ONE, PRINT, machine  # noqa: F401
+from support.conformance.gpu_machine import ONE, PRINT, machine  # noqa: F401
+from support.conformance.runtime_worlds import A, LocalWorld, launch_of, log_of
 
 from ffd.core._cluster.capacity import could_host
 from ffd.core.model import Place

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import anyio
 import pytest
-from runtime_worlds import A, LocalWorld, launch_of
+from support.conformance.runtime_worlds import A, LocalWorld, launch_of
 
 from ffd.core.reports import ReplicaExited, ReplicaStarted
 from ffd.errors import Refusal

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of
 
 from ffd.core.effects import Launch, _RoleLaunch
 from ffd.core.model import AttemptId, Place

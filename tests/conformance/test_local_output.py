@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of, run, supervisor_pid
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of, run, supervisor_pid
 
 from ffd.core.spec import Resources
 from ffd.plugins._runtime.local import log_pipes, supervisor_client

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
-from runtime_worlds import LocalWorld, launch_of
+from support.conformance.runtime_worlds import LocalWorld, launch_of
 
 from ffd.plugins._logs import inotify
 from ffd.plugins._logs.files import FileLogs

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from runtime_worlds import LocalWorld, PlacingWorld, VirtualWorld
+from support.conformance.runtime_worlds import LocalWorld, PlacingWorld, VirtualWorld
 
 from ffd.testing.conformance.runtime import CHECKS, Check, World
 

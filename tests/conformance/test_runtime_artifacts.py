@@ -13,7 +13,8 @@ from typing import Any
 
 import anyio.to_thread
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, run
+from support.conformance.shells import SHELLS, run_shell
 
 from ffd.core.reports import ReplicaExited
 from ffd.plugins._runtime.exit_report import parse_outputs
@@ -22,24 +23,19 @@ from ffd.testing.conformance.runtime import opened
 
 WRITE_ARTIFACT = 'printf hello > "$FFD_ARTIFACT_m"'
 HELLO = {"size": 5, "sha256": sha256(b"hello").hexdigest()}
-SHELLS = [path for path in map(shutil.which, ("dash", "bash", "busybox")) if path]
 
 
 def run_and_register(
     directory: Path, script: str, paths: dict[str, str], shell: str = "/bin/sh", **env: str
 ) -> ParsedArtifacts:
     """Run a script under the artifact wrapper in `shell`, and return the registered artifacts."""
-    command = wrap_with_artifacts((*_sh(shell), "-c", script), paths, idle_ms=0)
+    command = wrap_with_artifacts((*run_shell(shell), "-c", script), paths, idle_ms=0)
     output = directory / "output"
     env = {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(output), "FFD_RANK": "0", **env}
-    process = subprocess.run([*_sh(shell), *command[1:]], cwd=directory, env=env, check=False)
+    process = subprocess.run([*run_shell(shell), *command[1:]], cwd=directory, env=env, check=False)
     parsed = parse_artifacts(output.read_bytes() if output.exists() else b"")
     assert (process.returncode != 0) == (parsed.fault != "")
     return parsed
-
-
-def _sh(shell: str) -> tuple[str, ...]:
-    return (shell, "sh") if shell.endswith("busybox") else (shell,)
 
 
 @pytest.mark.parametrize("shell", SHELLS, ids=os.path.basename)
@@ -94,9 +90,9 @@ def test_slow_checksum_prints_progress(tmp_path: Path, shell: str) -> None:
     slow.write_text(f'#!/bin/sh\n{wait_script}\nexec {shutil.which("sha256sum")} "$@"\n')
     slow.chmod(0o755)
     env = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "FFD_OUTPUT": str(tmp_path / "output"), "FFD_RANK": "0"}
-    command = wrap_with_artifacts((*_sh(shell), "-c", WRITE_ARTIFACT), {"m": "m"}, idle_ms=3_000)
+    command = wrap_with_artifacts((*run_shell(shell), "-c", WRITE_ARTIFACT), {"m": "m"}, idle_ms=3_000)
     with log.open("wb") as file:
-        subprocess.run([*_sh(shell), *command[1:]], cwd=tmp_path, env=env, stdout=file, stderr=file, check=True)
+        subprocess.run([*run_shell(shell), *command[1:]], cwd=tmp_path, env=env, stdout=file, stderr=file, check=True)
     assert set(log.read_text().splitlines()) == {f"ffd: {message}"}
     assert parse_artifacts((tmp_path / "output").read_bytes()).values["m"]["sha256"] == HELLO["sha256"]
 
@@ -105,9 +101,11 @@ def test_slow_checksum_prints_progress(tmp_path: Path, shell: str) -> None:
 def test_progress_printer_does_not_keep_the_log_open(tmp_path: Path, shell: str) -> None:
     """Use a progress interval of 20 minutes, so that a leftover process would make the test time out."""
     env = {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(tmp_path / "output"), "FFD_RANK": "0"}
-    command = wrap_with_artifacts((*_sh(shell), "-c", WRITE_ARTIFACT), {"m": "m"}, idle_ms=3_600_000)
+    command = wrap_with_artifacts((*run_shell(shell), "-c", WRITE_ARTIFACT), {"m": "m"}, idle_ms=3_600_000)
     pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with subprocess.Popen([*_sh(shell), *command[1:]], cwd=tmp_path, env=env, process_group=0, **pipes) as process:
+    with subprocess.Popen(
+        [*run_shell(shell), *command[1:]], cwd=tmp_path, env=env, process_group=0, **pipes
+    ) as process:
         try:
             assert (process.communicate(timeout=300), process.returncode) == ((b"", b""), 0)
         finally:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId

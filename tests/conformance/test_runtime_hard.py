@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, supervisor_pid
+from support.conformance.runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, supervisor_pid
 
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed, ReplicaStarted

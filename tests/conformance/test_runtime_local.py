@@ -14,7 +14,16 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, log_of, readable, run, supervisor_pid
+from support.conformance.runtime_worlds import (
+    LocalWorld,
+    in_loop,
+    launch_of,
+    live_entries,
+    log_of,
+    readable,
+    run,
+    supervisor_pid,
+)
 
 from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited

@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 import pytest
-from runtime_worlds import launch_of
+from support.conformance.runtime_worlds import launch_of
 
 from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported, ReplicaExited

@@ -11,7 +11,7 @@ from pathlib import Path
 import anyio.lowlevel
 import msgspec
 import pytest
-from runtime_worlds import LocalWorld, launch_of
+from support.conformance.runtime_worlds import LocalWorld, launch_of
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place

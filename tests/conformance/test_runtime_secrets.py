@@ -11,7 +11,7 @@ from random import Random
 
 import msgspec
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of, run
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, run
 
 from ffd.core._limits import Limits
 from ffd.core._workflow.outputs import SECRET_MASK, read_outputs

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from runtime_worlds import launch_of
+from support.conformance.runtime_worlds import launch_of
 
 from ffd.core.effects import Staging
 from ffd.plugins._runtime import stack_hook

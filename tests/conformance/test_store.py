@@ -9,13 +9,11 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, given, settings
+from support.conformance.stores import NEEDS_POSTGRES, postgres, sqlite
 
 from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import Store
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import programs
 from ffd.testing.conformance._store_random import Operation, answers, operations
 from ffd.testing.conformance._store_setup import Check, Opener
 from ffd.testing.conformance.store import CHECKS
@@ -30,24 +28,7 @@ def memory(directory: Path) -> Opener:
     return open_store
 
 
-def sqlite(directory: Path) -> Opener:
-    async def open_store() -> Store:
-        return await SqliteStore.open(directory)
-
-    return open_store
-
-
-def postgres(directory: Path) -> Opener:
-    dsn = new_database("conformance")
-
-    async def open_store() -> Store:
-        return await PostgresStore(PostgresSettings(dsn=dsn), directory).__aenter__()
-
-    return open_store
-
-
 STORES = (memory, sqlite, postgres) if programs() else (memory, sqlite)
-NEEDS_POSTGRES = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from test_store_history import sql
+from support.conformance.store_sql import sql
 
 from ffd._daemon.clock import SystemClock
 from ffd._daemon.offline import store_copy

@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import random
 import signal
-import sqlite3
 from asyncio import run
-from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
-from test_store import NEEDS_POSTGRES, postgres, sqlite
+from support.conformance.store_sql import sql
+from support.conformance.stores import NEEDS_POSTGRES, postgres, sqlite
 
 from ffd._api.auth import audit
 from ffd._daemon.queries.archive import Indexed
@@ -57,13 +56,6 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(migration, "SLICE_COUNT", 7)
     monkeypatch.setattr(search, "PROBE_COUNT", 3)
     monkeypatch.setattr(search, "MAX_CHUNK_COUNT", 6)
-
-
-async def sql(store, statement):
-    if not isinstance(store, SqliteStore):
-        return [tuple(row) for row in await store._read(statement)]
-    with closing(sqlite3.connect(store._database)) as db, db:
-        return db.execute(statement.replace("ffd.", "")).fetchall()
 
 
 def records(changes):

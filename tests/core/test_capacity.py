@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from placement_strategies import clusters, gangs, requests
+from support.core.placement_strategies import clusters, gangs, requests
 
 from ffd.core._cluster.capacity import ClusterCapacity
 from ffd.core._cluster.node_capacity import mismatch_reason

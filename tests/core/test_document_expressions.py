@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from jsonschema import Draft7Validator
 from msgspec.structs import replace
-from test_document_fields import EXCLUDES, LEVELS, NESTED_FIELDS
+from support.core.document_levels import EXCLUDES, LEVELS, NESTED_FIELDS
 
 from ffd._source import compile_source
 from ffd.core._document import Given, compile_document, json_schema

@@ -3,30 +3,14 @@
 from __future__ import annotations
 
 import pytest
+from support.core.running_gang import FIRST, running, shown
 
 from ffd.core._step import step
-from ffd.core._views.workflows import item_pages, task_pages
 from ffd.core.commands import Cancel
 from ffd.core.model import AttemptId
-from ffd.core.reports import CheckpointReported, ReplicaExited, ReplicaStarted, _ProgressUnsaved
-from ffd.testing._builders import from_yaml, nodes, submit
-from ffd.testing._cluster import Cluster
+from ffd.core.reports import CheckpointReported, ReplicaExited, _ProgressUnsaved
 
-FIRST = AttemptId(1, "t", 0, 1)
 UNSAVED, WARNING = _ProgressUnsaved(FIRST, "text"), "a restart loses progress: text"
-
-
-def running() -> Cluster:
-    cluster = Cluster(nodes())
-    cluster.send(submit(from_yaml("tasks: {t: {run: a, retry: {max: 1, backoff: 1h}}, other: {run: a}}")))
-    cluster.send(ReplicaStarted(FIRST, 0))
-    return cluster
-
-
-def shown(cluster: Cluster) -> str:
-    warning = task_pages(cluster.state, 1)[0].warning
-    assert warning == item_pages(cluster.state, 1, "t")[0].warning
-    return warning
 
 
 @pytest.mark.parametrize(("exit_code", "expected"), [(0, ""), (1, WARNING)])

@@ -11,7 +11,6 @@ from typing import Any
 import hypothesis.strategies as st
 import msgspec
 import pytest
-from core_strategies import INVENTORY, NAMES, inventories, specs
 from hypothesis import HealthCheck, settings
 from hypothesis.stateful import (
     Bundle,
@@ -21,6 +20,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
+from support.core.core_strategies import INVENTORY, NAMES, inventories, specs
 
 from ffd.core import effects as ef
 from ffd.core import reports as rp

@@ -6,7 +6,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
-from guarantee_worlds import DAY, HOUR, MINUTE, NODE_GPUS, Job, Quotas, SharedCluster, other_nodes, pool
+from support.core.guarantee_worlds import DAY, HOUR, MINUTE, NODE_GPUS, Job, Quotas, SharedCluster, other_nodes, pool
 
 from ffd.core._policy import Policy
 

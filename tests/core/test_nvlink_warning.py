@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from test_lost_progress import FIRST, running, shown
+from support.core.running_gang import FIRST, running, shown
 
 from ffd.core.events import OutputsSet
 from ffd.core.reports import ReplicaExited, _NvlinkUnavailable

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from placement_strategies import MODELS, clusters, gangs, requests
+from support.core.placement_strategies import MODELS, clusters, gangs, requests
 
 from ffd.core._cluster.capacity import ClusterCapacity, could_host
 from ffd.core._cluster.request_mix import Mix, Shape, shape_of

@@ -7,10 +7,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from core_strategies import INVENTORY, inventories, specs
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from scheduler_strategies import NODES, PROJECTS, gang_specs, policies, quotas, tenants
+from support.core.core_strategies import INVENTORY, inventories, specs
+from support.core.scheduler_strategies import NODES, PROJECTS, gang_specs, policies, quotas, tenants
 
 from ffd.core import events as ev
 from ffd.core._handlers.queue_timeouts import recheck_feasibility

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
-from guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
+from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
 from ffd._config.settings import load
 from ffd.core._policy import Policy

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
+from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
 from ffd.core._views.why import explain
 from ffd.core.commands import Drain, SetTenant

@@ -19,7 +19,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
-from scheduler_strategies import NODES, PROJECTS, TENANTS, behave, gang_specs, policies, quotas, tenants
+from support.core.scheduler_strategies import NODES, PROJECTS, TENANTS, behave, gang_specs, policies, quotas, tenants
 
 from ffd.core import events as ev
 from ffd.core import reports as rp

@@ -6,8 +6,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from test_preemption_planning import quota, timeline
-from test_reclaim_guarantee import check_reclaim
+from support.core.preemption_timeline import quota, timeline
+from support.core.reclaim_check import check_reclaim
 
 from ffd.core import events as ev
 from ffd.core._limits import Limits

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
-from why_worlds import PROJECTS, Recipe, apply_what_if, pending_items, recipes, run_until_idle
+from support.core.why_worlds import PROJECTS, Recipe, apply_what_if, pending_items, recipes, run_until_idle
 
 from ffd.core._explain.checks import BRIEF_REASONS
 from ffd.core._state.apply import State

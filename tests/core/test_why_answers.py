@@ -13,7 +13,7 @@ import pytest
 from golden.test_explain import DIRECTORY, NAMES, SEPARATOR, World
 from hypothesis import given, settings
 from msgspec.structs import replace
-from why_worlds import Recipe, recipes
+from support.core.why_worlds import Recipe, recipes
 
 from ffd._cli.viewing.why import text
 from ffd._view import terminal

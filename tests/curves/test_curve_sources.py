@@ -13,7 +13,7 @@ from random import Random
 
 import msgspec
 import pytest
-from event_writer import field, file_name, record, scalar, start, value, varint
+from support.curves.event_writer import field, file_name, record, scalar, start, value, varint
 
 from ffd._daemon.series.curves import AttemptCurves, StoredBatch
 from ffd._runner.curves import event_directory, last_values, log_lines

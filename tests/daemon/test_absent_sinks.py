@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import anyio
 import pytest
-from test_daemon_export import HOUR_S, Broker, daemon_of, finish, status
-from world import World, failing, run
+from support.daemon.fake_broker import HOUR_S, Broker, daemon_of, finish, status
+from support.daemon.world import World, failing, run
 
 from ffd._config.settings import Retention
 

@@ -12,102 +12,29 @@ import anyio.lowlevel
 import anyio.to_thread
 import msgspec
 import pytest
-from world import World, ended, failing, lasting, leader_term, run, submit, task
+from support.daemon.archive_site import ARCHIVE, HOUR_MS, Blobs, Site, answers, finished, without_threads
+from support.daemon.world import World, ended, failing, lasting, leader_term, run, submit, task
 
 from ffd._api import logs as api_logs
 from ffd._api.limits import ApiLimits
 from ffd._api.logs import LogQuery
 from ffd._config import settings
 from ffd._daemon.jobs import archiver
-from ffd._daemon.jobs.log_shipper import read_database_id
 from ffd._daemon.jobs.long_term import open_logs
-from ffd._daemon.jobs.retention import Retention
 from ffd._daemon.offline.fsck import check
 from ffd._daemon.queries import archive_format
 from ffd._daemon.queries.archive import Indexed
 from ffd.core.commands import Approve, Cancel, Retry, SetPriority, Suspend
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
-from ffd.plugins._blobs.memory import MemoryBlobStore
 from ffd.plugins._logs import tiered
-from ffd.plugins._logs.cold_blobs import BlobColdLogs
 from ffd.plugins._logs.files import FileLogs
-from ffd.plugins._logs.tiered import TieredLogs
 from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery
 
-HOUR_MS = 3_600_000
+__all__ = ["without_threads"]  # fixtures
+
 EXAMPLES = Path(__file__).with_name("archived")
-ARCHIVE = {"retention": {"success_ms": "1h", "failure_ms": "1h"}, "archive": {"enabled": True}}
-
-
-async def run_inline(work, *arguments, **options):
-    await anyio.lowlevel.checkpoint()
-    return work(*arguments)
-
-
-@pytest.fixture(autouse=True)
-def without_threads(monkeypatch):
-    """Virtual time does not wait for threads."""
-    monkeypatch.setattr(anyio.to_thread, "run_sync", run_inline)
-
-
-class Blobs(MemoryBlobStore):
-    is_down = False
-
-    async def put(self, key, data):
-        if self.is_down:
-            raise Unavailable("the blob store is down")
-        await super().put(key, data)
-
-    async def keys(self, prefix):
-        return sorted([blob.key async for blob in self.list(prefix)])
-
-
-class Site(World):
-    """A world with a blob store. With a `directory`, each head node keeps its logs there and ships them."""
-
-    def __init__(self, tables, directory=None):
-        super().__init__()
-        self.blobs, self.tables, self.directory = Blobs(), tables, directory
-
-    def deps(self, owner="one"):
-        deps = super().deps(owner=owner)
-        logs = deps.logs
-        if self.directory:
-            hot = FileLogs(self.directory / owner, is_apart=True)
-            logs = TieredLogs(hot, BlobColdLogs(self.blobs), lambda: read_database_id(deps.store))
-        self.last = msgspec.structs.replace(deps, settings=settings.build(self.tables, ""), blobs=self.blobs, logs=logs)
-        return self.last
-
-    async def sweep(self, daemon, hours=2):
-        self.clock.wall_shift_ms += hours * HOUR_MS
-        return await Retention(self.last, daemon.engine, daemon.shipper).sweep()
-
-    def local_logs(self, owner="one"):
-        return sorted(path.name for path in (self.directory / owner).rglob("*.log"))
-
-
-async def finished(daemon, *tasks, **options):
-    workflow = (await submit(daemon, *tasks, **options)).workflow
-    await ended(daemon, workflow)
-    return workflow
-
-
-async def answers(engine, workflow):
-    """Return what the read operations say about a workflow."""
-    page, tasks = await engine.workflow(workflow), await engine.tasks(workflow)
-    events = await engine.past_events(workflow, "0.0")
-    return {
-        "page": msgspec.structs.replace(page, number=0, archived=False),
-        "resolved": [await engine.resolve(ref, page.project) for ref in (page.handle, str(workflow))],
-        "tasks": tasks,
-        "items": [await engine.items(workflow, each.name, history=True) for each in tasks],
-        "spec": await engine.spec(workflow),
-        "events": events,
-        "resumed": [await engine.past_events(workflow, event.id, 1) for event in events.events],
-        "watched": [event async for each in engine.watch(workflow, "0.0") for event in each.events],
-    }
 
 
 async def refusal(call):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 import pytest
 from msgspec.structs import replace
-from world import FaultyStore, World
+from support.daemon.world import FaultyStore, World
 
 from ffd._api.auth import audit, refusal_log
 from ffd.testing._simloop import simulate

@@ -6,7 +6,7 @@ import threading
 
 import anyio
 import pytest
-from world import World, leader_term, run
+from support.daemon.world import World, leader_term, run
 
 from ffd._daemon.clock import SystemClock, cpu_clock
 from ffd._daemon.write_path.controller import BatchSizer

@@ -9,7 +9,7 @@ from random import Random
 import anyio
 import msgspec
 import pytest
-from world import World, ended, failing, leader_term, submit, submit_of, task
+from support.daemon.world import World, ended, failing, leader_term, submit, submit_of, task
 
 from ffd._daemon import blob_collector
 from ffd._daemon.blob_collector import EVERY_MS, RECORD_ROOTS, marks_in

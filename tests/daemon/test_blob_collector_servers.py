@@ -7,8 +7,8 @@ from hashlib import sha256
 
 import anyio
 import pytest
-from servers.s3 import minio_server
-from world import leader_term
+from support.daemon.world import leader_term
+from support.servers.s3 import minio_server
 
 import ffd
 from ffd._config.settings import build

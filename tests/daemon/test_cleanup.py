@@ -8,8 +8,8 @@ import re
 import anyio
 import msgspec
 import pytest
-from test_archive import ARCHIVE, HOUR_MS, Blobs, Site, finished, without_threads  # noqa: F401
-from world import FaultyStore, lasting, leader_term, run, submit
+from support.daemon.archive_site import ARCHIVE, HOUR_MS, Blobs, Site, finished, without_threads  # noqa: F401
+from support.daemon.world import FaultyStore, lasting, leader_term, run, submit
 
 from ffd._config.settings import Settings
 from ffd._daemon.jobs import archiver

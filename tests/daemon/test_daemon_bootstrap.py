@@ -19,8 +19,8 @@ from tempfile import TemporaryDirectory
 import anyio
 import msgspec
 import pytest
-from forked_cli import run_ffd
-from world import submit_of, task
+from support.daemon.world import submit_of, task
+from support.forked_cli import run_ffd
 
 from ffd._config.settings import DaemonSettings, LocalSettings, Settings, Telemetry
 from ffd._daemon import bootstrap

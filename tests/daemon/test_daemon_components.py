@@ -16,7 +16,7 @@ import anyio.lowlevel
 import msgspec
 import pytest
 import structlog
-from world import SimClock, SimEntropy, World, ended, run, submit, task
+from support.daemon.world import SimClock, SimEntropy, World, ended, run, submit, task
 
 import ffd._daemon
 from ffd._config.settings import Retention as Policy

@@ -9,7 +9,19 @@ import anyio
 import anyio.lowlevel
 import msgspec
 import pytest
-from world import TTL_MS, FaultyStore, World, ended, lasting, leader_term, pages, run, submit, submit_of, task
+from support.daemon.world import (
+    TTL_MS,
+    FaultyStore,
+    World,
+    ended,
+    lasting,
+    leader_term,
+    pages,
+    run,
+    submit,
+    submit_of,
+    task,
+)
 
 from ffd._daemon.app import Daemon
 from ffd._daemon.failpoints import NAMES, Crash

@@ -8,7 +8,7 @@ from typing import Any
 import anyio
 import anyio.to_thread
 import pytest
-from world import World, ended, failing, lasting, leader_term, pages, run, submit, submit_of, task
+from support.daemon.world import World, ended, failing, lasting, leader_term, pages, run, submit, submit_of, task
 
 from ffd._daemon.app import Daemon
 from ffd._daemon.backend import engine

@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 import anyio.lowlevel
 import pytest
-from world import run, submit_of
+from support.daemon.world import run, submit_of
 
 from ffd._daemon.failpoints import Failpoints
 from ffd._daemon.write_path.inbox import Inbox, resolve_waiter

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import anyio
 import anyio.lowlevel
-from world import World, run
+from support.daemon.world import World, run
 
 from ffd._config.settings import Limits
 from ffd._daemon.execution.launcher import Launcher

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import aclosing
 
 import pytest
-from world import World, ended, lasting, run, submit
+from support.daemon.world import World, ended, lasting, run, submit
 
 from ffd._config.settings import Scheduling
 from ffd._daemon.app import Daemon

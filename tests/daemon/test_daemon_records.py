@@ -6,7 +6,7 @@ from random import Random
 
 import anyio
 import pytest
-from world import World, run
+from support.daemon.world import World, run
 
 from ffd._daemon.offline.fsck import check
 from ffd.core.commands import Cancel, SetTenant

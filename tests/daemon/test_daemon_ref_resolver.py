@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from world import World, ended, lasting, run, submit
+from support.daemon.world import World, ended, lasting, run, submit
 
 from ffd._daemon.app import Daemon
 from ffd.errors import Refusal

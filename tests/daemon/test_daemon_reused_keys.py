@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 import pytest
 from msgspec.structs import replace
-from world import World, ended, run, submit, task
+from support.daemon.world import World, ended, run, submit, task
 
 from ffd._config.settings import Retention, Settings
 from ffd.errors import Refusal

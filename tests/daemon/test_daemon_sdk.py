@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import anyio
 import pytest
-from world import World, ended, lasting, leader_term, pages, run, submit, task
+from support.daemon.running_task import running
+from support.daemon.world import World, ended, lasting, leader_term, run, submit, task
 
 from ffd._daemon.app import Daemon
 from ffd._daemon.execution.ephemeral import Ephemeral
@@ -16,12 +17,6 @@ from ffd.core.spec import Checkpoint, Gang
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins._store.memory import MemoryStore
 from ffd.protocol.shapes import BarrierState
-
-
-async def running(daemon: Daemon, *tasks: object, **kwargs: object) -> AttemptId:
-    accepted = await submit(daemon, *tasks, **kwargs)  # type: ignore[arg-type]
-    await pages(daemon.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
-    return AttemptId(accepted.workflow, "a", 0, 1)
 
 
 @run

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import anyio
 import msgspec
 import pytest
-from world import World, ended, failing, lasting, run, submit
+from support.daemon.world import World, ended, failing, lasting, run, submit
 
 from ffd._config.settings import Scheduling
 from ffd._daemon.app import Daemon

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import anyio
 import pytest
-from world import FaultyStore, World, ended, lasting, run, submit, task
+from support.daemon.world import FaultyStore, World, ended, lasting, run, submit, task
 
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import Batch

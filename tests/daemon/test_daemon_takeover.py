@@ -13,7 +13,7 @@ import anyio
 import msgspec
 import pytest
 from anyio.abc import TaskGroup
-from world import TTL_MS, World, ended, lasting, run, submit
+from support.daemon.world import TTL_MS, World, ended, lasting, run, submit
 
 from ffd._config.settings import DaemonSettings
 from ffd._daemon import lease_guard

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import anyio
-from world import SimClock, World, lasting, pages, run, submit
+from support.daemon.world import SimClock, World, lasting, pages, run, submit
 
 from ffd._daemon.execution.timers import Timers
 from ffd._daemon.failpoints import Failpoints

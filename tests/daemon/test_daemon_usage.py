@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 import pytest
 from msgspec.structs import replace
-from world import World, ended, lasting, run, submit
+from support.daemon.world import World, ended, lasting, run, submit
 
 from ffd._config.settings import Retention, Settings
 from ffd._daemon.offline.fsck import check

@@ -11,7 +11,7 @@ from typing import Any
 import anyio
 import anyio.lowlevel
 import pytest
-from world import SimClock, World, ended, failing, lasting, leader_term, pages, run, submit, task
+from support.daemon.world import SimClock, World, ended, failing, lasting, leader_term, pages, run, submit, task
 
 from ffd._config.settings import Limits
 from ffd._daemon.app import Daemon

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import anyio
 import pytest
-from world import World, leader_term, run, submit, task
+from support.daemon.world import World, leader_term, run, submit, task
 
 from ffd.core.effects import Waiting
 from ffd.core.model import Node, NodePool, RuntimeQuota

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import anyio
 import msgspec
-from world import SimClock, World, leader_term, run
+from support.daemon.world import SimClock, World, leader_term, run
 
 from ffd._config.settings import Limits
 from ffd._daemon.app import Daemon

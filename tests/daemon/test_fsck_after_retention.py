@@ -6,7 +6,7 @@ from random import Random
 
 import anyio
 import pytest
-from world import World, lasting, submit
+from support.daemon.world import World, lasting, submit
 
 from ffd._config.settings import Limits
 from ffd._daemon.offline import fsck

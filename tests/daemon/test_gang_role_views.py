@@ -12,7 +12,7 @@ import anyio
 import msgspec
 import pytest
 from msgspec.structs import replace
-from world import World, ended, leader_term, pages, run, submit
+from support.daemon.world import World, ended, leader_term, pages, run, submit
 
 from ffd._cli.viewing.use_tables import item_section
 from ffd._daemon.app import Daemon

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 from msgspec.structs import replace
-from world import FaultyStore, World, ended, lasting, leader_term, run, submit
+from support.daemon.world import FaultyStore, World, ended, lasting, leader_term, run, submit
 
 from ffd._config.settings import build
 from ffd._daemon.app import Daemon

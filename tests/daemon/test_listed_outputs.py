@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import anyio
-from test_archive import ARCHIVE, Site, without_threads  # noqa: F401
-from world import ended, lasting, run, submit
+from support.daemon.archive_site import ARCHIVE, Site, without_threads  # noqa: F401
+from support.daemon.world import ended, lasting, run, submit
 
 from ffd.core._views.listed_outputs import MAX_LISTED_OUTPUT_BYTES
 from ffd.core.model import AttemptId

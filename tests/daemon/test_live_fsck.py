@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 import asyncpg
 import pytest
-from world import ended, failing, leader_term, submit, task
+from support.daemon.world import ended, failing, leader_term, submit, task
 
 from ffd._config import settings
 from ffd._daemon import bootstrap

@@ -13,8 +13,8 @@ from pathlib import Path
 import anyio
 import msgspec
 import pytest
-from test_archive import Site, without_threads  # noqa: F401 (a fixture)
-from world import ended, lasting, run, submit
+from support.daemon.archive_site import Site, without_threads  # noqa: F401 (a fixture)
+from support.daemon.world import ended, lasting, run, submit
 
 from ffd._api import logs as api_logs
 from ffd._api.limits import ApiLimits

@@ -8,7 +8,7 @@ from typing import Any
 import anyio
 import msgspec
 import pytest
-from world import FaultyStore, World, ended, lasting, leader_term, run, submit
+from support.daemon.world import FaultyStore, World, ended, lasting, leader_term, run, submit
 
 from ffd._cli.viewing import use_tables
 from ffd._daemon.app import Daemon

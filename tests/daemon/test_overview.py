@@ -8,7 +8,7 @@ import anyio
 import msgspec
 import pytest
 from msgspec.structs import replace
-from world import World, failing, lasting, run, submit
+from support.daemon.world import World, failing, lasting, run, submit
 
 from ffd._api.access import Access
 from ffd._api.limits import ApiLimits

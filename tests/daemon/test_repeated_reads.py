@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 
 import anyio
-from world import World, ended, lasting, run, submit, task
+from support.daemon.world import World, ended, lasting, run, submit, task
 
 from ffd._daemon.queries import reads
 from ffd._daemon.queries.sized_cache import SizedCache

@@ -9,8 +9,8 @@ from collections import Counter
 import anyio
 import msgspec
 import pytest
-from test_archive import ARCHIVE, Blobs, Site, answers, finished, without_threads  # noqa: F401
-from world import ended, failing, lasting, leader_term, run, submit, task
+from support.daemon.archive_site import ARCHIVE, Blobs, Site, answers, finished, without_threads  # noqa: F401
+from support.daemon.world import ended, failing, lasting, leader_term, run, submit, task
 
 from ffd._config.settings import DaemonSettings
 from ffd._daemon.jobs import archiver

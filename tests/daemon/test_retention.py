@@ -5,7 +5,7 @@ from __future__ import annotations
 import anyio
 import msgspec
 import pytest
-from world import World, ended, run, submit, task
+from support.daemon.world import World, ended, run, submit, task
 
 from ffd._config.settings import Retention as Policy
 from ffd._config.settings import Settings

@@ -7,7 +7,7 @@ from collections import Counter
 
 import anyio
 import pytest
-from world import FaultyStore, World, ended, leader_term, run, submit, submit_of, task
+from support.daemon.world import FaultyStore, World, ended, leader_term, run, submit, submit_of, task
 
 from ffd._daemon.offline.fsck import check
 from ffd._daemon.write_path import run_numbers

@@ -7,7 +7,7 @@ from contextlib import aclosing
 import anyio
 import msgspec
 import pytest
-from world import World, ended, failing, lasting, leader_term, run, submit, task
+from support.daemon.world import World, ended, failing, lasting, leader_term, run, submit, task
 
 from ffd._api.access import Access
 from ffd._api.limits import ApiLimits

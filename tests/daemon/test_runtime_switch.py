@@ -11,8 +11,8 @@ import anyio
 import pytest
 from msgspec import Struct
 from msgspec.structs import replace
-from test_archive import without_threads  # noqa: F401
-from world import World, ended, failing, lasting, leader_term, run, submit
+from support.daemon.archive_site import without_threads  # noqa: F401
+from support.daemon.world import World, ended, failing, lasting, leader_term, run, submit
 
 from ffd._config.settings import Settings
 from ffd._daemon.app import Daemon

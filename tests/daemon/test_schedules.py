@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 
 import anyio
 import pytest
-from world import FaultyStore, World, run
+from support.daemon.world import FaultyStore, World, run
 
 from ffd._api.access import Access
 from ffd._api.operations.schedules import Schedules

@@ -6,7 +6,7 @@ import contextlib
 
 import anyio
 import pytest
-from world import FaultyStore, World, leader_term, run, submit
+from support.daemon.world import FaultyStore, World, leader_term, run, submit
 
 from ffd._daemon.write_path.controller import CLOSE_COMMIT_S, STALL_MS
 from ffd.errors import Unavailable

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import anyio
-from world import World, lasting, leader_term, pages, run, submit
+from support.daemon.world import World, lasting, leader_term, pages, run, submit
 
 from ffd._view.details import describe_item
 from ffd.core._explain.activity import last_progress_text, silence_text

@@ -8,8 +8,8 @@ import random
 import anyio
 import msgspec
 import pytest
-from test_daemon_sdk import running
-from world import World, ended, lasting, leader_term, run
+from support.daemon.running_task import running
+from support.daemon.world import World, ended, lasting, leader_term, run
 
 from ffd._daemon.execution.report_pacing import ReportPacing
 from ffd._daemon.series.curves import AttemptCurves, StoredBatch

@@ -7,7 +7,7 @@ import math
 import anyio
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
-from world import World, ended, failing, lasting, run, submit
+from support.daemon.world import World, ended, failing, lasting, run, submit
 
 from ffd._config.settings import Settings, Telemetry
 from ffd.core.model import AttemptId

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import anyio
 import pytest
-from world import FaultyStore, World, lasting, submit
+from support.daemon.world import FaultyStore, World, lasting, submit
 
 from ffd._api.access import Access
 from ffd._api.limits import ApiLimits

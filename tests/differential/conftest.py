@@ -1,18 +1,13 @@
-"""Share one real daemon between the differential tests, and make their support modules importable."""
+"""Share one real daemon between the differential tests."""
 
 from __future__ import annotations
 
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.extend(str(Path(__file__).parents[1] / name) for name in ("e2e", "python_envs"))
-
-from workflow_runner import Runner, running_daemon
+from support.differential.workflow_runner import Runner, running_daemon
 
 
 @pytest.fixture(scope="session")

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_artifact_integrity import Directory
-from workflow_runner import Results, Runner
+from support.differential.project_directory import Directory
+from support.differential.workflow_runner import Results, Runner
 
 from ffd.plugins._runtime.shell_wrapper import artifact_history as history
 from ffd.plugins._runtime.shell_wrapper import artifact_shell

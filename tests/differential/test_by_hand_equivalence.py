@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from random import Random
 
 import pytest
-from by_hand import differences, run_by_hand
-from random_pipelines import FAILED_CODE, Artifact, Features, Pipeline, Stage, random_pipeline
-from servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
+from support.differential.by_hand import differences, run_by_hand
+from support.differential.random_pipelines import FAILED_CODE, Artifact, Features, Pipeline, Stage, random_pipeline
+from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
 
 
 def seeds(quick: tuple[int, ...], in_ci: int, count: int) -> list:

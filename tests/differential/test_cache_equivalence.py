@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from random_workflows import random_project
+from support.differential.random_workflows import random_project
 
 ROUNDS = 3
 QUICK_SEEDS = (1, 7, 12, 13, 14)  # each of these fails with release d9722ce

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from random_workflows import EDIT_KINDS, Options, random_project
+from support.differential.random_workflows import EDIT_KINDS, Options, random_project
 
 ROUNDS = 2
 SEEDS = [pytest.param(seed, marks=() if seed == 1 else pytest.mark.slow) for seed in range(40)]

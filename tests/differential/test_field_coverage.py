@@ -8,8 +8,8 @@ from random import Random
 
 import msgspec
 from msgspec import inspect
-from random_pipelines import Features, random_pipeline
-from random_workflows import Options, random_project
+from support.differential.random_pipelines import Features, random_pipeline
+from support.differential.random_workflows import Options, random_project
 
 from ffd.core._document.raw import RawDocument, RawParam
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from test_artifact_integrity import Directory
-from workflow_runner import Runner
+from support.differential.project_directory import Directory
+from support.differential.workflow_runner import Runner
 
 REGEX = r"step (?P<step>\d+) loss (?P<loss>\S+)(?: accuracy (?P<accuracy>\S+))?"
 WRITE = f"{sys.executable} -I -S event_writer.py"
@@ -17,7 +17,7 @@ WRITE = f"{sys.executable} -I -S event_writer.py"
 
 @pytest.fixture
 def here(runner: Runner, tmp_path: Path) -> Directory:
-    shutil.copy(Path(__file__).parents[1] / "curves" / "event_writer.py", tmp_path)
+    shutil.copy(Path(__file__).parents[1] / "support" / "curves" / "event_writer.py", tmp_path)
     return Directory(runner, tmp_path)
 
 

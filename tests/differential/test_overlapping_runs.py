@@ -7,8 +7,8 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from random_workflows import Options, Project, Step, random_project
-from workflow_runner import Results, Runner
+from support.differential.random_workflows import Options, Project, Step, random_project
+from support.differential.workflow_runner import Results, Runner
 
 SEEDS = [8, 14, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(15, 45))]
 

@@ -145,7 +145,11 @@ def write(forms: Forms, directory) -> None:
 
 def test_both_forms_compile_to_the_same_fields(tmp_path):
     """Compare in a new process, because building a workflow scans the heap, which is huge in a long test session."""
-    subprocess.run([sys.executable, __file__, tmp_path], check=True)
+    subprocess.run(
+        [sys.executable, "-m", "differential.test_python_equivalence", tmp_path],
+        cwd=Path(__file__).parents[1],
+        check=True,
+    )
 
 
 def compare_fields(directory: Path) -> None:

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from random_workflows import random_project
+from support.differential.random_workflows import random_project
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 40))])

@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from random_workflows import EDIT_KINDS, FIXED_FILE, Options, Step, random_project
+from support.differential.random_workflows import EDIT_KINDS, FIXED_FILE, Options, Step, random_project
 
 QUICK_SEEDS = (0, 2, 7, 12, 15, 24)  # each of these fails with release d9722ce
 SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(300)]

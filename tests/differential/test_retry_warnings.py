@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from workflow_runner import Runner
+from support.differential.workflow_runner import Runner
 
 from ffd.protocol.shapes import Submission
 

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from random_pipelines import Features, random_pipeline
+from support.differential.random_pipelines import Features, random_pipeline
 
 from ffd.core._document import compile_document
 from ffd.core._roles import lead_task

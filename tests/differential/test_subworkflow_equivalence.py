@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from random_workflows import MAIN_FILE, PARAM_VALUES, Options, Project, Step, Use, random_project
+from support.differential.random_workflows import MAIN_FILE, PARAM_VALUES, Options, Project, Step, Use, random_project
 
 QUICK_SEEDS = range(8)
 SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(200)]

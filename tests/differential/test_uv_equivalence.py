@@ -13,7 +13,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import uv
-from random_python_projects import FORMS, Layout, publish_indexes
+from support.differential.random_python_projects import FORMS, Layout, publish_indexes
 
 from ffd.client._code_client import with_snapshot
 from ffd.protocol.shapes import Submission

@@ -10,8 +10,8 @@ from hashlib import sha256
 import anyio
 import obstore
 import pytest
-from harness import RealDaemon
-from servers.s3 import garage_server
+from support.e2e.harness import RealDaemon
+from support.servers.s3 import garage_server
 
 from ffd.sdk._blobs import batches, transfer
 from ffd.sdk._blobs.client import BlobClient

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from checkpoint_scenario import WAIT_S, Case, check_checkpoint_paths, pairwise_cases
-from harness import RealDaemon
+from support.e2e.checkpoint_scenario import WAIT_S, Case, check_checkpoint_paths, pairwise_cases
+from support.e2e.harness import RealDaemon
 
 import ffd
 

@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
-from pathlib import Path
 
 import anyio
 import pytest
 
-from ffd.testing import _postgres
-
-sys.path.append(str(Path(__file__).parents[2]))
 from bench import cluster_day
 from bench.full_cluster import checks
+from ffd.testing import _postgres
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(_postgres.programs() is None, reason=_postgres.NO_POSTGRES)]
 

@@ -14,8 +14,8 @@ from unittest import mock
 import anyio
 import pytest
 from click.testing import CliRunner, Result
-from forked_cli import run_ffd
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.forked_cli import run_ffd
 
 import ffd
 from ffd._cli.main import main

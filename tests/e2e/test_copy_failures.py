@@ -14,10 +14,10 @@ from typing import Any
 import anyio
 import obstore
 import pytest
-from harness import RealDaemon
-from servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
-from test_staging import causes, stored, submit, succeed
-from test_staging_s3 import package_index
+from support.e2e.harness import RealDaemon
+from support.e2e.index_settings import package_index
+from support.e2e.staging import causes, stored, submit, succeed
+from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
 
 import ffd
 from ffd._runner.artifacts import store

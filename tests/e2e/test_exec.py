@@ -6,8 +6,8 @@ import sys
 
 import anyio
 import pytest
-from exec_scenario import check_exec_and_port_forward
-from harness import RealDaemon
+from support.e2e.exec_scenario import check_exec_and_port_forward
+from support.e2e.harness import RealDaemon
 
 
 @pytest.mark.server

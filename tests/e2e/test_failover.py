@@ -14,7 +14,7 @@ import anyio
 import anyio.lowlevel
 import asyncpg
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
 
 from ffd.client._client import Client
 from ffd.errors import Refusal

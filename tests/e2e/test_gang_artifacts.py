@@ -7,8 +7,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
-from test_staging import stored, submit
+from support.e2e.harness import RealDaemon
+from support.e2e.staging import stored, submit
 
 RELEASED_DIGEST = "145e771f53fcfc2f574995dbf3f94b76208fcc9044561b8e5856f619880223e8"
 # Rank 0 ends only after the crash, while the others wait for its answer to their file lists.

@@ -13,8 +13,8 @@ from typing import Any
 import anyio
 import pytest
 from click.testing import CliRunner
-from harness import RealDaemon
-from test_staging import WAIT_S, causes, stored, submit, succeed
+from support.e2e.harness import RealDaemon
+from support.e2e.staging import WAIT_S, causes, stored, submit, succeed
 
 import ffd
 from ffd._cli.main import main

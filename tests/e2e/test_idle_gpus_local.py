@@ -10,8 +10,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
-from sampling import nvml_stand_in
+from support.e2e.harness import RealDaemon
+from support.sampling import nvml_stand_in
 
 pytestmark = [pytest.mark.anyio, pytest.mark.long, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
 SMI = "#!/bin/sh\nfor n in 0 1; do echo NVIDIA H100, 81920, $n, 0:0:0.0, Disabled, GPU-$n; done\n"

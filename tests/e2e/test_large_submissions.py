@@ -8,7 +8,7 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
 
 from ffd.errors import Refusal
 from ffd.testing._postgres import NO_POSTGRES, new_database, programs

@@ -15,8 +15,8 @@ from typing import Any
 
 import anyio
 import pytest
-from harness import RealDaemon
-from launcher_scenario import (
+from support.e2e.harness import RealDaemon
+from support.e2e.launcher_scenario import (
     OUT,
     RAY_GANG,
     WAIT_S,

@@ -14,9 +14,9 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import anyio
-import macos_simulation
 import pytest
-from harness import RealDaemon
+from support.e2e import macos_simulation
+from support.e2e.harness import RealDaemon
 
 from ffd._api.auth import peers
 from ffd._host import open_files

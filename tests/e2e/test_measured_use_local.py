@@ -12,8 +12,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
-from sampling import nvml_stand_in
+from support.e2e.harness import RealDaemon
+from support.sampling import nvml_stand_in
 
 from ffd.client._client import Client
 from ffd.core.pages import UsePage

@@ -16,7 +16,7 @@ import aiohttp
 import anyio
 import anyio.lowlevel
 import pytest
-from test_long_term_history import Site, until
+from support.e2e.history_site import Site, until
 
 import ffd
 from ffd.errors import Refusal

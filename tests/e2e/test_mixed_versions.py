@@ -11,9 +11,9 @@ from pathlib import Path
 import anyio
 import asyncpg
 import pytest
-from harness import RealDaemon
-from load import assert_ran_exactly_once, document, lines_of
-from test_upgrade import PREVIOUS_RELEASE, ROOT, install
+from support.e2e.harness import RealDaemon
+from support.e2e.load import assert_ran_exactly_once, document, lines_of
+from support.e2e.releases import PREVIOUS_RELEASE, ROOT, install
 
 from ffd.plugins._store.lease import LEGACY_TTL_MS
 from ffd.plugins._store.postgres.settings import PostgresSettings

@@ -6,7 +6,7 @@ import resource
 from pathlib import Path
 
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
 
 WORKFLOW = b"tasks: {t: {run: 'echo files=$(ulimit -Sn) >> $FFD_OUTPUT', outputs: {files: int}}}"
 

@@ -8,7 +8,7 @@ import sys
 from hashlib import sha256
 
 import pytest
-from test_staging import daemon, submit_directory, succeed  # noqa: F401
+from support.e2e.staging import daemon, submit_directory, succeed  # noqa: F401
 
 from ffd._runner import output_filters
 from ffd.plugins._runtime.shell_wrapper.output_filters import FILTERS

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
 
 from ffd.testing._polling import next_poll
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import anyio
 import pytest
 import yaml
-from harness import RealDaemon
-from servers.lifecycle import free_ports
-from servers.prometheus import Prometheus, program
+from support.e2e.harness import RealDaemon
+from support.servers.lifecycle import free_ports
+from support.servers.prometheus import Prometheus, program
 
 from ffd.plugins._auth.tokens import add_token
 

@@ -14,10 +14,10 @@ from types import SimpleNamespace
 
 import anyio
 import pytest
-from exec_scenario import WAIT_S, Cli, check_exec_and_port_forward, finish
-from harness import RealDaemon
-from servers.lifecycle import free_ports
-from servers.nginx import SOURCE, Nginx
+from support.e2e.exec_scenario import WAIT_S, Cli, check_exec_and_port_forward, finish
+from support.e2e.harness import RealDaemon
+from support.servers.lifecycle import free_ports
+from support.servers.nginx import SOURCE, Nginx
 
 import ffd
 from ffd.plugins._auth.tokens import digest

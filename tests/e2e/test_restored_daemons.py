@@ -11,8 +11,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
-from test_operator_mistakes import command, configure, echo, needs_postgres
+from support.e2e.harness import RealDaemon
+from support.e2e.operator_commands import command, configure, echo, needs_postgres
 
 from ffd._backup.losses import begin_restore, finish_restore
 from ffd._config.settings import build

@@ -12,7 +12,7 @@ from pathlib import Path
 import anyio
 import pytest
 from click.testing import CliRunner
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
 
 import ffd
 from ffd._cli.main import main

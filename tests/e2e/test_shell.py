@@ -6,8 +6,8 @@ import sys
 
 import anyio
 import pytest
-from harness import RealDaemon
-from shell_scenario import check_drained_shell, check_shell
+from support.e2e.harness import RealDaemon
+from support.e2e.shell_scenario import check_drained_shell, check_shell
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
 
 import ffd
 from ffd.errors import Refusal

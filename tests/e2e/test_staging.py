@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import anyio
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.e2e.staging import WAIT_S, causes, daemon, stored, submit, submit_directory, succeed
 
-import ffd
 from ffd.errors import Refusal
 from ffd.sdk._blobs.client import BlobClient
 from ffd.sdk._blobs.transfer import download, parse_uri
 
-WAIT_S = 120
+__all__ = ["daemon", "submit_directory"]  # fixtures
+
 SDK_READER = """
 import ffd
 def main():
@@ -27,48 +25,8 @@ def main():
 """
 
 
-@pytest.fixture(scope="module")
-def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
-    state = tmp_path_factory.mktemp("s")
-    (state / "secrets" / "wandb").mkdir(parents=True, mode=0o700)
-    (state / "secrets" / "wandb" / "KEY").write_text("hunter-22")
-    (state / "secrets" / "wandb" / "KEY").chmod(0o600)
-    (state / "ffd.toml").write_text(f'[local]\nsecrets_dir = "{state}/secrets"\n')
-    started = RealDaemon(state, "--pretend", "2x2:H100", "--config", str(state / "ffd.toml"))
-    anyio.run(started.start)
-    yield started
-    started.stop()
-
-
-@pytest.fixture(autouse=True)
-def submit_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-
-
-def submit(daemon: RealDaemon, tasks: dict[str, Any], **fields: Any) -> ffd.Run:
-    Path("flow.json").write_text(json.dumps({"tasks": tasks, **fields}))
-    return ffd.connect(daemon.address).submit("flow.json")
-
-
-def succeed(daemon: RealDaemon, tasks: dict[str, Any], **fields: Any) -> ffd.Run:
-    return submit(daemon, tasks, **fields).wait(WAIT_S, check=True)
-
-
-def stored(path: str) -> dict[str, Any]:
-    return {"out": {"path": path, "store": True}}
-
-
 def blob_file(daemon: RealDaemon, content: bytes) -> Path:
     return daemon.state / "blobs/projects/default/_sha256" / hashlib.sha256(content).hexdigest()
-
-
-def causes(daemon: RealDaemon, run: ffd.Run) -> dict[str, tuple[str, str]]:
-    async def read() -> dict[str, tuple[str, str]]:
-        async with daemon.client() as client:
-            items = {row["task"]: (await client.items(run.handle, row["task"]))[0] for row in run.tasks}
-        return {name: (item.cause.kind, item.cause.message) for name, item in items.items() if item.cause}
-
-    return anyio.run(read)
 
 
 def test_stored_files_and_directories_reach_a_private_directory(daemon: RealDaemon) -> None:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-import zipfile
-from importlib.metadata import distribution
 from pathlib import Path
 
 import anyio
 import obstore
 import pytest
-from harness import RealDaemon
-from servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
+from support.e2e.harness import RealDaemon
+from support.e2e.index_settings import package_index
+from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
 
 import ffd
 
@@ -21,20 +20,6 @@ test "$(cat one empty all/a all/sub/b again/x again/y/z single)" = 1123412
 cd again; sum=$(find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum)
 test "${sum%% *}" = ${{ tasks.write.artifacts.tree.sha256 }}
 """
-
-
-def package_index(directory: Path) -> str:
-    """Pack the installed obstore and its dependency into a package index, and return its URL."""
-    for name in ("obstore", "typing-extensions"):
-        package = distribution(name)
-        tag = package.read_text("WHEEL").partition("Tag: ")[2].split()[0]
-        wheel = directory / name / f"{name.replace('-', '_')}-{package.version}-{tag}.whl"
-        wheel.parent.mkdir(parents=True)
-        with zipfile.ZipFile(wheel, "w") as archive:
-            for file in (file for file in package.files if file.suffix != ".pyc"):
-                archive.write(file.locate(), file)
-        (wheel.parent / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
-    return directory.as_uri()
 
 
 def test_tasks_copy_from_and_to_s3_with_their_own_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,8 +7,8 @@ import os
 
 import anyio
 import pytest
-from forked_cli import run_ffd
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.forked_cli import run_ffd
 
 import ffd
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
-from load import assert_ran_exactly_once, document, lines_of
+from support.e2e.harness import RealDaemon
+from support.e2e.load import assert_ran_exactly_once, document, lines_of
 
 from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 

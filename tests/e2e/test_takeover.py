@@ -15,8 +15,8 @@ from random import Random
 
 import anyio
 import pytest
-from harness import RealDaemon
-from load import assert_ran_exactly_once, document, lines_of
+from support.e2e.harness import RealDaemon
+from support.e2e.load import assert_ran_exactly_once, document, lines_of
 
 import ffd
 from ffd.testing._postgres import NO_POSTGRES, new_database, programs, server

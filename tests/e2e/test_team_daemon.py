@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import anyio
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
 
 from ffd.client import Client
 from ffd.core.pages import WorkflowPage

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from training_scenario import check_training_locally
+from support.e2e.training_scenario import check_training_locally
 
 
 @pytest.mark.timeout(900)

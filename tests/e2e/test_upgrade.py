@@ -9,18 +9,16 @@ import shlex
 import shutil
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.e2e.releases import PREVIOUS_RELEASE, ROOT, install
 
 import ffd
 
-ROOT = Path(__file__).parents[2]
-PREVIOUS_RELEASE = "d9722ce"
 TIMEOUT_S = 60
 TASKS = ("script", "installed", "standalone")
 
@@ -56,19 +54,6 @@ def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RealDaem
     (tmp_path / "gate").touch()
     if daemon.process is not None and daemon.process.poll() is None:
         daemon.stop()
-
-
-def install(source: Path) -> None:
-    """Replace the package and its entry points in `site`, as pip would."""
-    shutil.rmtree("site", ignore_errors=True)
-    shutil.copytree(source / "ffd", "site/ffd", ignore=shutil.ignore_patterns("__pycache__"))
-    metadata = Path("site/flowforge_daemon-0.dist-info")
-    metadata.mkdir()
-    (metadata / "METADATA").write_text("Name: flowforge-daemon\nVersion: 0\n")
-    lines = []
-    for group, points in tomllib.loads((source / "pyproject.toml").read_text())["project"]["entry-points"].items():
-        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in points.items())]
-    (metadata / "entry_points.txt").write_text("\n".join(lines))
 
 
 def python_env(name: str, flags: str = "") -> dict[str, str]:

@@ -14,8 +14,8 @@ from functools import cache
 import anyio
 import msgspec
 import pytest
-from destinations import BACKENDS, PASSWORD, backend_of
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.export.destinations import BACKENDS, PASSWORD, backend_of
 
 from ffd._daemon.export.feed import CLOSE_TIMEOUT_S
 from ffd.errors import Refusal, Unavailable
@@ -48,8 +48,8 @@ def test_conformance(backends, kind, check):
 @pytest.mark.parametrize("may_look", [True, False])
 def test_a_deleted_redis_stream_is_noticed_with_the_documented_commands(tmp_path, may_look):
     from redis.asyncio import Redis
-    from servers.lifecycle import free_ports
-    from servers.redis import redis_server
+    from support.servers.lifecycle import free_ports
+    from support.servers.redis import redis_server
 
     from ffd.plugins._sinks.redis import RedisSink
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import anyio
 import pytest
-from servers.lifecycle import free_ports
+from support.servers.lifecycle import free_ports
 
 from ffd.errors import Unavailable
 from ffd.plugins._support.clickhouse import INSERT_SETTINGS, connect, translated_errors
@@ -35,7 +35,7 @@ def test_an_unreachable_clickhouse_is_unavailable():
 
 @pytest.mark.server
 def test_clickhouse_stores_bytes_and_reports_errors(tmp_path):
-    from servers.clickhouse import clickhouse
+    from support.servers.clickhouse import clickhouse
 
     async def use(url):
         async with await connect(url) as client:

@@ -20,8 +20,8 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
-from servers.certificates import write_certificate
-from servers.lifecycle import from_conda_forge, installed
+from support.servers.certificates import write_certificate
+from support.servers.lifecycle import from_conda_forge, installed
 
 ROOT = Path(__file__).parents[2]
 BINARY = os.environ.get("FFD_BINARY", "")

@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from servers.lifecycle import installed
+from support.servers.lifecycle import installed
 
 pytestmark = pytest.mark.server
 

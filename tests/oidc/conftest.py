@@ -7,7 +7,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
-from fake_issuer import FakeIssuer
+from support.oidc.fake_issuer import FakeIssuer
 
 from ffd.plugins._auth.oidc import keys
 

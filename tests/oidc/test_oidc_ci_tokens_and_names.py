@@ -6,7 +6,7 @@ import asyncio
 import time
 
 import pytest
-from fake_issuer import WAIT_S, WRITERS, daemon_with, ffd
+from support.oidc.fake_issuer import WAIT_S, WRITERS, daemon_with, ffd
 
 from ffd import connect
 from ffd._api.auth import roles

@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from fake_issuer import WRITERS, daemon_with
-from test_oidc_login import PROJECT, log_in
+from support.oidc.fake_issuer import WRITERS, daemon_with
+from support.oidc.login import PROJECT, log_in
 
 from ffd import connect
 

@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import jwt
 import pytest
-from fake_issuer import WRITERS, daemon_with, ffd
-from servers import keycloak as keycloak_server
-from servers.nginx import SOURCE, Nginx
-from web import chromium
+from support.oidc.fake_issuer import WRITERS, daemon_with, ffd
+from support.servers import keycloak as keycloak_server
+from support.servers.nginx import SOURCE, Nginx
+from support.web import chromium
 
 from ffd import connect
 from ffd._portable import oauth

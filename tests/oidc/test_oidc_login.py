@@ -14,44 +14,28 @@ from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from fake_issuer import WAIT_S, WRITERS, daemon_with, ffd, get
 from grpclib.client import Channel
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
+from support.oidc.fake_issuer import WAIT_S, daemon_with, ffd, get
+from support.oidc.login import ADDRESS, PROJECT, flow_of, log_in
 
 from ffd import aio, connect
 from ffd._host.sdk_files import sdk_files
 from ffd._portable.credentials import LoginFile, TokenSource
 from ffd.client._client import Client
-from ffd.client._login_flows import LoginFlow
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Refusal, Unavailable
-from ffd.proto.ffd.v1.login_pb2 import Provider
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.proto.ffd.v1.workflows_pb2 import StoryRequest
 from ffd.sdk._blobs.client import BlobClient
 from ffd.tui._feed import Feed
-
-ADDRESS = "grpcs://ffd.invalid:443"  # names a saved login; nothing connects to it
-PROJECT = WRITERS["project"]
 
 
 @pytest.fixture
 def address(issuer, home):
     with daemon_with(home, [issuer.entry()]) as address:
         yield address
-
-
-def flow_of(issuer, address=ADDRESS):
-    return LoginFlow(address, Provider(issuer=issuer.url, client_id="ffd-cli"))
-
-
-def log_in(issuer, address=ADDRESS, **changes):
-    """Save a login with the given changes, and return its file."""
-    file = LoginFile(address)
-    with file.locked():
-        file.write(flow_of(issuer, file.address).in_browser(get)._replace(**changes))
-    return file
 
 
 def whoami(address, token=""):

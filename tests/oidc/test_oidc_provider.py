@@ -9,9 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-from fake_issuer import daemon_with, ffd
-from servers import oidc_provider
-from servers.certificates import write_certificate
+from support.oidc.fake_issuer import daemon_with, ffd
+from support.servers import oidc_provider
+from support.servers.certificates import write_certificate
 
 from ffd import connect
 from ffd._portable import oauth

@@ -10,9 +10,9 @@ import ssl
 import time
 
 import pytest
-from fake_issuer import FakeIssuer, daemon_with, ffd, get, public_jwk
-from servers.certificates import write_certificate
-from test_oidc_tokens import GOOD, Verifier, encoded
+from support.oidc.fake_issuer import FakeIssuer, daemon_with, ffd, get, public_jwk
+from support.oidc.tokens import GOOD, Verifier, encoded
+from support.servers.certificates import write_certificate
 
 from ffd._config import settings
 from ffd._portable import oauth

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import hmac
-import json
 import os
 import random
 import ssl
@@ -18,7 +16,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
-from fake_issuer import WRITERS, FakeIssuer, public_jwk
+from support.oidc.fake_issuer import WRITERS, FakeIssuer, public_jwk
+from support.oidc.tokens import GOOD, Verifier, encoded
 
 from ffd._config import settings
 from ffd._portable import oauth
@@ -26,42 +25,11 @@ from ffd.errors import Refusal, Unavailable
 from ffd.plugins._auth.local import LocalAuth
 from ffd.plugins._auth.oidc import auth as auth_module
 from ffd.plugins._auth.oidc import keys
-from ffd.plugins._auth.oidc.auth import OidcAuth
 from ffd.plugins._auth.tokens import TokenAuth, add_token
 
 pytestmark = pytest.mark.anyio
 STRANGER = ec.generate_private_key(ec.SECP256R1())
 GITHUB = "https://token.actions.githubusercontent.com"  # only in settings that are parsed, never fetched
-
-
-class Verifier:
-    """The plugin, on a clock that is `ahead_s` ahead."""
-
-    def __init__(self, *issuers, bindings=(WRITERS,), fallback=None):
-        table = settings.build({"oidc": {"issuers": list(issuers), "bindings": list(bindings)}}, "test")
-        self.ahead_s = 0
-        self.auth = OidcAuth(table.of_plugin("oidc"), fallback or LocalAuth(), lambda: time.time() + self.ahead_s)
-
-    async def user(self, token):
-        return await self.auth.authenticate(token, "remote")
-
-    async def roles(self, token):
-        principal = await self.user(token)
-        assert not principal.granted and not principal.projects
-        return {(grant.project, grant.role) for grant in principal.grants}
-
-    async def refusal(self, token):
-        with pytest.raises(Refusal) as raised:
-            await self.user(token)
-        text = f"{raised.value.message}; {raised.value.hint}"
-        assert raised.value.code == "unauthenticated" and raised.value.hint and text.isprintable()
-        assert not any(part[:16] in text for part in token.split(".") if len(part) >= 16)
-        return text
-
-
-def encoded(value):
-    data = value if isinstance(value, bytes) else json.dumps(value).encode()
-    return base64.urlsafe_b64encode(data).decode().rstrip("=")
 
 
 def unsigned(issuer, algorithm):
@@ -286,7 +254,6 @@ async def test_the_options_for_other_providers(issuer):
     assert "not verified" in await by_email.refusal(issuer.token(email="a@x.org", email_verified="false"))
 
 
-GOOD = {"issuer": "https://sso.invalid", "audience": "ffd", "client_id": "cli"}
 SECOND = {**GOOD, "issuer": "https://other.invalid"}
 
 

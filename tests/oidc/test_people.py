@@ -13,8 +13,8 @@ from random import Random
 import aiohttp
 import anyio.lowlevel
 import pytest
-from company import PROJECT, TICK, WAITS, Company, ended
-from fake_issuer import WAIT_S, FakeIssuer, daemon_with, ffd
+from support.oidc.company import PROJECT, TICK, WAITS, Company, ended
+from support.oidc.fake_issuer import WAIT_S, FakeIssuer, daemon_with, ffd
 
 from ffd._api import server_context
 from ffd._api.auth import blocks

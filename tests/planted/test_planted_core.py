@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import core_bugs
-import placement_bugs
 import pytest
-from planting import TIMEOUT_S, Bug, assert_detected, copy_project, run_tests
+from support.planted import core_bugs, placement_bugs
+from support.planted.planting import TIMEOUT_S, Bug, assert_detected, copy_project, run_tests
 
 BUGS = core_bugs.BUGS + placement_bugs.BUGS
 

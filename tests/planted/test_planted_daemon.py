@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from daemon_bugs import BUGS
-from planting import TIMEOUT_S, Bug, assert_detected
+from support.planted.daemon_bugs import BUGS
+from support.planted.planting import TIMEOUT_S, Bug, assert_detected
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(TIMEOUT_S)]  # .ci/run runs these after the main suite
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import core_bugs
-import daemon_bugs
-import placement_bugs
-from planting import ROOT
+from support.planted import core_bugs, daemon_bugs, placement_bugs
+from support.planted.planting import ROOT
 
 
 def test_each_snippet_appears_once_in_its_file():

@@ -16,7 +16,7 @@ from typing import Any
 import anyio
 import msgspec
 import pytest
-from wire_proxy import ANSWERED, Action, Message, WireProxy
+from support.postgres.wire_proxy import ANSWERED, Action, Message, WireProxy
 
 from ffd._config import settings
 from ffd._daemon import bootstrap

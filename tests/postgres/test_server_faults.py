@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 import asyncpg
 import msgspec
 import pytest
-from wire_proxy import Action, Message, WireProxy
+from support.postgres.wire_proxy import Action, Message, WireProxy
 
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins._store.postgres import connections, errors, schema, tables

@@ -6,8 +6,8 @@ import json
 
 import anyio
 import pytest
-from servers.python39 import python39
-from tiny_wheels import publish
+from support.python_envs.tiny_wheels import publish
+from support.servers.python39 import python39
 
 from ffd._config.settings import build
 from ffd._daemon.bootstrap import running

@@ -10,7 +10,7 @@ from typing import Any
 
 import anyio
 import pytest
-from tiny_wheels import publish, wheel
+from support.python_envs.tiny_wheels import publish, wheel
 
 from ffd._config.settings import build
 from ffd._daemon.bootstrap import running
@@ -48,7 +48,7 @@ def main():
 # A build backend that takes the package's version and its dependency from files whose paths it computes.
 BACKEND = """
 from pathlib import Path
-from tiny_wheels import wheel
+from support.python_envs.tiny_wheels import wheel
 def build_wheel(directory, *_, **__):
     version, dependency = (Path.cwd().parent / "meta".upper()).read_text().split()
     return wheel(Path(directory), "lib", version, dependency).name
@@ -182,7 +182,7 @@ async def check_computed_paths(project: Project) -> None:
     """Build a local package again if, and only if, a file has changed that its build has read."""
     (project.root / "lib").mkdir()
     build_system = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
-    helper = Path(__file__).with_name("tiny_wheels.py").read_text()
+    helper = (Path(__file__).parents[1] / "support/python_envs/tiny_wheels.py").read_text()
     project.write({"lib/pyproject.toml": build_system, "lib/backend.py": BACKEND, "lib/tiny_wheels.py": helper})
     project.write({"base.txt": "./lib", "steps.py": STEPS.replace("ffd.current().task", "__import__('lib').VERSION")})
 

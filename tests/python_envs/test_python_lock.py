@@ -19,7 +19,7 @@ from types import SimpleNamespace
 
 import pytest
 import uv
-from tiny_wheels import publish, wheel
+from support.python_envs.tiny_wheels import publish, wheel
 
 from ffd._runner.python_env import locking, uv_runner
 from ffd._runner.python_env.build_inputs import BuildInputs, current

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shutil
 
-import nvml_stand_in
 import pytest
+from support.sampling import nvml_stand_in
 
 from ffd._runner.sampling import gpus
 

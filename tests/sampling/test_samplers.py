@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from nvml_stand_in import set_devices
+from support.sampling.nvml_stand_in import set_devices
 
 from ffd._runner.sampling import container, gpus, handover, merging, nvml
 from ffd._runner.sampling.gpus import GpuMonitor

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from sdk_fakes import Daemon, Task
+from support.sdk.sdk_fakes import Daemon, Task
 
 from ffd.sdk.json_transport import JsonTransport
 from ffd.sdk.link import Wire

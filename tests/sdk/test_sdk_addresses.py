@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from grpclib.const import Status
-from sdk_fakes import TIMEOUT_S, Daemon, Reject, Task, in_background
+from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, Reject, Task, in_background
 
 from ffd._api.connections.listen import Tls
 from ffd.errors import Unavailable

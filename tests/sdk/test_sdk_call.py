@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sdk_fakes import TIMEOUT_S
+from support.sdk.sdk_fakes import TIMEOUT_S
 
 ROOT = Path(__file__).parents[2]
 

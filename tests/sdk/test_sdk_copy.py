@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from sdk_fakes import TIMEOUT_S, Daemon, Task, in_background
+from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, Task, in_background
 
 from ffd._cli.authoring.sdk import copy_to
 from ffd.errors import Refusal

@@ -9,7 +9,7 @@ from pathlib import Path
 import jwt
 import pytest
 from grpclib.const import Status
-from sdk_fakes import ATTEMPT, TIMEOUT_S, Daemon, Gate, Hold, Reject, Task, in_background
+from support.sdk.sdk_fakes import ATTEMPT, TIMEOUT_S, Daemon, Gate, Hold, Reject, Task, in_background
 
 from ffd.errors import Refusal
 from ffd.sdk.errors import Superseded

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 from grpclib.const import Status
-from sdk_fakes import TIMEOUT_S, Daemon, DropReply, Hold, Reject, Task, in_background
+from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, DropReply, Hold, Reject, Task, in_background
 
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.errors import Superseded

@@ -8,8 +8,8 @@ import pytest
 from grpclib.const import Status
 from msgspec import defstruct
 from msgspec.structs import asdict, fields
-from sdk_fakes import Daemon, DropReply, Reject, Task
-from test_sdk_process import run_json
+from support.sdk.programs import run_json
+from support.sdk.sdk_fakes import Daemon, DropReply, Reject, Task
 
 from ffd._api.http import schemas, server
 from ffd.sdk.live import PROGRESS_INTERVAL_S

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sdk_fakes import TIMEOUT_S
+from support.sdk.sdk_fakes import TIMEOUT_S
 
 import ffd
 from ffd.errors import Refusal, Unavailable

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from grpclib.const import Status
-from sdk_fakes import Daemon, Hold, Reject, Task
+from support.sdk.sdk_fakes import Daemon, Hold, Reject, Task
 
 import ffd
 import ffd.sdk

@@ -7,7 +7,7 @@ import re
 import xml.dom.minidom
 
 import msgspec
-from test_engine import S, job, world_of
+from support.simulate.worlds import S, job, world_of
 
 from ffd._simulate.charts import Scale, scale_of, span_text, used_chart, waiting_chart
 from ffd._simulate.html_report import page, size_text

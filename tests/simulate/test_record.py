@@ -6,7 +6,7 @@ import random
 from itertools import pairwise
 from typing import Any
 
-from test_engine import S, job, lasts, world_of
+from support.simulate.worlds import S, job, lasts, world_of
 
 from ffd._simulate import measure
 from ffd._simulate.engine import UNBOUNDED, World

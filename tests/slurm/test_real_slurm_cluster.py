@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from servers.slurm import ADDRESSES, CHECKOUT, LOGIN, NODES, UID, Cluster, kill, slurm_cluster, until
+from support.servers.slurm import ADDRESSES, CHECKOUT, LOGIN, NODES, UID, Cluster, kill, slurm_cluster, until
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,8 @@ def test_a_job_survives_restarts_and_can_then_be_preempted(cluster):
 
 def test_a_second_cluster_ends_when_its_owner_is_killed(cluster):
     script = (
-        "from servers.slurm import slurm_cluster\nwith slurm_cluster() as c: print(c.directory, flush=True); input()"
+        "from support.servers.slurm import slurm_cluster\n"
+        "with slurm_cluster() as c: print(c.directory, flush=True); input()"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([sys.executable, "-c", script], cwd=CHECKOUT / "tests", **pipes) as owner:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from slurm_faults import (
+from support.slurm.slurm_faults import (
     check_cgroup_signals,
     check_dead_daemon,
     check_expiry,
@@ -16,7 +16,7 @@ from slurm_faults import (
     check_site_rules,
     check_suspension,
 )
-from slurm_training import check_training
+from support.slurm.slurm_training import check_training
 
 SEED = int(os.environ.get("SLURM_FAULTS_SEED", "1"))
 SCENARIOS = {

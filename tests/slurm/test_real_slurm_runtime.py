@@ -7,9 +7,9 @@ import shutil
 import sys
 
 import pytest
-from servers.package_index import PROJECT, wheels
-from servers.slurm import ADDRESSES, CHECKOUT, LOGIN, slurm_cluster
-from slurm_user import slurm_user, until
+from support.servers.package_index import PROJECT, wheels
+from support.servers.slurm import ADDRESSES, CHECKOUT, LOGIN, slurm_cluster
+from support.slurm.slurm_user import slurm_user, until
 
 from ffd.testing.conformance.runtime import CHECKS
 
@@ -17,7 +17,7 @@ from ffd.testing.conformance.runtime import CHECKS
 @pytest.fixture(scope="module")
 def failures():
     with slurm_cluster() as cluster:
-        script, env = CHECKOUT / "tests/slurm/slurm_world.py", {"PYTHONPATH": CHECKOUT / "tests/conformance"}
+        script, env = CHECKOUT / "tests/support/slurm/slurm_world.py", {"PYTHONPATH": CHECKOUT / "tests"}
         return json.loads(cluster.run(sys.executable, script, env=env, timeout_s=800).stdout)
 
 

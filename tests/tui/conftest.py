@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import pytest
-from fake_client import NOW_MS, FakeClient
-from tui_driver import Driver, Open, wait_for_idle_loop
+from support.tui.fake_client import NOW_MS, FakeClient
+from support.tui.tui_driver import Driver, Open, wait_for_idle_loop
 
 from ffd.client._client import Client
 from ffd.tui._app import Dashboard

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 import anyio
 import msgspec
 import pytest
-from fake_client import FAILED, FakeClient, nodes, tasks, workflows
-from tui_driver import Driver, Open
+from support.tui.fake_client import FAILED, FakeClient, nodes, tasks, workflows
+from support.tui.tui_driver import Driver, Open
 
 from ffd._cli.viewing import why
 from ffd.core.overview_pages import RackPage

@@ -6,8 +6,8 @@ import math
 from typing import Any
 
 import pytest
-from fake_client import FakeClient
-from tui_driver import Open
+from support.tui.fake_client import FakeClient
+from support.tui.tui_driver import Open
 
 from ffd._demo.curves import DemoSeries
 from ffd._demo.logs import AttemptLog

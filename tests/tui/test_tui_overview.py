@@ -5,9 +5,9 @@ from __future__ import annotations
 import random
 
 import pytest
-from fake_client import FakeClient, overview
 from msgspec.structs import replace
-from tui_driver import Open
+from support.tui.fake_client import FakeClient, overview
+from support.tui.tui_driver import Open
 
 from ffd.core.overview_pages import MapNode, OverviewPage, PendingGroup, PlacementPage, RackPage
 from ffd.tui._map_layout import map_layout

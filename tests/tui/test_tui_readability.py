@@ -6,9 +6,9 @@ import random
 import re
 
 import pytest
-from fake_client import FakeClient, overview
 from msgspec.structs import replace
-from tui_driver import Open
+from support.tui.fake_client import FakeClient, overview
+from support.tui.tui_driver import Open
 
 from ffd._view import terminal
 from ffd.core.overview_pages import Alert, MapNode, OverviewPage, PendingGroup, RackPage, TenantUse

@@ -8,9 +8,9 @@ import re
 import sys
 
 import pytest
-from fake_client import ACTIONS, FakeClient, overview, racks
 from msgspec.structs import replace
-from tui_driver import Open
+from support.tui.fake_client import ACTIONS, FakeClient, overview, racks
+from support.tui.tui_driver import Open
 
 from ffd._cli.viewing import tui
 from ffd._view.refs import parse

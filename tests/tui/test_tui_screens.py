@@ -7,7 +7,7 @@ from pathlib import Path
 
 import anyio
 import pytest
-from tui_driver import Open
+from support.tui.tui_driver import Open
 
 from ffd.tui._widgets.question import Question
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import chromium
 import pytest
+from support.web import chromium
 
 
 @pytest.fixture(scope="module")

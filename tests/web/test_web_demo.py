@@ -7,8 +7,8 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
-import chromium
 import pytest
+from support.web import chromium
 
 pytestmark = pytest.mark.server
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-import chromium
 import pytest
-import web_daemon
-from web_daemon import request
+from support.web import chromium, web_daemon
+from support.web.web_daemon import request
 
 pytestmark = pytest.mark.server
 

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 import anyio.from_thread
 import pytest
-import web_daemon
 from click.testing import CliRunner
-from servers.lifecycle import free_ports
-from web_daemon import WAITS, request
+from support.servers.lifecycle import free_ports
+from support.web import web_daemon
+from support.web.web_daemon import WAITS, request
 
 from ffd._cli.main import main
 from ffd._cli.viewing import web_proxy as proxy_module

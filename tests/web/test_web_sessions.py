@@ -13,12 +13,11 @@ from contextlib import ExitStack, contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import cycle
 
-import chromium
 import pytest
-import web_daemon
-from servers.lifecycle import Server, free_ports, responds
-from servers.nginx import Nginx
-from web_daemon import WAITS, request
+from support.servers.lifecycle import Server, free_ports, responds
+from support.servers.nginx import Nginx
+from support.web import chromium, web_daemon
+from support.web.web_daemon import WAITS, request
 
 from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 

@@ -1,6 +1,0 @@
-"""Make this directory's support modules importable."""
-
-import sys
-from pathlib import Path
-
-sys.path.insert(0, str(Path(__file__).parent))

@@ -1,0 +1,106 @@
+"""Test a real daemon on the fake cluster, including end-to-end workflows and `kill -9` during gang startup."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import anyio
+import anyio.lowlevel
+import pytest
+from aiohttp import web
+from support.e2e.harness import RealDaemon
+from support.kubernetes.daemon_runs import (
+    config_of,
+    doctor,
+    run_kills,
+    run_workflow,
+    until_empty,
+    until_succeeded,
+)
+from support.kubernetes.fake_api import error_response
+from support.kubernetes.fake_nodes import Life
+from support.kubernetes.kubernetes_world import add_backend, fake_world
+
+from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
+
+
+@pytest.mark.parametrize("namespace", ["", "ml-{tenant}"])
+def test_workflow_runs_on_fake_cluster(namespace: str, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with fake_world(tmp_path, namespace=namespace) as world:
+            await run_workflow(world)
+
+    anyio.run(scenario)
+
+
+def test_pods_get_per_store_checkpoint_directory_and_grace_period(tmp_path: Path) -> None:
+    workflow_file = json.dumps({"tasks": {"train": {"command": ["train"], "checkpoint": {"grace": "90s"}}}}).encode()
+    specs = []
+
+    async def scenario() -> None:
+        async with fake_world(tmp_path) as world:
+            world.nodes.behave = lambda pod: specs.append(pod["spec"]) or Life()
+            config = Path(config_of(world))
+            config.write_text(config.read_text() + 'checkpoint_claim = "saved"\n')
+            for store in ("old", "new"):
+                daemon = RealDaemon(tmp_path / store, "--config", str(config))
+                await daemon.start()
+                async with daemon.client() as client:
+                    await until_succeeded(client, str((await client.submit(workflow_file)).workflow))
+                    await until_empty(world)
+                await asyncio.to_thread(daemon.stop)
+
+    anyio.run(scenario)
+    old, new = (spec["containers"][0] for spec in specs)
+    assert old["volumeMounts"][-1]["subPath"] != new["volumeMounts"][-1]["subPath"]
+    assert specs[0]["terminationGracePeriodSeconds"] == 90
+    assert {"name": "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "value": "90"} in old["env"]
+
+
+@pytest.mark.parametrize("backend", BACKENDS)
+@pytest.mark.long
+def test_every_pod_runs_exactly_once_when_daemon_is_killed(backend: str, tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with fake_world(tmp_path, gang_backend=backend) as world:
+            add_backend(world)
+
+            def on_first_pod(kill: Callable[[], None]) -> None:
+                async def fault(request: web.Request) -> None:
+                    kill()
+
+                world.api.on_request("POST", "/pods", fault)
+
+            await run_kills(world, on_first_pod)
+
+    anyio.run(scenario)
+
+
+def test_doctor_reports_cluster_status_and_missing_permissions(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        async with fake_world(tmp_path) as world:
+            findings = await doctor(world)
+            assert findings["cluster"] == ("ok", f"Kubernetes v0.0.0-fake at {world.api.server}, namespace ffd")
+            assert findings["rights"] == ("ok", "ffd has all required permissions")
+            assert findings["nodes"] == ("ok", "4 of 4 nodes accept task pods, with 32 GPUs")
+            assert findings["topology"] == ("ok", "nodes are labeled with rack")
+            assert "pods" not in findings and not list(world.api.pods())
+            account = 'pods "x" is forbidden: error looking up service account ffd/bob: serviceaccount "bob" not found'
+
+            async def reject(request: web.Request) -> web.Response:
+                return error_response(403, "Forbidden", account)
+
+            world.api.on_request("POST", "dryRun=All", reject)
+            assert (await doctor(world))["pods"] == ("warn", f"tasks cannot start in ffd: {account}")
+            assert "sdk" not in findings
+            world.api.denied_resources = {"configmaps"}
+            assert (await doctor(world))["sdk"][1].startswith(
+                "ffd lacks permission to create configmaps in ffd, so `call`"
+            )
+            world.api.denied_resources = {"services", "nodes"}
+            findings = await doctor(world)
+            assert findings["rights"] == ("fail", "ffd lacks permission to create services, list nodes, watch nodes")
+
+    anyio.run(scenario)

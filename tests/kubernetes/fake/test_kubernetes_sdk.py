@@ -1,0 +1,136 @@
+"""Test how pods get the SDK.
+
+The container command runs locally, with a Python that has no packages and a temporary directory in place of /ffd.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import subprocess
+import venv
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+from support.kubernetes.fake_api import error_response
+from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster
+from support.kubernetes.launches import SETTINGS, expanded, make_launch
+
+from ffd.plugins._runtime.kubernetes import pod_client
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
+from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
+
+MAPS = "/api/v1/namespaces/ffd/configmaps"
+PROGRAM = "from ffd.errors import Refusal; import ffd, of_image; ffd.submit; print(ffd.current().run)"
+
+
+@pytest.fixture
+def root(tmp_path: Path) -> Path:
+    """Create the root directory of a container whose image sets PYTHONPATH. It is also the working directory."""
+    venv.create(tmp_path / "usr", symlinks=True)
+    for directory in ("ffd/sdk", "ffd/home", "app"):
+        (tmp_path / directory).mkdir(parents=True)
+    for name, text in sdk_map()["data"].items():
+        (tmp_path / "ffd/sdk" / name).write_text(text)
+    (tmp_path / "ffd/sdk/sdk.zip").write_bytes(base64.b64decode(sdk_map()["binaryData"]["sdk.zip"]))
+    (tmp_path / "app/of_image.py").write_text("def repeat(text, times): return {'text': text * times}")
+    return tmp_path
+
+
+def run(root: Path, **fields: Any) -> subprocess.CompletedProcess[str]:
+    (container,) = pod_of(SETTINGS, make_launch(**{"argv": (), **fields}), 0, {})["spec"]["containers"]
+    container = json.loads(json.dumps(container).replace("/ffd/", f"{root}/ffd/"))
+    env = {"PATH": f"{root}/usr/bin:/usr/bin:/bin", "PYTHONPATH": f"{root}/app"}
+    env |= {var["name"]: expanded(var["value"], {}) for var in container["env"]}
+    command = [expanded(arg, env) for arg in container["command"]]
+    return subprocess.run(command, env=env, cwd=root, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"script": f"python -c '{PROGRAM}'"},
+        {"argv": ("python3", "-c", PROGRAM)},
+        {"argv": ("sh", "-c", f"python -c '{PROGRAM}'")},
+        {"argv": ("env", "python3", "-c", PROGRAM), "env": {"PYTHONPATH": "$PYTHONPATH:/ffd/sdk"}},
+    ],
+)
+def test_programs_import_sdk_and_keep_image_pythonpath(root: Path, fields: dict[str, Any]) -> None:
+    result = run(root, **fields)
+    assert result.stdout == "llm.7\n", result.stderr
+
+
+def test_programs_are_registered_for_stacks_without_an_import(root: Path) -> None:
+    program = "import signal; signal.raise_signal(signal.SIGURG); print(open('/proc/self/fd/1000').read())"
+    result = run(root, argv=("python3", "-c", program))
+    assert 'File "<string>", line 1 in <module>' in result.stdout, result.stderr
+
+
+@pytest.mark.parametrize("program", ["/usr/bin/python3.12", "/app/server"])
+def test_command_does_not_require_shell(program: str) -> None:
+    (container,) = pod_of(SETTINGS, make_launch(argv=(program,)), 0, {})["spec"]["containers"]
+    assert container["command"][0] == program
+
+
+def test_ffd_installed_in_image_takes_precedence(root: Path) -> None:
+    package = next(root.glob("usr/lib/*/site-packages")) / "ffd"
+    package.mkdir()
+    (package / "__init__.py").touch()
+    (package / "cli.py").write_text("print('installed')")
+    assert run(root, script="python -m ffd.cli").stdout == "installed\n"
+
+
+def test_python_m_ffd_runs_the_installed_command_line_or_fails(root: Path) -> None:
+    result = run(root, script="python -m ffd ls")
+    assert result.returncode == 1 and result.stderr.startswith("error: this Python cannot run `python -m ffd`")
+
+    package = next(root.glob("usr/lib/*/site-packages")) / "ffd"
+    package.mkdir()
+    (package / "__init__.py").touch()
+    (package / "__main__.py").write_text("import sys; print(__name__, sys.argv[1:]); sys.exit(6)")
+    result = run(root, script="python -m ffd ls")
+    assert (result.returncode, result.stdout) == (6, "__main__ ['ls']\n"), result.stderr
+
+
+def test_a_function_is_called_with_its_arguments(root: Path) -> None:
+    text = "$(HOME) $$ 'é\"\\\n"
+    result = run(root, function="of_image:repeat", with_={"text": text, "times": 2}, outputs=("text",))
+    assert (result.returncode, result.stderr) == (0, "")
+    assert json.loads((root / "ffd/output").read_text()) == {"text": text * 2}
+
+
+def test_oversized_result_is_not_written_to_output_file(root: Path) -> None:
+    """If the daemon is reachable, the SDK sends it the result instead. `test_real_nodes` covers that case."""
+    result = run(root, function="of_image:repeat", with_={"text": "x", "times": 5_000}, outputs=("text",))
+    assert result.returncode == 1 and "daemon.advertise_to_tasks" in result.stderr
+    assert not (root / "ffd/output").exists()
+
+
+@in_cluster
+async def test_config_map_is_created_once_before_first_pod(world: KubernetesWorld) -> None:
+    async with opened(world) as watched:
+        for attempt in (A, attempt_of("b")):
+            await watched.launch(world.order(attempt, Wish()))
+    created = [call.rpartition("/")[2] for call in world.api.calls if call.startswith("POST /api/v1/namespaces")]
+    assert created == ["configmaps", "pods", "pods"]
+    volume = next(entry for entry in next(world.api.pods())["spec"]["volumes"] if entry["name"] == "sdk")
+    assert f"{MAPS}/{volume['configMap']['name']}" in world.api.objects
+
+
+@in_cluster
+async def test_denied_config_map_does_not_block_tasks_and_is_retried(world: KubernetesWorld) -> None:
+    async def reject(request: web.Request) -> web.Response:
+        return error_response(403, "Forbidden", 'User "ffd" cannot create resource "configmaps"')
+
+    path = f"{MAPS}/{sdk_map()['metadata']['name']}"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pod_client, "RECREATE_S", 0)
+        async with opened(world) as watched:
+            world.api.on_request("POST", MAPS, reject)
+            await launched_waiting(watched, world, A)
+            assert path not in world.api.objects
+            await launched_waiting(watched, world, attempt_of("b"))
+            assert path in world.api.objects

@@ -1,0 +1,127 @@
+"""Test `files` and artifacts on a volume, by running pod commands in a local shell with a directory as the volume."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from support.kubernetes.containers import container_of
+
+from ffd.core.effects import Artifact
+from ffd.core.model import AttemptId
+from ffd.core.spec import Gang
+from ffd.plugins._runtime.exit_report import parse_outputs
+from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS
+
+
+def run(volume: Path, cwd: Path, **fields: Any) -> subprocess.CompletedProcess[str]:
+    command, env = container_of(volume, **fields)
+    env = {"TEXT": "image"} | env | {"PATH": os.environ["PATH"], "FFD_OUTPUT": str(volume / "output")}
+    return subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, check=False)
+
+
+def test_file_on_a_volume_is_replaced_only_if_ffd_wrote_it(tmp_path: Path) -> None:
+    def read(content: str) -> subprocess.CompletedProcess[str]:
+        return run(tmp_path, tmp_path, script="cat a/conf", files={"a/conf": content}, workdir=str(tmp_path))
+
+    assert [read(content).stdout for content in ("one\n", "one", "", "two")] == ["one\n", "one", "", "two"]
+    (tmp_path / "a" / "conf").write_text("mine")
+    assert read("mine").stdout == "mine"
+    assert f"{tmp_path}/a/conf already exists with different content; ffd did not write it" in read("three").stderr
+    assert (tmp_path / "a" / "conf").read_text() == "mine"
+
+
+@pytest.mark.parametrize(
+    ("old", "pieces", "is_replaced"),
+    [
+        ("lr: 0.1\n", ("lr: ", "\n"), True),
+        ("é [a*]? \\n $(x) 'lr': 0.1", ("é [a*]? \\n $(x) 'lr': ", ""), True),
+        ("# mine\nlr: 0.1\n", ("lr: ", "\n"), False),
+        ("ab 0.1", ("a? ", ""), False),
+        ("0.1\n", ("", "\n"), False),
+    ],
+)
+def test_file_without_a_record_is_backed_up_if_only_the_values_of_expressions_differ(
+    tmp_path: Path, old: str, pieces: tuple[str, str], is_replaced: bool
+) -> None:
+    (tmp_path / "conf").write_text(old)
+    fields = {"files": {"conf": "0.2".join(pieces)}, "file_pieces": {"conf": pieces}, "workdir": str(tmp_path)}
+    result = run(tmp_path, tmp_path, script="cat conf", **fields)
+    assert result.stdout == "0.2".join(pieces) * is_replaced, result.stderr
+    assert [path.read_text() for path in tmp_path.glob(".ffd/replaced/**/conf")] == [old] * is_replaced
+    assert is_replaced or (tmp_path / "conf").read_text() == old
+
+
+@pytest.mark.parametrize(
+    ("path", "later", "expected", "backups"),
+    [
+        ("out", {}, "saved", 0),
+        ("out", {"forgotten_count": 1}, "initial", 1),
+        ("", {}, "initial", 1),
+        (".", {}, "initial", 1),
+        ("out", {"attempt": AttemptId(7, "a", 1, 1)}, "", 0),  # another replica, or a daemon with another store
+        ("out", {"attempt": AttemptId(7, "a", 10, 2)}, "", 0),
+        ("out", {"attempt": AttemptId(8, "a", 1, 2)}, "", 0),
+    ],
+)
+def test_retry_keeps_a_saved_checkpoint_and_replaces_another_file_that_the_item_changed(
+    tmp_path: Path, path: str, later: dict[str, Any], expected: str, backups: int
+) -> None:
+    fields = {"files": {"out/state": "initial"}, "checkpoint_path": path, "workdir": str(tmp_path)}
+    run(tmp_path, tmp_path, script="printf saved >out/state", attempt=AttemptId(7, "a", 1, 1), **fields)
+    result = run(tmp_path, tmp_path, script="cat out/state", **{"attempt": AttemptId(7, "a", 1, 2), **fields, **later})
+    assert result.stdout == expected, result.stderr
+    assert [each.read_text() for each in tmp_path.glob(".ffd/replaced/**/state")] == ["saved"] * backups
+
+
+@pytest.mark.parametrize(("directory", "second"), [("container", "two"), ("volume", "")])
+def test_file_in_the_images_directory_is_replaced_unless_that_is_a_volume(
+    tmp_path: Path, directory: str, second: str
+) -> None:
+    (cwd := tmp_path / directory).mkdir()
+    results = [run(tmp_path / "volume", cwd, script="cat conf", files={"conf": text}) for text in ("one", "two")]
+    assert [result.stdout for result in results] == ["one", second]
+    assert ("set `workdir`" in results[1].stderr) == (not second)
+
+
+def test_pod_verifies_the_inputs_on_its_volumes(tmp_path: Path) -> None:
+    (tmp_path / "m").write_text("good")
+    model = Artifact("train", "m", f"{tmp_path}/m", 4, sha256(b"good").hexdigest())
+    inputs = (msgspec.structs.replace(model, path="/not/mounted"), model)
+    assert run(tmp_path, tmp_path, script="cat m", inputs=inputs).stdout == "good"
+    (tmp_path / "m").write_text("junk")
+    assert run(tmp_path, tmp_path, script="cat m", inputs=inputs).stdout == ""
+    outputs = parse_outputs((tmp_path / "output").read_bytes())
+    assert outputs.failure_kind == "input" and f"{tmp_path}/m has changed" in outputs.lacks
+    assert container_of(tmp_path, argv=("/no-shell",), inputs=inputs, env={"TEXT": ""})[0] == ["/no-shell"]
+
+
+def test_substituted_values_are_not_expanded_again(tmp_path: Path) -> None:
+    pieces = {"TEXT": ("$TEXT:", "$TEXT", ""), "OTHER": ("", "$OTHER", "")}
+    env = {name: "".join(parts) for name, parts in pieces.items()}
+    result = run(tmp_path, tmp_path, script='echo "$TEXT $OTHER"', env=env, env_pieces=pieces)
+    assert result.stdout == "image/d:$TEXT $OTHER\n"
+
+
+@pytest.mark.parametrize(
+    ("path", "workdir", "expected"),
+    [
+        ("ckpt", "/app", CHECKPOINTS),
+        ("ckpt", "/data", "ckpt"),
+        ("/ckpt", "/app", "/ckpt"),
+        ("s3://b", "/app", "s3://b"),
+    ],
+)
+def test_relative_checkpoint_path_is_replaced_unless_it_is_on_a_volume(path: str, workdir: str, expected: str) -> None:
+    _, env = container_of(Path("/data"), script="x", keeps_checkpoint=True, checkpoint_path=path, workdir=workdir)
+    assert env["FFD_CHECKPOINT_DIR"] == expected
+
+
+def test_gang_of_one_gets_the_gang_variables() -> None:
+    _, env = container_of(Path("/data"), script="x", gang=Gang(is_single=True))
+    assert (env["NNODES"], env["MASTER_ADDR"], env["FFD_GPU_COUNT"]) == ("1", "localhost", "0")

@@ -1,0 +1,52 @@
+"""Test the manifests of pods with a launcher or a host file. `test_real_staging.py` runs such pods."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from support.kubernetes.launches import SETTINGS, make_launch
+
+from ffd._runner.wrapper import fit_outputs
+from ffd.core.effects import Staging
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+
+CREDENTIALS = {"FFD_ADDRESS": "grpcs://ffd:7443", "FFD_TOKEN": "t"}
+PROGRAMS = ({"argv": ("python3", "a.py")}, {"argv": (), "script": "python3 a.py"}, {"argv": (), "function": "a:f"})
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("launcher", ["none", "torchrun", "mpi", "ray"])
+def test_no_launcher_hides_the_sdk(launcher: str, replicas: int, program: dict[str, Any]) -> None:
+    pod = pod_of(SETTINGS, make_launch(replicas, launcher=launcher, **program), replicas - 1, CREDENTIALS)
+    setup = pod["spec"]["containers"][0]["command"][2]
+    assert "PYTHONPATH" in setup and SDK_DIR in setup
+
+
+def test_mpi_in_one_pod_needs_no_shell_or_python() -> None:
+    pod = pod_of(SETTINGS, make_launch(launcher="mpi", argv=("solve",)), 0, {})
+    assert pod["spec"]["containers"][0]["command"] == ["mpirun", "-np", "1", "solve"]
+
+
+def test_only_gangs_get_a_host_file() -> None:
+    def host_files(**fields: Any) -> list[str]:
+        (container,) = pod_of(SETTINGS, make_launch(2, **fields), 1, {})["spec"]["containers"]
+        return [each["value"] for each in container["env"] if each["name"] == "FFD_HOSTFILE"]
+
+    assert host_files() == ["/ffd/gang/hosts"] and host_files(env={"FFD_HOSTFILE": "mine"}) == ["mine"]
+    assert "hostfile" not in json.dumps(pod_of(SETTINGS, make_launch(), 0, {})).lower()
+
+
+def test_mpi_in_one_pod_with_python_gets_the_launcher() -> None:
+    launch = make_launch(launcher="mpi", argv=("solve",), staging=Staging())
+    command = pod_of(SETTINGS, launch, 0, CREDENTIALS)["spec"]["containers"][0]["command"]
+    assert json.loads(command[-5])["is_alone"] and command[-4:] == ["mpirun", "-np", "1", "solve"]
+
+
+def test_the_task_wrapper_passes_on_the_error_of_a_launcher() -> None:
+    setup: Any = None
+    lines = fit_outputs(setup, "rows=3\nFFD_FAILURE=error Ray has lost its node\n", has_succeeded=False)
+    assert lines == ["FFD_FAILURE=error Ray has lost its node"]

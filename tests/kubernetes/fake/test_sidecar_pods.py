@@ -1,0 +1,326 @@
+"""Test the manifests and resource requests of pods with a sidecar, and how the runtime completes their logs."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Any
+
+import msgspec
+import pytest
+from support.kubernetes.fake_api import error_response
+from support.kubernetes.fake_nodes import Life
+from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster, with_settings
+from support.kubernetes.launches import make_launch
+from support.kubernetes.log_hand_over import ColdStore, lead_from
+from support.kubernetes.pod_logs import log_of
+from support.kubernetes.pod_settings import GIB, request_of, settings_of
+from support.kubernetes.sidecar_checks import CREDENTIALS, SETTINGS
+
+from ffd._runner.sidecar.remainder import format_line
+from ffd.core._document.item_requests import request_of as item_request
+from ffd.core._views.why import explain
+from ffd.core.spec import Resources, Task
+from ffd.errors import Refusal
+from ffd.plugins._blobs.memory import MemoryBlobStore
+from ffd.plugins._interfaces.log_batches import LogBatch
+from ffd.plugins._runtime import log_receiver
+from ffd.plugins._runtime.kubernetes import pod_client
+from ffd.plugins._runtime.kubernetes.client.objects import ForeignSpec, Pod
+from ffd.plugins._runtime.kubernetes.inventory.nodes import requests_of, use_of
+from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
+from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_defaults
+from ffd.plugins._runtime.kubernetes.pod_status import SIDECAR, classify_pod
+from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
+from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP
+from ffd.plugins._support import tenant_policy
+from ffd.testing._builders import from_yaml, nodes, submit
+from ffd.testing._cluster import Cluster
+from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
+
+ASKS = [Resources(), Resources(shm_bytes=GIB), Resources(cpu_millis=8_000, memory_bytes=GIB, disk_bytes=GIB)]
+
+
+def spec_of(settings: str, ask: Resources, **fields: Any) -> dict[str, Any]:
+    launch = make_launch(resources=request_of(settings_of(settings), resources=ask), **fields)
+    spec: dict[str, Any] = pod_of(settings_of(settings), launch, 0, CREDENTIALS)["spec"]
+    return spec
+
+
+@pytest.mark.parametrize("ask", ASKS)
+@pytest.mark.parametrize("others", ["", "cpu_limit_percent = 100"])
+def test_the_pod_requests_what_ffd_counts_and_the_task_keeps_its_share(ask: Resources, others: str) -> None:
+    spec, stored = spec_of(SETTINGS + others, ask), request_of(settings_of(SETTINGS + others), resources=ask)
+    use = use_of(requests_of(msgspec.convert(spec, ForeignSpec)), "gpu")
+    assert (use.cpu_millis, use.memory_bytes) == (stored.cpu_millis, stored.held_memory_bytes)
+    assert use.disk_bytes == stored.disk_bytes
+    assert spec["containers"][0]["resources"] == spec_of(others, ask)["containers"][0]["resources"]
+    limits = spec["initContainers"][0]["resources"]["limits"]
+    assert ("ephemeral-storage" in limits, "cpu" in limits) == (bool(ask.disk_bytes), bool(others))
+
+
+def test_requests_per_item_include_the_sidecar() -> None:
+    text = """tasks: {t: {run: x, foreach: [2], resources: {cpus: "${{ item }}", disk: "${{ item }}Gi"}}}"""
+    capabilities = KubernetesRuntime.capabilities(settings_of(SETTINGS))
+    (task,) = tenant_policy.with_adjusted_resources(from_yaml(text), "team", capabilities).tasks
+    ask = item_request(task, {"cpus": 2, "disk": "2Gi"}).resources
+    assert ask.cpu_millis == 2_100 and ask.disk_bytes == 2 * GIB + ask.sidecar_disk_bytes > 2 * GIB
+
+
+def test_why_explains_a_request_that_only_the_sidecar_makes_too_large() -> None:
+    cluster = Cluster(nodes(cpu_millis=8_000))
+    spec = from_yaml("tasks: {t: {run: x, resources: {cpus: 8}}}")
+    capabilities = KubernetesRuntime.capabilities(settings_of(SETTINGS))
+    cluster.send(submit(tenant_policy.with_adjusted_resources(spec, "default", capabilities)))
+    assert "includes 0.1 cpus and 128 MiB for ffd's sidecar" in str(explain(cluster.state, 1, "t", 0, cluster.now_ms))
+
+
+def test_a_pod_has_no_sidecar_unless_it_was_counted_and_can_work() -> None:
+    plain, enabled = settings_of(""), settings_of(SETTINGS)
+    counted = make_launch(resources=request_of(enabled))
+    assert pod_of(plain, counted, 0, CREDENTIALS) == pod_of(enabled, make_launch(), 0, CREDENTIALS)
+    assert pod_of(enabled, counted, 0, {}) == pod_of(plain, make_launch(), 0, {})
+
+
+def test_kubectl_chooses_the_container_of_the_task() -> None:
+    pod = pod_of(settings_of(SETTINGS), make_launch(resources=request_of(settings_of(SETTINGS))), 0, CREDENTIALS)
+    assert pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"] == "task"
+
+
+def test_the_sidecar_gets_neither_secrets_nor_volumes() -> None:
+    settings = f'{SETTINGS}secrets = ["*"]\nrun_claim = "runs"\npod_tokens = true\nuse_entrypoint = true'
+    spec = spec_of(settings, Resources(), secrets={"KEY": "name/key"}, env={"OTHER": "1"})
+    (sidecar,), (task,) = spec["initContainers"], spec["containers"]
+    assert {variable["name"] for variable in sidecar["env"]} == {"FFD_ADDRESS", "FFD_RANK", "FFD_TOKEN_FILE"}
+    assert {mount["name"] for mount in sidecar["volumeMounts"]} == {"sdk", "identity", "sidecar", "sidecar-log"}
+    assert "command" not in task and "sidecar.relay" in task["args"][4]
+
+
+@pytest.mark.parametrize(
+    ("sidecar", "task", "stage", "message"),
+    [
+        (
+            {"waiting": {"reason": "ErrImagePull"}},
+            {},
+            "waiting",
+            "ffd's sidecar (kubernetes.sidecar_image) cannot start",
+        ),
+        ({"terminated": {"exitCode": 0}}, {}, "waiting", "ffd's sidecar (kubernetes.sidecar_image) cannot start"),
+        ({"terminated": {"exitCode": 137}}, {"running": {}}, "running", ""),
+        ({"running": {}}, {"waiting": {"reason": "PodInitializing"}}, "waiting", "the node is preparing"),
+        ({"waiting": {"reason": "CrashLoopBackOff"}}, {"running": {}}, "running", ""),
+    ],
+)
+def test_the_sidecar_matters_only_until_the_task_starts(sidecar: Any, task: Any, stage: str, message: str) -> None:
+    status = {
+        "initContainerStatuses": [{"name": SIDECAR, "state": sidecar}],
+        "containerStatuses": [{"name": "task", "state": task}],
+    }
+    outcome = classify_pod(msgspec.convert({"metadata": {}, "status": status}, Pod), False)
+    assert outcome.stage == stage and outcome.message.startswith(message)
+    assert bool(outcome.kind) == ("cannot start" in message) and outcome.kind != "launch"
+
+
+@pytest.mark.parametrize(
+    ("error", "kind", "summary"),
+    [
+        ('exec: "/ffd/sidecar/python/bin/python3": no such file or directory', "launch", "the node started the task"),
+        ('exec: "/ffd/sidecar/python/bin/python3": permission denied', "error", "the node cannot run the interpreter"),
+        ('exec: "/entrypoint": no such file or directory', "error", "the command cannot be started"),
+    ],
+)
+def test_a_missing_interpreter_is_not_blamed_on_the_task(error: str, kind: str, summary: str) -> None:
+    state = {"terminated": {"exitCode": 128, "reason": "StartError", "message": error}}
+    status = {"phase": "Failed", "containerStatuses": [{"name": "task", "state": state}]}
+    outcome = classify_pod(msgspec.convert({"metadata": {}, "status": status}, Pod), False)
+    assert outcome.kind == kind and outcome.message.startswith(summary) and outcome.message.endswith(error)
+
+
+# ------------------------------------------------------------------------------------------------------------ runtime
+
+
+async def start(watched: Watched, world: KubernetesWorld, life: Life | None = None) -> KubernetesRuntime:
+    """Launch attempt A with a sidecar's share, and return the runtime once the pod runs."""
+    ask = with_defaults(world.settings_table, Task("a", "command"), "team")
+    launch = msgspec.structs.replace(world.order(A, Wish(waits=True)), resources=ask)
+    world.lives[A] = life or world.lives[A]
+    await watched.runtime.launch(launch, lambda: CREDENTIALS)
+    await watched.started(A)
+    assert isinstance(watched.runtime, KubernetesRuntime)
+    return watched.runtime
+
+
+@in_cluster
+async def test_batches_replace_the_stream_and_notes_go_between_them(world: KubernetesWorld) -> None:
+    with_settings(world, sidecar_image="ffd")
+    async with opened(world) as watched:
+        runtime = await start(watched, world, Life(3, waits=True))
+        assert await runtime.unseen_activity_ms(A) >= time.time() * 1000 - 60_000  # Nobody has watched it yet.
+        await runtime.receive_log(A, LogBatch(data=b"one\n", silent_ms=3_600_000))
+        assert await runtime.unseen_activity_ms(A) < time.time() * 1000 - 3_000_000
+        await runtime.add_log_note(A, 0, b"warning\n")
+        await runtime.receive_log(A, LogBatch(offset=4, data=b"t"))
+        for _ in range(2):  # The receipt of the first may be lost.
+            assert (await runtime.receive_log(A, LogBatch(offset=5, data=b"wo\n"))).offset == 8
+        assert await log_of(world) == b"one\ntwo\nwarning\n"
+        await runtime.add_log_note(A, 0, b"note\n")
+        await runtime.receive_log(A, LogBatch(offset=8, data=b"3\n", is_last=True))
+        await runtime.add_log_note(A, 0, b"late note\n")
+        await world.nodes.finish(world.name(A))
+        (exited,) = await watched.exits(A)
+        for batch in (LogBatch(offset=10, data=b"late"), LogBatch(rank=9)):
+            with pytest.raises(Refusal, match="closed"):
+                await runtime.receive_log(A, batch)
+    assert await log_of(world) == b"one\ntwo\nwarning\n3\nnote\nlate note\n" and exited.tail.startswith("one\ntwo\n")
+    assert not [call for call in world.api.calls if "/log" in call]
+
+
+@pytest.mark.parametrize(
+    ("printed", "ending"),
+    [
+        (b"ffd: retrying\n" + format_line(2, b"e\ntwo\n") + format_line(8, b""), b"two\n"),
+        (format_line(6, b"o\n") + format_line(8, b""), log_receiver.GAP + b"o\n"),
+        (b"", GAP + b"Error\n"),
+    ],
+)
+def test_a_task_that_ends_during_an_outage(printed: bytes, ending: bytes, tmp_path: Any) -> None:
+    @in_cluster
+    async def scenario(world: KubernetesWorld) -> None:
+        with_settings(world, sidecar_image="ffd")
+        async with opened(world) as watched:
+            runtime = await start(watched, world, Life(1, waits=True, output="Error\n"))
+            await runtime.receive_log(A, LogBatch(data=b"one\n"))
+        world.nodes.pod(world.name(A)).sidecar_log = printed
+        await world.nodes.finish(world.name(A))
+        for _ in range(2):  # The first daemon exits before it can delete the pod.
+            async with opened(world) as watched:
+                await watched.exits(A)
+            assert await log_of(world) == b"one\n" + ending
+
+    scenario(tmp_path)
+
+
+LONG = "a line that is long enough to be no coincidence"
+
+
+@pytest.mark.parametrize(
+    ("sent", "kept", "ending"),
+    [
+        (["one"], ["one", "two"], b"two\n"),
+        (["one"], ["one"], b""),
+        ([LONG], ["a banner of the entrypoint", LONG, "two"], b"two\n"),
+        (["one", LONG], [LONG, "two"], b"two\n"),
+        (["1"], ["11", "12"], GAP + b"11\n12\n"),
+        (["one"], ["one", "one", "two"], GAP + b"two\n"),
+        ([], ["one"], GAP + b"one\n"),
+        (["one"], [], GAP),
+    ],
+)
+def test_the_container_log_completes_what_a_dead_sidecar_sent(
+    sent: list[str], kept: list[str], ending: bytes, tmp_path: Any
+) -> None:
+    data = "".join(f"{line}\n" for line in sent).encode()
+
+    @in_cluster
+    async def scenario(world: KubernetesWorld) -> None:
+        with_settings(world, sidecar_image="ffd")
+        async with opened(world) as watched:
+            runtime = await start(watched, world, Life(waits=True, log=tuple(kept)))
+            await runtime.receive_log(A, LogBatch(data=data))
+            await world.nodes.finish(world.name(A))
+            await watched.exits(A)
+        assert await log_of(world) == data + ending
+
+    scenario(tmp_path)
+
+
+@in_cluster
+async def test_the_log_of_a_lost_node_ends_with_a_marker(world: KubernetesWorld) -> None:
+    with_settings(world, sidecar_image="ffd", lost_ms=1)
+    async with opened(world) as watched:
+        await (await start(watched, world)).receive_log(A, LogBatch(data=b"one\n"))
+        await world.nodes.lose("node-0000")
+        await watched.exits(A)
+    assert await log_of(world) == b"one\n" + GAP
+
+
+@in_cluster
+async def test_another_head_node_asks_again_for_what_was_not_shipped(world: KubernetesWorld) -> None:
+    with_settings(world, sidecar_image="ffd")
+    cold = ColdStore(MemoryBlobStore())
+    logs = lead_from(world, "a", cold)
+    async with opened(world) as watched:
+        runtime = await start(watched, world)
+        await runtime.receive_log(A, LogBatch(offset=500, lost_bytes=500, data=b"one\n"))
+        await logs.ship(A)
+        await runtime.receive_log(A, LogBatch(offset=504, data=b"two\n"))
+    lead_from(world, "b", cold)
+    async with opened(world) as watched:
+        assert (await watched.runtime.receive_log(A, LogBatch(offset=508, is_last=True))).offset == 504
+        await watched.runtime.receive_log(A, LogBatch(offset=504, data=b"two\n", is_last=True))
+    await world.nodes.finish(world.name(A))
+    logs = lead_from(world, "c", cold)
+    async with opened(world) as watched:
+        await watched.exits(A)
+    assert (await logs.read(A, 0, 0, 1_000)).data == log_receiver.GAP + b"one\ntwo\n"
+
+
+@in_cluster
+async def test_without_the_sdk_a_pod_has_no_sidecar_and_is_streamed(world: KubernetesWorld) -> None:
+    async def refuse(request: Any) -> Any:
+        return error_response(403, "Forbidden", "exceeded quota: objects, requested: configmaps=1")
+
+    with_settings(world, sidecar_image="ffd")
+    world.api.on_request("POST", "/configmaps", refuse)
+    async with opened(world) as watched, asyncio.timeout(30):
+        runtime = await start(watched, world, Life(waits=True, log=("streamed",)))
+        with pytest.raises(Refusal, match="no sidecar"):
+            await runtime.receive_log(A, LogBatch(data=b"sent\n"))
+        assert await log_of(world, b"\n") == b"streamed\n"
+
+
+@in_cluster
+async def test_pods_keep_their_sidecar_if_the_sdk_has_filled_the_quota(world: KubernetesWorld) -> None:
+    """Kubernetes answers a repeated request with the quota's error, instead of saying that the object exists."""
+
+    async def exceed_quota(request: Any) -> Any:
+        usage = "requested: configmaps=1, used: configmaps=3, limited: configmaps=3"
+        return error_response(403, "Forbidden", f"exceeded quota: objects, {usage}")
+
+    async def deny(request: Any) -> Any:
+        return error_response(403, "Forbidden", 'User "ffd" cannot get resource "configmaps"')
+
+    async def has_sidecar(watched: Watched, task: str, *, is_full: bool = True, may_read: bool = True) -> bool:
+        if is_full:
+            world.api.on_request("POST", "/configmaps", exceed_quota)
+        if not may_read:
+            world.api.on_request("GET", "/configmaps/ffd-sdk", deny)
+        ask = with_defaults(world.settings_table, Task(task, "command"), "team")
+        launch = msgspec.structs.replace(world.order(attempt_of(task), Wish(waits=True)), resources=ask)
+        await watched.runtime.launch(launch, lambda: CREDENTIALS)
+        return bool(list(world.api.pods())[-1]["spec"].get("initContainers"))
+
+    with_settings(world, sidecar_image="ffd")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pod_client, "RECREATE_S", 0)
+        async with opened(world) as watched:
+            assert not await has_sidecar(watched, "unknown", may_read=False)
+            assert not await has_sidecar(watched, "missing")
+            assert await has_sidecar(watched, "created", is_full=False)
+            assert await has_sidecar(watched, "remembered", may_read=False)
+        async with opened(world) as watched:
+            assert await has_sidecar(watched, "found")
+
+
+@in_cluster
+async def test_a_cluster_without_native_sidecars_is_named_as_the_cause(world: KubernetesWorld) -> None:
+    async def refuse(request: Any) -> Any:
+        message = "spec.initContainers[0].lifecycle: Forbidden: may not be set for init containers"
+        return error_response(422, "Invalid", message)
+
+    with_settings(world, sidecar_image="ffd")
+    world.api.on_request("POST", "/pods", refuse)
+    async with opened(world) as watched:
+        await watched.runtime.launch(world.order(A, Wish()), lambda: CREDENTIALS)
+        await watched.until(bool)
+    assert "kubernetes.sidecar_image needs Kubernetes 1.29" in str(watched.reports)

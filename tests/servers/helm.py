@@ -1,9 +1,0 @@
-"""Helm, from conda-forge."""
-
-from __future__ import annotations
-
-from servers.lifecycle import from_conda_forge, installed
-
-
-def program():
-    return installed("helm", "bin/helm", lambda directory: from_conda_forge(directory, "kubernetes-helm")) / "bin/helm"

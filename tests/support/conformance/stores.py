@@ -1,0 +1,33 @@
+"""Open each kind of store."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from ffd.plugins._store.postgres.settings import PostgresSettings
+from ffd.plugins._store.postgres.store import PostgresStore
+from ffd.plugins._store.sqlite.store import SqliteStore
+from ffd.plugins.ports import Store
+from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing.conformance._store_setup import Opener
+
+
+def sqlite(directory: Path) -> Opener:
+    async def open_store() -> Store:
+        return await SqliteStore.open(directory)
+
+    return open_store
+
+
+def postgres(directory: Path) -> Opener:
+    dsn = new_database("conformance")
+
+    async def open_store() -> Store:
+        return await PostgresStore(PostgresSettings(dsn=dsn), directory).__aenter__()
+
+    return open_store
+
+
+NEEDS_POSTGRES = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)

@@ -1,0 +1,13 @@
+"""Start a task for the tests of SDK calls."""
+
+from __future__ import annotations
+
+from ffd._daemon.app import Daemon
+from ffd.core.model import AttemptId
+from support.daemon.world import pages, submit
+
+
+async def running(daemon: Daemon, *tasks: object, **kwargs: object) -> AttemptId:
+    accepted = await submit(daemon, *tasks, **kwargs)  # type: ignore[arg-type]
+    await pages(daemon.engine.watch(accepted.workflow, "0.0"), "AttemptRunning")
+    return AttemptId(accepted.workflow, "a", 0, 1)

@@ -1,0 +1,11 @@
+"""Collect the findings of `ffd doctor`."""
+
+from __future__ import annotations
+
+from ffd.plugins._runtime.kubernetes.checks.doctor import check_cluster
+from ffd.plugins.ports import Finding
+from support.kubernetes.kubernetes_world import KubernetesWorld
+
+
+async def findings_of(world: KubernetesWorld) -> dict[str, Finding]:
+    return {finding.check: finding for finding in await check_cluster(world.settings_table)}

@@ -1,0 +1,95 @@
+"""Run config/examples/gang-roles.yaml and other gangs with services on the cluster of `real_nodes`.
+
+The daemon must allow the claim `runs`, which holds the directory `runs` in the test's directory.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import ffd
+from ffd._source import parse_source
+from support.e2e.harness import RealDaemon
+from support.kubernetes.control_plane import ControlPlane
+from support.kubernetes.images import BUSYBOX, PYTHON
+from support.kubernetes.real_nodes import until
+
+EXAMPLE = Path(__file__).parents[3] / "config/examples/gang-roles.yaml"
+WAIT_S = 180
+VOLUMES = [{"claim": "runs", "mount": "/runs"}]
+
+
+def submit(daemon: RealDaemon, directory: Path, document: dict[str, Any]) -> ffd.Run:
+    (directory / "roles.json").write_text(json.dumps(document))
+    return ffd.connect(daemon.address).submit(directory / "roles.json")
+
+
+def example(**fields: Any) -> dict[str, Any]:
+    """Return the example with GPUs, so that one copy fills two nodes. Its trainer waits for the file /runs/go."""
+    document = parse_source(EXAMPLE.read_bytes(), EXAMPLE.name).mapping
+    task = document["tasks"]["learn"]
+    task |= {"image": PYTHON, "volumes": VOLUMES, **fields}
+    trainer, rollout = task["roles"]["trainer"], task["roles"]["rollout"]
+    trainer["resources"]["gpus"], rollout["resources"]["gpus"] = 8, 4
+    trainer["run"] = f"touch /runs/started; until [ -e /runs/go ]; do sleep 0.2; done; {trainer['run']}"
+    return document
+
+
+def kill_one(*argv: str) -> None:
+    for process in Path("/proc").glob("[0-9]*"):  # Only this cluster's processes are visible.
+        with suppress(OSError):
+            if (process / "cmdline").read_text().split("\0")[:-1] == list(argv):
+                return os.kill(int(process.name), signal.SIGKILL)
+    raise AssertionError(f"no process runs {argv}")
+
+
+def pod_names(plane: ControlPlane) -> list[str]:
+    return plane.kubectl("-n", "ffd", "get", "pods", "-o", "name").split()
+
+
+def check_example(plane: ControlPlane, daemon: RealDaemon, directory: Path, copies_count: int, **fields: Any) -> None:
+    """Submit copies to a cluster of two nodes, which fits one at a time, and kill a server of the first."""
+    started, go = directory / "runs/started", directory / "runs/go"
+    until(lambda: not pod_names(plane))  # Earlier workflows may still have pods.
+    first, *others = (submit(daemon, directory, example(**fields)) for _ in range(copies_count))
+    until(lambda: started.exists() or first.state == "failed", WAIT_S)
+    assert started.exists(), (first.tasks, first.logs())
+    labels = plane.kubectl("-n", "ffd", "get", "pods", "-l", "ffd/gang-role", "-o", "jsonpath={..ffd/gang-role}")
+    assert sorted(labels.split()) == ["reward", "rollout", "rollout", "trainer"]
+    kill_one("python3", "serve.py", "sample")
+    go.touch()
+    for run in (first, *others):
+        assert run.wait(WAIT_S).state == "succeeded", (run.tasks, run.logs())
+        assert run["learn"].outputs["word"] == "flowforge"
+    log = first["learn"].logs()
+    ports = re.findall(r"listens on port (\d+)", log)
+    assert (len(ports), len(set(ports))) == (4, 3) and "restart 1 of 3" in log and "restart 2" not in log, log
+    until(lambda: not pod_names(plane))
+    started.unlink()
+    go.unlink()
+
+
+def check_missing_python(daemon: RealDaemon, directory: Path) -> None:
+    """Without the sidecar, a service cannot run in an image that has no Python."""
+    roles = {"client": {"image": PYTHON, "run": "true"}, "cache": {"image": BUSYBOX, "service": True, "run": "cat"}}
+    (row,) = submit(daemon, directory, {"tasks": {"bare": {"roles": roles}}}).wait(WAIT_S).tasks
+    assert row["state"] == "failed" and "cache" in row["reason"] and "the image has no python3" in row["reason"], row
+
+
+def check_without_python(daemon: RealDaemon, directory: Path, bare_image: str) -> None:
+    """With the sidecar, a service in an image that has only /busybox is probed, restarted and stopped."""
+    crash_once = "[ -e $HOME/index.html ] || { echo hello > $HOME/index.html; exit 1; }"
+    serve = ["/busybox", "sh", "-c", f"{crash_once}; exec /busybox httpd -f -p $FFD_PORT_http -h $HOME"]
+    web = {"service": True, "ports": ["http"], "ready": {"port": "http", "path": "/"}, "restart": 1}
+    roles = {
+        "web": {"image": bare_image, "command": serve, **web},
+        "client": {"image": BUSYBOX, "run": 'echo "page=$(wget -qO- http://$FFD_ADDRS_web_http/)" > $FFD_OUTPUT'},
+    }
+    run = submit(daemon, directory, {"tasks": {"bare": {"roles": roles, "outputs": {"page": "string"}}}})
+    assert run.wait(WAIT_S).state == "succeeded" and run["bare"].outputs["page"] == "hello", (run.tasks, run.logs())

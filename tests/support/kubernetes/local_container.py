@@ -1,0 +1,21 @@
+"""Run a pod's container as a local process."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR
+from ffd.plugins._runtime.kubernetes.manifest.sidecar import SPOOL
+
+
+def run_container(container: dict[str, Any], directory: Path) -> subprocess.Popen[bytes]:
+    """Start a container's command with this machine's Python, and with its volumes in `directory`."""
+    words = [
+        word.replace(SPOOL, f"{directory}/spool").replace(SDK_DIR, str(directory)) for word in container["command"]
+    ]
+    env = {"PATH": os.defpath, **{variable["name"]: variable["value"] for variable in container["env"]}}
+    return subprocess.Popen([sys.executable, *words[1:]], env=env, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL)

@@ -1,0 +1,9 @@
+"""Helm, from conda-forge."""
+
+from __future__ import annotations
+
+from support.servers.lifecycle import from_conda_forge, installed
+
+
+def program():
+    return installed("helm", "bin/helm", lambda directory: from_conda_forge(directory, "kubernetes-helm")) / "bin/helm"

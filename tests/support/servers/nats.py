@@ -1,0 +1,22 @@
+"""A NATS server with JetStream, built from its Go module."""
+
+from __future__ import annotations
+
+import os
+
+from support.servers.lifecycle import Server, accepts_connections, installed, run
+
+MODULE = "github.com/nats-io/nats-server/v2@v2.15.3"
+
+
+def install(home):
+    run("go", "install", MODULE, env={**os.environ, "GOBIN": str(home), "CGO_ENABLED": "0"})
+
+
+def nats_server(directory, port, *, certificate=None, password=""):
+    """Return a `Server`. With a password, it admits only the user `ffd`."""
+    command = [installed("nats", "nats-server", install) / "nats-server", "--addr", "127.0.0.1", "--port", port]
+    command += ["--jetstream", "--store_dir", directory]
+    command += ["--tls", "--tlscert", certificate, "--tlskey", certificate] if certificate else []
+    command += ["--user", "ffd", "--pass", password] if password else []
+    return Server(command, directory, lambda: accepts_connections(port))

@@ -1,0 +1,109 @@
+"""Run the runtime conformance suite against the test cluster. This is a script for its login node.
+
+It prints one JSON object, which maps each check's name to its traceback, or to "" if it passed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import traceback
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from ffd.core.effects import Launch, _BatchWaiting
+from ffd.core.model import AttemptId, Place
+from ffd.core.spec import Gang, Resources
+from ffd.plugins._logs.files import FileLogs
+from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
+from ffd.plugins._runtime.slurm.settings import SlurmSettings
+from ffd.plugins.ports import Credentials, Found, StoreIdentity
+from ffd.testing._polling import next_poll
+from ffd.testing.conformance.runtime import CHECKS, PATIENCE_S, Check, Wish
+from support.conformance.runtime_worlds import LocalWorld
+
+PARALLEL_COUNT = 3
+
+
+class PlacingRuntime(SlurmRuntime):
+    """Places each replica on `node`, as the core would. A check may build its orders before there is a node."""
+
+    node = ""
+
+    def is_open(self, node: str) -> bool:
+        return self._workers[node].is_open
+
+    async def launch(self, order: Launch, credentials: Credentials) -> None:
+        await super().launch(replace(order, places=(Place(self.node),) * len(order.places)), credentials)
+
+
+class SlurmWorld(LocalWorld):
+    """The local world's shell scripts, in an allocation of one node. Its named pipes work across the test cluster."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.settings_table = SlurmSettings(work_dir=str(directory / "work"), idle_ms=600_000)
+        self._store = StoreIdentity(os.urandom(8).hex(), 1)
+
+    async def open(self) -> SlurmRuntime:
+        runtime = PlacingRuntime(self.state_dir, FileLogs(self.state_dir), settings=self.settings_table)
+        runtime.set_store(self._store)
+        await runtime.list()
+        pool = runtime.batch_pools().pools[0]
+        waiting = _BatchWaiting(Resources(cpu_millis=1000), Gang(), 1, 60_000, pool.name, node_kind=pool.node.name)
+        async with asyncio.timeout(2 * PATIENCE_S):
+            while not (names := [each.name for each in await runtime.inventory() if runtime.is_open(each.name)]):
+                # A worker that has replicas only needs time to reconnect.
+                await runtime.demand(() if await runtime.list() else (waiting,))
+                await next_poll()
+        await runtime.demand(())
+        runtime.node = names[0]
+        return runtime
+
+    async def finish(self, found: Found) -> None:
+        """Let a replica exit. `found.ref` names its node, so look for its process, which the login node can see."""
+        marks = {f"FFD_RANK={found.rank}", f"REPLICA_PREFIX={self._path_prefix(found.attempt)}"}
+        assert any(marks <= each for each in environments()), f"{found} has no process"
+        pipe = os.open(self.pipe(found.attempt, found.rank, "end"), os.O_RDWR)
+        try:
+            os.write(pipe, b"\n")
+            async with asyncio.timeout(PATIENCE_S):
+                while any(marks <= each for each in environments()):
+                    await next_poll()
+        finally:
+            os.close(pipe)
+
+    def order(self, attempt: AttemptId, wish: Wish, replicas: int = 1) -> Launch:
+        order = super().order(attempt, wish, replicas)
+        return replace(order, env={"REPLICA_PREFIX": str(self._path_prefix(attempt))})
+
+
+def environments() -> Iterator[set[str]]:
+    for path in Path("/proc").glob("[0-9]*/environ"):
+        with suppress(OSError):
+            yield set(os.fsdecode(path.read_bytes()).split("\0"))
+
+
+async def run_check(check: Check, slots: asyncio.Semaphore) -> str:
+    directory = Path.home() / str(CHECKS.index(check))
+    directory.mkdir()
+    async with slots:
+        try:
+            await check(SlurmWorld(directory))
+        except Exception:  # noqa: BLE001
+            return traceback.format_exc()
+    return ""
+
+
+async def main() -> None:
+    slots = asyncio.Semaphore(PARALLEL_COUNT)
+    failures = await asyncio.gather(*(run_check(check, slots) for check in CHECKS))
+    print(json.dumps({check.__name__: failure for check, failure in zip(CHECKS, failures, strict=True)}))
+
+
+if __name__ == "__main__":
+    asyncio.run(main())
