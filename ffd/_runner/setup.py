@@ -1,31 +1,21 @@
-"""The steps with which the task wrapper sets up a replica, and the removal of the files that they copied.
-
-In a private working directory, the task's `files` and `inputs` take precedence over files of the code snapshot.
-"""
+"""The task wrapper's plan, and the state, errors and file operations that its parts share. See also `setup_steps`."""
 
 from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypedDict
 
-from ffd._portable.checkpoint_dir import CheckpointLink, is_inside
+from ffd._portable.checkpoint_dir import CheckpointLink
 from ffd._runner.daemon_link import DaemonLink
-from ffd._runner.s3 import transfers
 from ffd.errors import FfdError
-from ffd.sdk._blobs.transfer import download, parse_uri
-from ffd.sdk._code.archive import unpack
-from ffd.sdk._code.import_path import snapshot_entries
 from ffd.sdk.errors import Superseded
-from ffd.sdk.lines import notice
 
 if TYPE_CHECKING:
     from ffd._runner.python_env.setup import PythonHost
     from ffd._runner.service_role import ServicePlan
-
-_ACCESS_CHECK_S = 2  # how long the check of the S3 keys waits for a server that does not answer
 
 
 class Plan(TypedDict, total=False):
@@ -165,176 +155,3 @@ def merge(source: str, target: str) -> Iterator[tuple[str, str]]:
             yield from merge(os.path.join(source, name), os.path.join(target, name))
     else:
         yield source, target
-
-
-# ------------------------------------------------------------------------------------------------------------- steps
-
-
-def unpack_code(setup: Setup) -> None:
-    if not setup.plan["code"]:
-        return
-    setup.daemon.phase("unpacking the code")
-    with failing_as("cannot unpack the code snapshot"):
-        tree = setup.temporary_path("code")
-        os.mkdir(tree)
-        names = unpack(setup.daemon.blobs.get(setup.plan["code"]), tree)
-        setup.copies.update((f"{setup.directory}/{name}", signature(f"{tree}/{name}")) for name in names)
-        for _, taken in merge(tree, setup.directory):
-            setup.copies.pop(taken, None)
-        roots = snapshot_entries(setup.directory, setup.temporary_path)
-    setup.env["PYTHONPATH"] = os.pathsep.join(filter(None, (*roots, setup.env.get("PYTHONPATH"))))
-
-
-def provide_python(setup: Setup) -> None:
-    if python := setup.plan["python"]:
-        from ffd._runner.python_env.setup import set_up_python
-
-        set_up_python(setup, python)
-
-
-def enter_directory(setup: Setup) -> None:
-    workdir = setup.plan["workdir"]
-    with failing_as("cannot create the working directory"):
-        if setup.directory and not os.path.isabs(workdir):
-            os.makedirs(os.path.join(setup.directory, workdir), exist_ok=True)
-            os.chdir(os.path.join(setup.directory, workdir))
-        elif not workdir and setup.plan["shared"] is not None and not os.access(".", os.W_OK):
-            os.chdir(setup.env["HOME"])  # In most images, only root can write to the working directory.
-    setup.env["PWD"] = os.getcwd()
-
-
-def prepare_s3(setup: Setup) -> None:
-    """Check the task's S3 keys and install obstore now, so that neither fails after the program has run."""
-    uris = (uri for value in setup.plan["inputs"].values() for uri in ([value] if isinstance(value, str) else value))
-    has_destinations = any(destination for _, destination in setup.plan["stored"].values())
-    if has_destinations or any(uri.startswith(transfers.S3) for uri in uris):
-        from ffd._runner.python_env.setup import tool_python
-
-        with failing_as("cannot use S3"):
-            transfers.s3_config(setup.env, needs_keys=has_destinations)
-        setup.s3_python = tool_python(setup, transfers.REQUIREMENTS, transfers.PYTHON_VERSIONS)
-    buckets = {uri.split("/")[2]: (name, uri) for name, (_, uri) in setup.plan["stored"].items() if uri}
-    for name, uri in buckets.values() if setup.rank == 0 else ():
-        with failing_as(f"artifact {name} could not be copied to {uri}"):
-            transfers.run_copier(setup.s3_python, setup.env, {"uri": uri, "retry_s": _ACCESS_CHECK_S}, is_upload=False)
-
-
-def fetch_inputs(setup: Setup) -> None:
-    uris: dict[str, str] = {}
-    for path, value in setup.plan["inputs"].items():
-        if setup.checkpoint and not setup.fills_checkpoint and is_inside(_place_of(path), setup.checkpoint.path):
-            continue
-        if isinstance(value, str):
-            uris[path] = value
-            continue
-        with failing_as(f"cannot create the input {path}"):
-            _clear(setup, path)
-            os.mkdir(path)
-        uris.update((f"{path}/{index}", uri) for index, uri in enumerate(value))
-    for number, (path, uri) in enumerate(uris.items(), start=1):
-        setup.daemon.phase(f"fetching input {number} of {len(uris)}: {path}")
-        with failing_as(f"cannot fetch the input {path} from {uri}", missing_cause="input"):
-            _clear(setup, path)
-            if uri.startswith(transfers.S3):
-                _fetch_from_s3(setup, uri, os.path.abspath(path))
-            else:
-                download(setup.daemon.blobs, parse_uri(uri)[1], path)
-            setup.copies.update(signatures(os.path.abspath(path)))
-
-
-def _fetch_from_s3(setup: Setup, uri: str, path: str) -> None:
-    """Download an input, and verify it if it is an upstream task's artifact or a part of one."""
-    checksums = setup.plan.get("checksums", {})
-    prefixes = [uri[: index + 1] for index, character in enumerate(uri) if character == "/"]
-    artifact = next((each for each in (uri, f"{uri}/", *reversed(prefixes)) if each in checksums), "")
-    if artifact:
-        editor = setup.plan.get("editors", {}).get(artifact, "")
-        expected = [artifact, checksums[artifact], setup.env["FFD_WORKFLOW"], bool(editor)]
-        request = {"uri": uri, "path": path, "artifact": expected}
-        if transfers.run_copier(setup.s3_python, setup.env, request, is_upload=False).get("is_edited"):
-            setup.edited_inputs[artifact] = editor
-    else:
-        transfers.copy(setup.s3_python, setup.env, uri, path, is_upload=False)
-
-
-def _place_of(path: str) -> str:
-    """Resolve the parents of a path. A link at the path itself is not followed, because an input replaces it."""
-    return os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path))
-
-
-def _clear(setup: Setup, path: str) -> None:
-    """Make room for an input, by removing what the snapshot has at its path."""
-    parent = os.path.realpath(os.path.dirname(path))
-    if not f"{parent}/".startswith(f"{setup.directory}/"):
-        raise StagingError(f"the input {path} would be outside the working directory, in {parent}")
-    os.makedirs(parent, exist_ok=True)
-    if os.path.isdir(path) and not os.path.islink(path):
-        shutil.rmtree(path)
-    elif os.path.lexists(path):
-        os.unlink(path)
-
-
-def _inspect_checkpoint(setup: Setup) -> None:
-    """Find out whether the inputs below a relative `checkpoint.path` are needed."""
-    if path := setup.plan.get("checkpoint"):
-        link = CheckpointLink.at(path, setup.env["FFD_CHECKPOINT_DIR"])
-        if any(is_inside(link.path, directory) for directory in setup.plan["shared"] or ()):
-            return  # The path is on a volume, so it outlives the attempt as it is.
-        setup.checkpoint = link
-        with failing_as("cannot read the checkpoint directory"):
-            setup.fills_checkpoint = setup.rank == 0 and not link.is_intact() and link.recover()
-
-
-def _write_files(setup: Setup) -> None:
-    for name, content in setup.plan.get("files", {}).items():
-        with failing_as(f"files: cannot write {name}"):
-            os.makedirs(os.path.dirname(name) or ".", exist_ok=True)
-            with suppress(FileNotFoundError):
-                os.unlink(name)  # The snapshot may have a link here.
-            with open(name, "w", encoding="utf-8", newline="") as file:
-                file.write(content)
-
-
-def _link_checkpoint(setup: Setup) -> None:
-    if setup.checkpoint is None:
-        return
-    path, phase = setup.plan["checkpoint"], {"rank": 0, "phase": "filling the checkpoint directory"}
-    link = setup.checkpoint = CheckpointLink.at(path, setup.checkpoint.directory)  # An input may have replaced a link.
-    try:
-        with failing_as(f"cannot set up the checkpoint directory {path}"):
-            link.create(setup.fills_checkpoint, setup.env["FFD_ATTEMPT"], lambda: setup.daemon.post("phase", phase))
-    except StagingError as error:
-        if setup.directory:
-            raise
-        setup.checkpoint = None  # An image's directory may be read-only, and the program can use the variable instead.
-        notice(f"{error}; only the files in $FFD_CHECKPOINT_DIR outlive this attempt")
-    if setup.rank and "service" not in setup.plan:  # The gang waits for a service, so it must start first.
-        setup.daemon.wait_for_gang("ready")  # Rank 0 may still be moving files, such as the program itself.
-
-
-def _copy_original_checkpoint(setup: Setup) -> None:
-    if shell := setup.plan.get("shell"):
-        from ffd._runner.shell.setup import provide_checkpoint
-
-        provide_checkpoint(setup, shell)
-
-
-def _provide_shell(setup: Setup) -> None:
-    if shell := setup.plan.get("shell"):
-        from ffd._runner.shell.setup import provide_commands
-
-        provide_commands(setup, shell)
-
-
-STEPS: tuple[Callable[[Setup], None], ...] = (
-    unpack_code,
-    provide_python,
-    enter_directory,
-    prepare_s3,
-    _copy_original_checkpoint,
-    _inspect_checkpoint,
-    fetch_inputs,
-    _write_files,
-    _link_checkpoint,
-    _provide_shell,
-)

@@ -31,7 +31,8 @@ from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.output_filters import wait_for_filters
 from ffd._runner.progress_watch import ProgressWatch
 from ffd._runner.replaced_link import follow_moved_link, save_replacement
-from ffd._runner.setup import STEPS, Plan, Setup, StagingError, failing_as
+from ffd._runner.setup import Plan, Setup, StagingError, failing_as
+from ffd._runner.setup_steps import STEPS
 from ffd._runner.use_reports import reporting_use
 from ffd.errors import FfdError
 from ffd.sdk.lines import notice
