@@ -2038,6 +2038,14 @@ RENAMED: dict[str, dict[str, str]] = {
         "Workload.shape": "add_template",
         "declare": "declare_durations",
     },
+    "ffd._runner.setup": {
+        "STEPS": "ffd._runner.setup_steps:STEPS",
+        "enter_directory": "ffd._runner.setup_steps:enter_directory",
+        "fetch_inputs": "ffd._runner.setup_steps:fetch_inputs",
+        "prepare_s3": "ffd._runner.setup_steps:prepare_s3",
+        "provide_python": "ffd._runner.setup_steps:provide_python",
+        "unpack_code": "ffd._runner.setup_steps:unpack_code",
+    },
     "ffd._source": {
         "Enough": "TooManyErrors",
         "TooMuch": "ParseAborted",

@@ -33,7 +33,7 @@ Modules of the workflow client:
     authoring, placeholders: Build workflows from Python functions.
 
 Modules of the task wrapper, which prepares a task and stores its results:
-    wrapper: Runs the program between the steps in `_runner.setup`, `_runner.artifacts.store` and
+    wrapper: Runs the program between the steps in `_runner.setup_steps`, `_runner.artifacts.store` and
     `_runner.s3.transfers`. wrapper_daemon: Reports the wrapper's phase, and waits for the other replicas. python_lock,
     python_setup, env_store: Resolve, install and share Python environments.
 
