@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from ffd._cli.settings_file import read_settings
 from ffd._portable import contexts
 from ffd._view import terminal
 from ffd.errors import Refusal
@@ -51,8 +52,6 @@ def temporary_runtime(state_dir: str, flag: str, pretend: str) -> str:
 
 
 def _configured() -> Settings | None:
-    from ffd._cli.daemon import read_settings
-
     return read_settings(path) if (path := os.environ.get("FFD_CONFIG")) else None
 
 

@@ -72,7 +72,7 @@ def daemon(file: str | None, form: str) -> None:
     """
     import tomllib
 
-    from ffd._cli.daemon import read_settings, read_text
+    from ffd._cli.settings_file import read_settings, read_text
     from ffd._config import settings
 
     file_settings = tomllib.loads(read_text(file)) if file else {}

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ffd._cli import exit_codes, output
-from ffd._cli.daemon import settings_of
+from ffd._cli.daemon_settings import settings_of
 from ffd._cli.session import Session, pass_session, run_async
 from ffd._view import terminal
 from ffd.core._text import counted

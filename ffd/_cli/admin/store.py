@@ -7,7 +7,7 @@ import os
 import click
 
 from ffd._cli import output
-from ffd._cli.daemon import settings_of
+from ffd._cli.daemon_settings import settings_of
 from ffd._cli.session import Session, pass_session, run_async
 from ffd._view import terminal
 from ffd.errors import Refusal

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import click
 
 from ffd._cli import exit_codes
-from ffd._cli.daemon import read_settings
 from ffd._cli.session import ClientCommand, DurationType, Session, pass_session
+from ffd._cli.settings_file import read_settings
 from ffd._cli.source import parse_params, read_source, render_diagnostics
 from ffd._view import terminal
 from ffd.errors import Refusal

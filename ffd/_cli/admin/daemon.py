@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from ffd._cli import output, runtime_choice
+from ffd._cli import output
+from ffd._cli.daemon_settings import settings_to_start
 from ffd._cli.session import ClientCommand, Session, pass_session, run_async
-from ffd._portable import contexts
+from ffd._cli.settings_file import read_settings
 from ffd._view import terminal
 from ffd.errors import Refusal
 
 if TYPE_CHECKING:
-    from ffd._config.settings import Settings
     from ffd.core.pages import DaemonPage
     from ffd.plugins.ports import Permission
 
@@ -96,70 +96,6 @@ def run(
     from ffd._daemon import bootstrap  # slow import, deferred until the settings are loaded
 
     return run_async(lambda: bootstrap.run(settings))
-
-
-def settings_to_start(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
-    """Return the settings of a daemon that is about to start, and prepare the state directory if it uses Slurm."""
-    from msgspec.structs import replace
-
-    loaded = read_settings(config)
-    settings = _with_flags(session, loaded, given, has_file=bool(config))
-    if settings.daemon.runtime != runtime_choice.SLURM:
-        return settings
-    if settings.daemon.pretend:
-        raise click.UsageError("--pretend cannot be combined with the slurm runtime")
-    stated = replace(loaded.daemon, **given)
-    if not stated.state_dir:
-        runtime_choice.prepare_for_slurm(session)
-    state_dir = stated.state_dir or session.config.state.text
-    listen = stated.listen or (contexts.state_address(state_dir),)
-    return replace(settings, daemon=replace(settings.daemon, state_dir=state_dir, listen=listen))
-
-
-def settings_of(session: Session, config: str | None, given: dict[str, Any]) -> Settings:
-    """Load the daemon's settings from the file `config`, and apply the command-line flags.
-
-    `given` maps names of `[daemon]` settings to the flag values that override them. If the state directory or listen
-    address is still unset, fill in its default. Without a file, the Slurm runtime's saved settings apply.
-    """
-    return _with_flags(session, read_settings(config), given, has_file=bool(config))
-
-
-def _with_flags(session: Session, loaded: Settings, given: dict[str, Any], *, has_file: bool) -> Settings:
-    import msgspec
-
-    from ffd._portable.contexts import state_address
-
-    daemon_settings = msgspec.structs.replace(loaded.daemon, **given)
-    state = session.config.state
-    has_explicit_state_dir = bool(daemon_settings.state_dir) or state.origin != contexts.BUILT_IN
-    daemon_settings = msgspec.structs.replace(daemon_settings, state_dir=daemon_settings.state_dir or state.text)
-    if not daemon_settings.listen:
-        default_address = state_address(daemon_settings.state_dir) if has_explicit_state_dir else contexts.own_address()
-        daemon_settings = msgspec.structs.replace(daemon_settings, listen=(default_address,))
-    settings = msgspec.structs.replace(loaded, daemon=daemon_settings)
-    has_choice = "runtime" in given or "pretend" in given or daemon_settings.store != "sqlite"
-    is_remembered = not has_choice and runtime_choice.was_slurm(daemon_settings.state_dir)
-    if not has_file and (is_remembered or daemon_settings.runtime == runtime_choice.SLURM):
-        return runtime_choice.with_slurm(settings)
-    return settings
-
-
-def read_settings(config: str | None) -> Settings:
-    """Load the settings file `config`, or return the default settings if no file is given."""
-    from ffd._config import settings
-
-    return settings.load(read_text(config), config) if config else settings.Settings()
-
-
-def read_text(path: str) -> str:
-    """Read the --config file as UTF-8. Raise `Refusal` if it cannot be read or decoded."""
-    try:
-        return Path(path).read_text(encoding="utf-8")
-    except UnicodeDecodeError:
-        raise Refusal(f"{path}: the file is not valid UTF-8", hint="save the file as UTF-8", field="--config") from None
-    except OSError as error:
-        raise Refusal(f"{path}: {error.strerror or error}", field="--config") from None
 
 
 @daemon.command(cls=ClientCommand)

@@ -1,0 +1,28 @@
+"""Read the daemon's settings file, which --config or FFD_CONFIG names."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ffd.errors import Refusal
+
+if TYPE_CHECKING:
+    from ffd._config.settings import Settings
+
+
+def read_settings(config: str | None) -> Settings:
+    """Load the settings file `config`, or return the default settings if no file is given."""
+    from ffd._config import settings
+
+    return settings.load(read_text(config), config) if config else settings.Settings()
+
+
+def read_text(path: str) -> str:
+    """Read the --config file as UTF-8. Raise `Refusal` if it cannot be read or decoded."""
+    try:
+        return Path(path).read_text(encoding="utf-8")
+    except UnicodeDecodeError:
+        raise Refusal(f"{path}: the file is not valid UTF-8", hint="save the file as UTF-8", field="--config") from None
+    except OSError as error:
+        raise Refusal(f"{path}: {error.strerror or error}", field="--config") from None
