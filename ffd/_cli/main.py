@@ -94,7 +94,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "user": CommandEntry(CLUSTER, "access.user:user", "Block users, and show what they still run."),
     "audit": CommandEntry(CLUSTER, "access.roles:audit", "Show who changed what."),
     "export": CommandEntry(CLUSTER, "admin.export:export", "Show and replay the delivery of events to sinks."),
-    "daemon": CommandEntry(CLUSTER, "daemon:daemon", "Run, inspect and stop the daemon."),
+    "daemon": CommandEntry(CLUSTER, "admin.daemon:daemon", "Run, inspect and stop the daemon."),
     "backup": CommandEntry(CLUSTER, "admin.backup:backup", "Back up the daemon's state, and check a backup."),
     "restore": CommandEntry(CLUSTER, "admin.backup:restore", "Restore the daemon's state from a backup."),
     "store": CommandEntry(CLUSTER, "admin.store:store", "Copy the daemon's state between SQLite and Postgres."),

@@ -85,6 +85,7 @@ MOVED = {
     "ffd.cli.compare": "ffd._cli.viewing.compare",
     "ffd.cli.config": "ffd._cli.admin.config",
     "ffd.cli.control": "ffd._cli.running.control",
+    "ffd.cli.daemon": "ffd._cli.admin.daemon",
     "ffd.cli.demo": "ffd._cli.capacity.demo",
     "ffd.cli.describe": "ffd._cli.viewing.describe",
     "ffd.cli.doctor": "ffd._cli.admin.doctor",
@@ -624,6 +625,10 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd._cli.viewing.describe": {
         "STORY_PAGES": "MAX_EVENT_PAGES",
+    },
+    "ffd._cli.admin.daemon": {
+        "settings_of": "ffd._cli.daemon_settings:settings_of",
+        "read_text": "ffd._cli.settings_file:read_text",
     },
     "ffd._cli.admin.doctor": {
         "FALLOC_KEEP_SIZE": "ffd.plugins._runtime.sparse_files:FALLOC_KEEP_SIZE",

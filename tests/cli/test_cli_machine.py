@@ -13,7 +13,7 @@ import pytest
 from support.cli.cli_network import Ffd, Network
 
 from ffd import __version__
-from ffd._cli.daemon import settings_of
+from ffd._cli.daemon_settings import settings_of
 from ffd._cli.session import Session
 from ffd.core import _step
 from ffd.core.pages import DaemonPage
