@@ -202,13 +202,17 @@ def load(text: str, filename: str) -> Settings:
 
     Raises Refusal (invalid) with one line for each invalid setting.
     """
+    return build(parse(text, filename), filename)
+
+
+def parse(text: str, filename: str) -> dict[str, Any]:
+    """Return the tables of a settings file without validating them. Raise Refusal (invalid) for a syntax error."""
     try:
-        tables = tomllib.loads(text.removeprefix("\ufeff"))  # Notepad and PowerShell write a byte order mark
+        return tomllib.loads(text.removeprefix("\ufeff"))  # Notepad and PowerShell write a byte order mark
     except tomllib.TOMLDecodeError as error:
         line = text.partition("\u00a0")[0].count("\n") + 1
         hint = f"replace the non-breaking space on line {line} with a regular space" if "\u00a0" in text else ""
         raise Refusal(f"{filename}: invalid TOML: {error}", field=filename, hint=hint) from None
-    return build(tables, filename)
 
 
 def build(tables: dict[str, Any], origin: str) -> Settings:

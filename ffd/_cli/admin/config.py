@@ -70,12 +70,10 @@ def daemon(file: str | None, form: str) -> None:
     Each value comes from the --config file or is a default. The list includes the settings of installed plugins.
     Secrets are hidden. See config/ffd.toml for a description of each setting.
     """
-    import tomllib
-
     from ffd._cli.settings_file import read_settings, read_text
     from ffd._config import settings
 
-    file_settings = tomllib.loads(read_text(file)) if file else {}
+    file_settings = settings.parse(read_text(file), file) if file else {}
     rows = [
         {
             "setting": f"{table}.{name}",
