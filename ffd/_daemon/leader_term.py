@@ -2,16 +2,16 @@
 
 A term recovers the state and then runs these components in one cancel scope:
 
-    controller (two tasks) -> launcher (worker pool), timers -> watcher -> controller
+    controller (two tasks) -> executor (launcher, timers, watcher) -> controller
 
 It ends when the lease is lost, a component fails or the daemon stops. `leader_election` creates each term.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import anyio
 
@@ -19,16 +19,13 @@ from ffd._daemon.blob_collector import BlobCollector
 from ffd._daemon.cache_eviction import CacheEviction
 from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.error_boundary import run_guarded
-from ffd._daemon.execution.artifact_checks import ArtifactChecker
 from ffd._daemon.execution.demand import Demand
-from ffd._daemon.execution.edited_files import EditedFilesCheck
 from ffd._daemon.execution.ephemeral import Ephemeral
+from ffd._daemon.execution.executor import Executor, Job
 from ffd._daemon.execution.idle_gpus import IdleGpus
-from ffd._daemon.execution.idle_stacks import IdleStacks
 from ffd._daemon.execution.launch_secrets import LaunchSecrets
 from ffd._daemon.execution.launcher import Launcher
 from ffd._daemon.execution.timers import Timers
-from ffd._daemon.execution.watcher import Watcher
 from ffd._daemon.lease_guard import LeaseGuard
 from ffd._daemon.project_blobs import StoredProjectBlobs
 from ffd._daemon.queries.archive import Archive, History
@@ -42,6 +39,7 @@ from ffd._daemon.queries.ref_resolver import RefResolver
 from ffd._daemon.queries.runs import Runs
 from ffd._daemon.queries.tenant_metrics import TenantMetrics
 from ffd._daemon.queries.trends import Trends
+from ffd._daemon.runtime_calls import RuntimeCalls
 from ffd._daemon.series.use import UseRecorder
 from ffd._daemon.telemetry import Metrics
 from ffd._daemon.write_path import recovery
@@ -53,19 +51,17 @@ from ffd._daemon.write_path.poison import CommitRejected, Poison
 from ffd._daemon.write_path.records import StoredRecords
 from ffd._daemon.write_path.restores import Lineage, Restores
 from ffd._daemon.write_path.run_numbers import RunNumbers
-from ffd.core import effects
 from ffd.core._decision import Decision
 from ffd.core._scheduler.demand import demand as current_demand
 from ffd.core._state.apply import State
-from ffd.core._views.gang_roles import watched_ranks
 from ffd.core.model import AttemptId
 from ffd.core.pages import RUNTIME_DEGRADED
 from ffd.core.reports import RecordsQueued
 from ffd.errors import FfdError, Unavailable
 from ffd.plugins._interfaces import optional
-from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt, require_log_batches
+from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt
 from ffd.plugins._interfaces.use_samples import SupportsUseSamples
-from ffd.plugins.ports import Batch, Runtime, TellDemand, WorkflowHistory
+from ffd.plugins.ports import Batch, Runtime, WorkflowHistory
 from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
 
 if TYPE_CHECKING:
@@ -89,6 +85,8 @@ class LeaderTerm:
     commits: Commits
     inbox: Inbox
     controller: Controller
+    executor: Executor
+    runtime_calls: RuntimeCalls
     launcher: Launcher
     timers: Timers
     publisher: Publisher
@@ -174,26 +172,6 @@ class LeaderTerm:
         phases |= {attempt: why for attempt, why in self._secrets.obstacles.items() if attempt.workflow == workflow}
         return phases | (optional.obstacles_of(self._runtime, workflow) if self._runtime is not None else {})
 
-    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
-        return await optional.secret_warnings(self._runtime, names)
-
-    def exec_runtime(self) -> SupportsExec:
-        return optional.require_exec(self._runtime)
-
-    def port_forward_runtime(self) -> SupportsPortForward:
-        return optional.require_port_forward(self._runtime)
-
-    async def receive_log(self, attempt: AttemptId, batch: LogBatch) -> LogReceipt:
-        self.check_lease()
-        receiver = require_log_batches(self._runtime)
-        if batch.use is not None:
-            await self.use_recorder.record(attempt, batch.rank, batch.use)
-        return await receiver.receive_log(attempt, batch)
-
-    async def identify(self, token: str) -> AttemptId:
-        """Return the attempt that a runtime-issued task token belongs to."""
-        return await optional.identify(self._runtime, token)
-
     @property
     def has_progressed(self) -> bool:
         return hasattr(self, "commits") and self.commits.durable >= self._initial_commit + MIN_PROGRESS_COMMITS
@@ -240,19 +218,24 @@ class LeaderTerm:
 
             self.export = Relay(parts, self.records, self.names, head.number, self._metrics, restores.sink_is_ahead)
             await self.export.load()
-        self.timers = Timers(parts.clock, self.inbox, self._last_activity_ms)
-        self.launcher = Launcher(parts, runtime, self._lease_guard, self._metrics, self._address)
-        self.launcher.secrets = self._secrets
-        self._idle_stacks = IdleStacks(parts, runtime, state, self.launcher.perform)
-        self.files_check = EditedFilesCheck(state, parts.settings.limits, self.inbox.report)
-        self._artifact_checker = ArtifactChecker(runtime, self.inbox, self.blobs.require_content)
-        self.watcher = Watcher(parts, runtime, self.inbox, self._poison, self.ephemeral, self.files_check)
-        self.controller = Controller(
-            parts, self.epoch, self.state, self.commits, self.inbox, self._metrics, self._dispatch, self._refresh_demand
+        self.executor = executor = Executor(
+            parts,
+            runtime,
+            state=state,
+            inbox=self.inbox,
+            ephemeral=self.ephemeral,
+            secrets=self._secrets,
+            blobs=self.blobs,
+            lease_guard=self._lease_guard,
+            poison=self._poison,
+            metrics=self._metrics,
+            address=self._address,
         )
-        notify_demand = optional.demand_of(runtime)
-        self.demand = Demand(parts, self.state, partial(self._notify_demand, notify_demand)) if notify_demand else None
-        self._effect_handlers = self._effect_table()
+        self.launcher, self.timers, self.demand = executor.launcher, executor.timers, executor.demand
+        self.watcher, self.files_check = executor.watcher, executor.files_check
+        self.controller = Controller(
+            parts, self.epoch, state, self.commits, self.inbox, self._metrics, self._dispatch, executor.refresh_demand
+        )
         self._metrics.leader_terms.inc()
         self._on_start(self)
 
@@ -283,6 +266,7 @@ class LeaderTerm:
         series_count = parts.settings.telemetry.task_series_count
         self.tenant_metrics = TenantMetrics(state, self.names, self.ephemeral, series_count, self.started_at_ms)
         self.use_recorder = UseRecorder(parts, state, self.ephemeral.use)
+        self.runtime_calls = RuntimeCalls(self._runtime, self.use_recorder, self.check_lease)
         self.trends = Trends(state, self.ready_count, parts.clock, parts.past_trends)
         self.idle_gpus = IdleGpus(parts, state, self.ephemeral)
         self.measured_ledger = MeasuredLedger(parts, state, self.records)
@@ -293,20 +277,14 @@ class LeaderTerm:
         )
 
     async def _lead(self) -> None:
-        tasks: list[tuple[str, Callable[[], Awaitable[None]]]] = [
+        tasks: list[Job] = [
             ("controller", self._control),
             ("controller", self.controller.commit_all),
-            ("watcher", self.watcher.run),
-            ("watcher", self.files_check.run),
-            ("timers", self.timers.fire_all),
-            ("timers", self.timers.fire_idle),
-            ("idle stacks", self._idle_stacks.run),
+            *self.executor.jobs(),
             ("usage sums", self.measured_ledger.run),
             ("blob collector", self.blob_collector.run),
             ("marks", partial(self.restores.run, self.records)),
             ("migration", partial(migrate_history, self._deps, self._lease_guard.lease, self.archive)),
-            *[("launcher", work) for work in self.launcher.tasks()],
-            *[("artifacts", work) for work in self._artifact_checker.tasks()],
         ]
         if optional.reads_ranges(self._deps.store):  # otherwise, reading one record loads the whole state
             tasks.append(("run numbers", partial(self.run_numbers.unload_periodically, self._deps.clock)))
@@ -317,8 +295,6 @@ class LeaderTerm:
             tasks.append(("measured use", partial(self.use_recorder.watch, self._runtime)))
         if self._deps.settings.idle_gpus.stop_after_ms and self._runtime is not None:
             tasks.append(("idle GPUs", partial(self.idle_gpus.enforce, self._runtime, self.inbox)))
-        if self.demand is not None:
-            tasks.append(("demand", self.demand.run))
         if self.export is not None:
             tasks.append(("export", self.export.run))
         async with anyio.create_task_group() as group:
@@ -386,15 +362,8 @@ class LeaderTerm:
 
     # ------------------------------------------------------------------------------------------- committed decisions
 
-    def _refresh_demand(self) -> None:
-        if self.demand is not None:
-            self.demand.stepped()
-
     def _dispatch(self, decision: Decision, batch: Batch | None) -> None:
-        perform = self._effect_handlers
-        for effect in decision.effects:
-            perform[type(effect)](effect)
-        self._refresh_demand()
+        self.executor.perform(decision)
         if batch is not None:
             self.restores.committed(batch)
             self.records.committed(batch.rows.meta)
@@ -415,39 +384,19 @@ class LeaderTerm:
                 if not listing.live:
                     self._metrics.ended.labels(listing.state).inc()
 
-    def _effect_table(self) -> dict[type, Callable[[Any], None]]:
-        return {
-            effects.Launch: self.launcher.perform,
-            effects.Stop: self._idle_stacks.perform,
-            effects.Settled: self._end_attempt,
-            effects.CheckArtifacts: self._artifact_checker.perform,
-            effects.SetTimer: self.timers.set,
-            effects.ClearTimers: self.timers.clear,
-            effects.Forget: self._forget,
-            effects.Again: lambda effect: self.inbox.poke(),
-        }
+    # -------------------------------------------------------------- released methods; new code uses `runtime_calls`
 
-    async def _notify_demand(self, notify: TellDemand, waiting: tuple[effects.Waiting, ...]) -> None:
-        """Tell the runtime about pending tasks. Like a launch, this needs a valid lease, because it can add nodes."""
-        await self._lease_guard.wait_until_valid()
-        await notify(waiting)
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return await self.runtime_calls.secret_warnings(names)
 
-    def _end_attempt(self, effect: effects.Settled) -> None:
-        self.ephemeral.end_attempt(effect.attempt)
-        self._secrets.obstacles.pop(effect.attempt, None)
-        self._idle_stacks.release(effect.attempt)
-        self.launcher.perform(effect)
+    def exec_runtime(self) -> SupportsExec:
+        return self.runtime_calls.exec_runtime()
 
-    def _forget(self, effect: effects.Forget) -> None:
-        self.ephemeral.forget(effect.workflow)
-        self.timers.forget(effect.workflow)
+    def port_forward_runtime(self) -> SupportsPortForward:
+        return self.runtime_calls.port_forward_runtime()
 
-    async def _last_activity_ms(self, attempt: AttemptId) -> int:
-        """Return when the attempt last wrote log output or showed activity through the SDK, such as a heartbeat.
+    async def receive_log(self, attempt: AttemptId, batch: LogBatch) -> LogReceipt:
+        return await self.runtime_calls.receive_log(attempt, batch)
 
-        An attempt whose logs cannot be read counts as active, so that an outage does not make it time out.
-        """
-        ranks = watched_ranks(self.state, attempt)
-        unseen_ms = await optional.unseen_activity_ms(self._runtime, attempt, self._deps.clock.wall_ms(), ranks)
-        logged_ms = await optional.logged_at_ms(self._deps.logs, attempt, ranks)
-        return max(unseen_ms, logged_ms, self.ephemeral.active_at_ms(attempt))
+    async def identify(self, token: str) -> AttemptId:
+        return await self.runtime_calls.identify(token)

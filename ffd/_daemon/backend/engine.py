@@ -247,7 +247,7 @@ class DaemonEngine(TaskCalls):
         return await anyio.to_thread.run_sync(digests_of, folder, paths, self._deps.settings.limits)
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
-        return await self.require_leader().secret_warnings(names)
+        return await self.require_leader().runtime_calls.secret_warnings(names)
 
     def replica_nodes(self, attempt: AttemptId) -> tuple[str, ...]:
         current = self.require_leader().state.current(attempt)
@@ -255,10 +255,10 @@ class DaemonEngine(TaskCalls):
         return tuple(place.node for place in live.places) if live else ()
 
     def exec_runtime(self) -> SupportsExec:
-        return self.require_leader().exec_runtime()
+        return self.require_leader().runtime_calls.exec_runtime()
 
     def port_forward_runtime(self) -> SupportsPortForward:
-        return self.require_leader().port_forward_runtime()
+        return self.require_leader().runtime_calls.port_forward_runtime()
 
     async def lost_artifacts(self, tasks: Sequence[str]) -> dict[str, str]:
         rows = [row for _, row in self.require_leader().state.result_cache]
@@ -307,10 +307,10 @@ class DaemonEngine(TaskCalls):
         await term.inbox.tell(report)
 
     async def receive_log(self, attempt: AttemptId, batch: LogBatch) -> LogReceipt:
-        return await self.require_leader().receive_log(attempt, batch)
+        return await self.require_leader().runtime_calls.receive_log(attempt, batch)
 
     async def identify(self, token: str) -> AttemptId:
-        return await self.require_leader().identify(token)
+        return await self.require_leader().runtime_calls.identify(token)
 
     # -------------------------------------------------------------------------------------------------------- reads
 

@@ -123,7 +123,7 @@ class TaskCalls(ABC):
         self, attempt: AttemptId, rank: int, path: str, from_checkpoint: bool
     ) -> AbstractAsyncContextManager[Sender]:
         term = self.require_leader()
-        runtime = self.offline_files or require_file_copy(term.exec_runtime())
+        runtime = self.offline_files or require_file_copy(term.runtime_calls.exec_runtime())
         launch, is_outdated = await term.reads.read(attempt.workflow, lambda state: directories_of(state, attempt))
         return runtime.send_files(FileRequest(launch, rank, path, from_checkpoint, is_outdated))
 

@@ -1,0 +1,133 @@
+"""Build and connect the components that carry out the core's effects during one leader term.
+
+Effects go to the launcher, the timers and the artifact checker. Their results, and what the watcher sees in the
+runtime, return to the core through the inbox.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ffd._daemon.dependencies import Dependencies
+from ffd._daemon.execution.artifact_checks import ArtifactChecker
+from ffd._daemon.execution.demand import Demand
+from ffd._daemon.execution.edited_files import EditedFilesCheck
+from ffd._daemon.execution.ephemeral import Ephemeral
+from ffd._daemon.execution.idle_stacks import IdleStacks
+from ffd._daemon.execution.launch_secrets import LaunchSecrets
+from ffd._daemon.execution.launcher import Launcher
+from ffd._daemon.execution.timers import Timers
+from ffd._daemon.execution.watcher import Watcher
+from ffd._daemon.lease_guard import LeaseGuard
+from ffd._daemon.telemetry import Metrics
+from ffd._daemon.write_path.inbox import Inbox
+from ffd._daemon.write_path.poison import Poison
+from ffd.core import effects
+from ffd.core._decision import Decision
+from ffd.core._state.apply import State
+from ffd.core._views.gang_roles import watched_ranks
+from ffd.core.model import AttemptId
+from ffd.plugins._interfaces import optional
+from ffd.plugins.ports import Runtime, TellDemand
+
+if TYPE_CHECKING:
+    from ffd._daemon.project_blobs import StoredProjectBlobs
+
+Job = tuple[str, Callable[[], Awaitable[None]]]  # a name for error messages, and a background task
+
+
+class Executor:
+    """The components that act on the runtime and report back. `address` is where tasks reach the daemon."""
+
+    def __init__(
+        self,
+        deps: Dependencies,
+        runtime: Runtime,
+        *,
+        state: State,
+        inbox: Inbox,
+        ephemeral: Ephemeral,
+        secrets: LaunchSecrets,
+        blobs: StoredProjectBlobs,
+        lease_guard: LeaseGuard,
+        poison: Poison,
+        metrics: Metrics,
+        address: str,
+    ) -> None:
+        self._deps = deps
+        self._runtime = runtime
+        self._state = state
+        self._ephemeral = ephemeral
+        self._secrets = secrets
+        self._lease_guard = lease_guard
+        self.timers = Timers(deps.clock, inbox, self._last_activity_ms)
+        self.launcher = Launcher(deps, runtime, lease_guard, metrics, address)
+        self.launcher.secrets = secrets
+        self._idle_stacks = IdleStacks(deps, runtime, state, self.launcher.perform)
+        self.files_check = EditedFilesCheck(state, deps.settings.limits, inbox.report)
+        self._artifact_checker = ArtifactChecker(runtime, inbox, blobs.require_content)
+        self.watcher = Watcher(deps, runtime, inbox, poison, ephemeral, self.files_check)
+        notify_demand = optional.demand_of(runtime)
+        self.demand = Demand(deps, state, partial(self._notify_demand, notify_demand)) if notify_demand else None
+        self._effect_handlers: dict[type, Callable[[Any], None]] = {
+            effects.Launch: self.launcher.perform,
+            effects.Stop: self._idle_stacks.perform,
+            effects.Settled: self._end_attempt,
+            effects.CheckArtifacts: self._artifact_checker.perform,
+            effects.SetTimer: self.timers.set,
+            effects.ClearTimers: self.timers.clear,
+            effects.Forget: self._forget,
+            effects.Again: lambda effect: inbox.poke(),
+        }
+
+    def jobs(self) -> list[Job]:
+        jobs: list[Job] = [
+            ("watcher", self.watcher.run),
+            ("watcher", self.files_check.run),
+            ("timers", self.timers.fire_all),
+            ("timers", self.timers.fire_idle),
+            ("idle stacks", self._idle_stacks.run),
+            *[("launcher", work) for work in self.launcher.tasks()],
+            *[("artifacts", work) for work in self._artifact_checker.tasks()],
+        ]
+        if self.demand is not None:
+            jobs.append(("demand", self.demand.run))
+        return jobs
+
+    def perform(self, decision: Decision) -> None:
+        """Start the effects of a committed decision."""
+        handlers = self._effect_handlers
+        for effect in decision.effects:
+            handlers[type(effect)](effect)
+        self.refresh_demand()
+
+    def refresh_demand(self) -> None:
+        if self.demand is not None:
+            self.demand.stepped()
+
+    async def _notify_demand(self, notify: TellDemand, waiting: tuple[effects.Waiting, ...]) -> None:
+        """Tell the runtime about pending tasks. Like a launch, this needs a valid lease, because it can add nodes."""
+        await self._lease_guard.wait_until_valid()
+        await notify(waiting)
+
+    def _end_attempt(self, effect: effects.Settled) -> None:
+        self._ephemeral.end_attempt(effect.attempt)
+        self._secrets.obstacles.pop(effect.attempt, None)
+        self._idle_stacks.release(effect.attempt)
+        self.launcher.perform(effect)
+
+    def _forget(self, effect: effects.Forget) -> None:
+        self._ephemeral.forget(effect.workflow)
+        self.timers.forget(effect.workflow)
+
+    async def _last_activity_ms(self, attempt: AttemptId) -> int:
+        """Return when the attempt last wrote log output or showed activity through the SDK, such as a heartbeat.
+
+        An attempt whose logs cannot be read counts as active, so that an outage does not make it time out.
+        """
+        ranks = watched_ranks(self._state, attempt)
+        unseen_ms = await optional.unseen_activity_ms(self._runtime, attempt, self._deps.clock.wall_ms(), ranks)
+        logged_ms = await optional.logged_at_ms(self._deps.logs, attempt, ranks)
+        return max(unseen_ms, logged_ms, self._ephemeral.active_at_ms(attempt))

@@ -1,0 +1,41 @@
+"""Forward API requests to the optional features of the leader's runtime."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from ffd._daemon.series.use import UseRecorder
+from ffd.core.model import AttemptId
+from ffd.plugins._interfaces import optional
+from ffd.plugins._interfaces.log_batches import LogBatch, LogReceipt, require_log_batches
+from ffd.plugins.ports import Runtime
+from ffd.plugins.replica_access import SupportsExec, SupportsPortForward
+
+
+class RuntimeCalls:
+    """The requests that bypass the core. `runtime` is None when saved state is read without a daemon."""
+
+    def __init__(self, runtime: Runtime | None, use_recorder: UseRecorder, check_lease: Callable[[], None]) -> None:
+        self._runtime = runtime
+        self._use_recorder = use_recorder
+        self._check_lease = check_lease
+
+    async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        return await optional.secret_warnings(self._runtime, names)
+
+    def exec_runtime(self) -> SupportsExec:
+        return optional.require_exec(self._runtime)
+
+    def port_forward_runtime(self) -> SupportsPortForward:
+        return optional.require_port_forward(self._runtime)
+
+    async def receive_log(self, attempt: AttemptId, batch: LogBatch) -> LogReceipt:
+        self._check_lease()
+        receiver = require_log_batches(self._runtime)
+        if batch.use is not None:
+            await self._use_recorder.record(attempt, batch.rank, batch.use)
+        return await receiver.receive_log(attempt, batch)
+
+    async def identify(self, token: str) -> AttemptId:
+        """Return the attempt that a runtime-issued task token belongs to."""
+        return await optional.identify(self._runtime, token)
