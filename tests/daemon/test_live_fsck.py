@@ -21,10 +21,9 @@ from ffd._daemon.queries.archive import Archive, Indexed
 from ffd.core._storage_format import FORMAT
 from ffd.core.commands import Retry
 from ffd.core.reports import _TooManyNames
-from ffd.errors import Refusal, WrongSettings
-from ffd.plugins._store.postgres import connections
+from ffd.errors import PluginError, Refusal, WrongSettings
+from ffd.plugins._store.postgres import connections, export
 from ffd.plugins._store.postgres import retention as postgres_retention
-from ffd.plugins._store.postgres import snapshot as postgres_snapshot
 from ffd.plugins._store.sqlite import retention as sqlite_retention
 from ffd.plugins.ports import ListQuery
 from ffd.testing._postgres import NO_POSTGRES, new_database, programs
@@ -212,7 +211,7 @@ def test_earlier_formats_are_checked_unchanged(dump, tmp_path):
 @only_postgres
 def test_the_check_needs_and_creates_no_history_tables(site):
     site.run(lambda daemon: asyncio.sleep(0))
-    names = ", ".join(f"@{table.name}" for table in postgres_snapshot.HISTORY_TABLES)
+    names = ", ".join(f"@{name}" for name in ("audit", "archived", "workflow_keys", "archived_keys", "migrations"))
     anyio.run(site.execute, f"DROP TABLE {names}")
     assert anyio.run(site.check) == []
     with pytest.raises(asyncpg.UndefinedTableError):
@@ -221,24 +220,33 @@ def test_the_check_needs_and_creates_no_history_tables(site):
 
 @only_postgres
 def test_a_slow_copy_outlasts_the_idle_timeout_and_gives_way_to_a_migration(site, monkeypatch):
-    monkeypatch.setattr(postgres_snapshot, "RETRY_S", 0.05)
-    copy_table, copies = postgres_snapshot._copy_table, []
+    monkeypatch.setattr(export, "RETRY_S", 0.05)
+    copy_table, copies = export._copy_table, []
 
     async def scenario(daemon):
-        async def slow_copy(db, table, snapshot):
+        async def slow_copy(db, table, copy, **options):
             copies.append(table.name)
             if len(copies) == 1:
                 await anyio.sleep(0.3)
                 group.start_soon(site.execute, "ALTER TABLE @leaving ADD COLUMN later integer")
-                while not await db.fetchval(postgres_snapshot.IS_BLOCKING):
+                while not await db.fetchval(export.IS_BLOCKING):
                     await asyncio.sleep(0.01)
-            await copy_table(db, table, snapshot)
+            await copy_table(db, table, copy, **options)
 
         with monkeypatch.context() as patch:
-            patch.setattr(postgres_snapshot, "_copy_table", slow_copy)
+            patch.setattr(export, "_copy_table", slow_copy)
             patch.setattr(connections, "IDLE", connections.IDLE.replace("5s", "200ms"))
             async with anyio.create_task_group() as group:
                 assert await site.check() == []
-        assert copies[:3] == ["specs", "specs", "workflows"]
+        assert copies[:3] == ["commits", "commits", "story"]
 
     site.run(scenario)
+
+
+@only_postgres
+def test_a_duplicate_row_is_reported_as_damage(site):
+    site.run(lambda daemon: asyncio.sleep(0))
+    anyio.run(site.execute, "ALTER TABLE @leaving DROP CONSTRAINT leaving_pkey")
+    anyio.run(site.execute, "INSERT INTO @leaving VALUES (7, 'a'), (7, 'b')")
+    with pytest.raises(PluginError, match="the database is damaged: it has a duplicate row"):
+        anyio.run(site.check)
