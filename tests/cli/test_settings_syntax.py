@@ -10,7 +10,7 @@ import pytest
 
 @pytest.mark.parametrize(
     ("text", "code", "expected"),
-    [("[slurm]\nidle_ms = 2m\n", 7, "s.toml: invalid TOML"), ('\ufeff[daemon]\nstore = "memory"\n', 0, "s.toml")],
+    [("[slurm]\nidle_ms = 2m\n", 2, "s.toml: invalid TOML"), ('\ufeff[daemon]\nstore = "memory"\n', 0, "s.toml")],
     ids=["syntax error", "byte order mark"],
 )
 def test_no_internal_error(tmp_path, text, code, expected):
