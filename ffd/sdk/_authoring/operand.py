@@ -15,6 +15,7 @@ from types import BuiltinMethodType
 from typing import Any
 
 from ffd.sdk._authoring.assumptions import HINT
+from ffd.sdk._authoring.lookup_filter import possible_matches
 from ffd.sdk._authoring.partial_text import SYMBOLS, Decision, Length, PartialText, Position
 from ffd.sdk._authoring.placeholders import formatted
 
@@ -84,7 +85,7 @@ def _check_lookup(key: Any, candidates: Any, operation: str) -> None:
     if own is None and len(candidates) > _SEARCHED_COUNT:
         return
     possible = []
-    for other in candidates:
+    for other in possible_matches(key, candidates):
         if (text := own or PartialText.within(other)) and (pairs := _differences(key, other)):
             if any(PartialText.of(second) for _, second in pairs):
                 message = f"{operation} takes {key!r} and {other!r} to differ, although their values may be equal"
