@@ -15,4 +15,17 @@ def sdk_files() -> dict[str, bytes]:
     """Return the contents of the SDK's files in a stable order, keyed by path relative to the `ffd` package."""
     package_dir = Path(__file__).parents[1]
     paths = [path for name in PARTS for path in sorted((package_dir / name).rglob("*.py")) or [package_dir / name]]
-    return {str(path.relative_to(package_dir)): path.read_bytes() for path in paths if path.name not in LEFT_OUT}
+    own = {str(path.relative_to(package_dir)): path.read_bytes() for path in paths if path.name not in LEFT_OUT}
+    return own | _tomli_files()
+
+
+def _tomli_files() -> dict[str, bytes]:
+    """Return the installed tomli's source and license as the package `ffd._tomli`, without its compiled modules."""
+    from importlib.metadata import distribution  # slow import
+
+    tomli = distribution("tomli")
+    sources = sorted(Path(str(tomli.locate_file("tomli"))).glob("*.py"))
+    files = {f"_tomli/{path.name}": path.read_bytes() for path in sources}
+    if license_text := tomli.read_text("licenses/LICENSE") or tomli.read_text("LICENSE"):
+        files["_tomli/LICENSE"] = license_text.encode()
+    return files

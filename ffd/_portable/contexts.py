@@ -334,17 +334,15 @@ def _did_you_mean(text: str, known: Iterable[str]) -> str:
 
 
 def _parse(path: Path) -> dict[str, Any]:
-    if sys.version_info < (3, 11):
-        raise Refusal(f"reading {path} requires Python 3.11 or later", hint="set FFD_ADDRESS", field=str(path))
-    import tomllib  # imported lazily because there is often no file to parse
+    from ffd._portable.toml import parse_toml  # imported lazily because there is often no file to parse
 
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8-sig"))
+        return parse_toml(path.read_text(encoding="utf-8-sig"))
     except OSError as error:
         raise Refusal(f"{path}: {error.strerror}", field=str(path)) from None
     except UnicodeDecodeError:
         raise Refusal(f"{path}: the file is not valid UTF-8", hint="save the file as UTF-8", field=str(path)) from None
-    except tomllib.TOMLDecodeError as error:
+    except ValueError as error:
         raise Refusal(f"{path}: invalid TOML: {error}", field=str(path)) from None
 
 

@@ -12,13 +12,12 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from ffd._runner.python_env.setup import CODE_ROOT
-from ffd._runner.python_env.uv_settings import toml_entries, toml_strings
+from ffd._runner.python_env.uv_settings import read_toml, table_at, toml_entries
 
-_TABLES = ("project.scripts.", "project.gui-scripts.", "tool.poetry.scripts.")
+_TABLES = ("project.scripts", "project.gui-scripts", "tool.poetry.scripts")
 _TARGET = r"([\w.]+) *: *([\w.]+)"
 _ENTRY_POINT = re.compile(rf"""(?:^|["'])[ \t]*(\w[\w.-]*) *= *{_TARGET}""", re.MULTILINE)
 _SCRIPTS_GROUP = re.compile(r"""(?:console|gui)_scripts(?:["']\s*:\s*\[([^]]*)|\s*=((?:.*\n?)(?:[ \t]+.*:.*\n?)*))""")
-_INLINE_ENTRY = re.compile(rf"""(\w[\w.-]*)["']? *= *["']{_TARGET}""")
 # The first lines are both a shell command and a Python string, because `#!` cannot name a long path or one with spaces.
 _COMMAND = """#!/bin/sh
 '''exec' {python} "$0" "$@"
@@ -41,12 +40,10 @@ def declared_commands(directory: Path) -> dict[str, str]:
 
     groups = _SCRIPTS_GROUP.findall(f"{read('setup.cfg')}\n\n{read('setup.py')}")
     found = [entry for group in groups for entry in _ENTRY_POINT.findall("".join(group))]
-    for key, entry in toml_entries(read("pyproject.toml"), ""):
-        for table in _TABLES:
-            if f"{key}." == table:
-                found += _INLINE_ENTRY.findall(entry)
-            elif key.startswith(table):
-                found += _ENTRY_POINT.findall(f"{key.removeprefix(table)}={''.join(toml_strings(entry)[-1:])}")
+    document, _ = read_toml(read("pyproject.toml"))
+    for table in _TABLES:
+        for keys, target in toml_entries(table_at(document, table)):  # Poetry also allows `name = {callable = "a:b"}`.
+            found += _ENTRY_POINT.findall(f"{keys[0]}={target}")
     return {name: f"{module}:{function}" for name, module, function in found}
 
 

@@ -1,4 +1,4 @@
-"""Edit a `pylock.toml` (PEP 751) as uv writes it. The SDK has no TOML parser, so a package is the text of its table.
+"""Edit a `pylock.toml` (PEP 751) as uv writes it. The result is hashed, so a package is the text of its table.
 
 [[packages]]
 name = "numpy"

@@ -308,6 +308,8 @@ class RequirementSources:
             has_lock = self._exists(_joined(directory, "uv.lock"))
             if has_lock and (directory == project or self._settings_in(directory).members):
                 return directory
+            if has_lock and (error := self._settings_in(directory).error):
+                raise Refusal(f"{_joined(directory, 'pyproject.toml')}: invalid TOML: {error}")
         lock = _joined(project, "uv.lock")
         hint = (
             "run `uv lock` and submit again, or write python: {requirements: pyproject.toml}; "
