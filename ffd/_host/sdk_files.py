@@ -8,7 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 
 PARTS = ("__init__.py", "aio.py", "errors.py", "py.typed", "sdk", "_runner", "_portable", "_compat")
-LEFT_OUT = ("__pycache__", "transport.py")  # gRPC needs dependencies and generated code, so copies use HTTP
+LEFT_OUT = (
+    "__pycache__",
+    "transport.py",  # gRPC needs dependencies and generated code, so copies use HTTP
+    "removed.py",  # old functions of the core and the CLI
+)
 
 
 def sdk_files() -> dict[str, bytes]:
