@@ -158,6 +158,8 @@ def test_old_names_are_not_reused():
 @pytest.mark.parametrize("package", sorted({name.split(".")[1] for name in (*MOVED, *RENAMED)}))
 def test_old_names_work_as_the_first_import_of_a_program(package):
     lines = [f"import {old}" for old in MOVED if old.split(".")[1] == package]
+    if package == "_runner":  # So that tasks start fast, only a released path loads the table of old names.
+        lines += [f"import {old}" for old, new in MOVED.items() if new.startswith("ffd._runner.") and new in RENAMED]
     for module, names in RENAMED.items():
         if module.split(".")[1] == package:
             lines += [f"import {module} as module; module.{name}" for name in names]
