@@ -12,6 +12,7 @@ A layer imports only from the layers below it, and modules in one row do not imp
     jobs                                               retention, archiving, log shipping and schedules
     backend, leader_election                           the API's `Engine`; acquiring and renewing the lease
     leader_term                                        everything that runs while this daemon is the leader
+    runtime_calls                                      API requests that go straight to the runtime
     export, series, blob_collector                     event export, metric series and garbage collection of blobs
     queries, cache_eviction                            the read path; evicting cached results to free blobs
     execution, project_blobs                           launching and watching tasks; each project's blobs

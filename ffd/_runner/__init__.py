@@ -1,6 +1,6 @@
 """The programs that run beside a task's own program. Users' programs never import them.
 
-Start with `wrapper`, the task wrapper. It prepares the task (`setup`, `python_env`, `s3`), runs the program and stores
+Start with `wrapper`, the task wrapper. It prepares the task (`setup_steps`, `python_env`), runs the program and stores
 its `artifacts`. It reports each phase through `daemon_link`. The packages `curves`, `launchers`, `sampling`, `shell`
 and `sidecar` have processes of their own.
 
