@@ -113,7 +113,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "audit": CommandEntry(ACCESS, "access.roles:audit", "Show who changed what."),
     "can": CommandEntry(ACCESS, "access.roles:can", "Tell whether you may perform an operation, and why."),
     "secret": CommandEntry(ACCESS, "access.secret:secret", "Store secrets for the tasks of a project."),
-    "daemon": CommandEntry(ADMIN, "daemon:daemon", "Run, inspect and stop the daemon."),
+    "daemon": CommandEntry(ADMIN, "admin.daemon:daemon", "Run, inspect and stop the daemon."),
     "doctor": CommandEntry(ADMIN, "admin.doctor:doctor", "Check whether this machine can run a daemon."),
     "backup": CommandEntry(ADMIN, "admin.backup:backup", "Back up the daemon's state, and check a backup."),
     "restore": CommandEntry(ADMIN, "admin.backup:restore", "Restore the daemon's state from a backup."),

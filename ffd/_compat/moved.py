@@ -85,6 +85,7 @@ MOVED = {
     "ffd.cli.compare": "ffd._cli.viewing.compare",
     "ffd.cli.config": "ffd._cli.admin.config",
     "ffd.cli.control": "ffd._cli.running.control",
+    "ffd.cli.daemon": "ffd._cli.admin.daemon",
     "ffd.cli.demo": "ffd._cli.capacity.demo",
     "ffd.cli.describe": "ffd._cli.viewing.describe",
     "ffd.cli.doctor": "ffd._cli.admin.doctor",
@@ -626,6 +627,10 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd._cli.viewing.describe": {
         "STORY_PAGES": "MAX_EVENT_PAGES",
     },
+    "ffd._cli.admin.daemon": {
+        "settings_of": "ffd._cli.daemon_settings:settings_of",
+        "read_text": "ffd._cli.settings_file:read_text",
+    },
     "ffd._cli.admin.doctor": {
         "FALLOC_KEEP_SIZE": "ffd.plugins._runtime.sparse_files:FALLOC_KEEP_SIZE",
         "FALLOC_PUNCH_HOLE": "ffd.plugins._runtime.sparse_files:FALLOC_PUNCH_HOLE",
@@ -754,6 +759,12 @@ RENAMED: dict[str, dict[str, str]] = {
         "SIGN_S": "KEEPALIVE_TIMEOUT_S",
         "SILENT_S": "NOTIFY_AFTER_S",
         "add_authority": "ffd._portable.contexts:add_authority",
+    },
+    "ffd.core._handlers.report_handlers": {
+        "FEW_NODES_COUNT": "ffd.core._handlers.inventory:FEW_NODES_COUNT",
+        "inventory_reported": "ffd.core._handlers.inventory:inventory_reported",
+        "TIMERS": "ffd.core._handlers.timers:TIMERS",
+        "timer_fired": "ffd.core._handlers.timers:timer_fired",
     },
     "ffd.core._cache.cache_key": {
         "AFTER_FAILURE": "UNCACHEABLE_OUTCOMES",
@@ -1438,6 +1449,19 @@ RENAMED: dict[str, dict[str, str]] = {
         "NewReign": "TermFactory",
     },
     "ffd._daemon.leader_term": {
+        "watched_ranks": "ffd.core._views.gang_roles:watched_ranks",
+        "require_log_batches": "ffd.plugins._interfaces.log_batches:require_log_batches",
+        "effects": "ffd.core:effects",
+        "batch_system_of": "ffd.plugins._interfaces.optional:batch_system_of",
+        "logged_at_ms": "ffd.plugins._interfaces.optional:logged_at_ms",
+        "unseen_activity_ms": "ffd.plugins._interfaces.optional:unseen_activity_ms",
+        "TellDemand": "ffd.plugins.ports:TellDemand",
+        "Watcher": "ffd._daemon.execution.watcher:Watcher",
+        "IdleStacks": "ffd._daemon.execution.idle_stacks:IdleStacks",
+        "EditedFilesCheck": "ffd._daemon.execution.edited_files:EditedFilesCheck",
+        "ArtifactChecker": "ffd._daemon.execution.artifact_checks:ArtifactChecker",
+        "Awaitable": "collections.abc:Awaitable",
+        "Any": "typing:Any",
         "LeaderTerm.open_books": "attach_state",
         "PROGRESS_COUNT": "MIN_PROGRESS_COMMITS",
         "Reign": "LeaderTerm",
@@ -2036,6 +2060,14 @@ RENAMED: dict[str, dict[str, str]] = {
         "Lengths": "Durations",
         "Workload.shape": "add_template",
         "declare": "declare_durations",
+    },
+    "ffd._runner.setup": {
+        "STEPS": "ffd._runner.setup_steps:STEPS",
+        "enter_directory": "ffd._runner.setup_steps:enter_directory",
+        "fetch_inputs": "ffd._runner.setup_steps:fetch_inputs",
+        "prepare_s3": "ffd._runner.setup_steps:prepare_s3",
+        "provide_python": "ffd._runner.setup_steps:provide_python",
+        "unpack_code": "ffd._runner.setup_steps:unpack_code",
     },
     "ffd._source": {
         "Enough": "TooManyErrors",
