@@ -13,8 +13,7 @@ from typing import Any, TypeVar, get_args
 import anyio
 import msgspec
 
-from ffd._api.auth.permissions import ALL as ALL
-from ffd._api.auth.permissions import holds, owner_of
+from ffd._api.auth.permissions import ALL, holds, owner_of
 from ffd._api.auth.request_context import RequestContext
 from ffd._api.auth.user_names import display_names
 from ffd._api.limits import check_name, check_non_negative, limit_exceeded, page_size

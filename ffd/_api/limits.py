@@ -10,8 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from ffd._config.limits import PAGE_COUNT as PAGE_COUNT
-from ffd._config.limits import Limits
+from ffd._config.limits import PAGE_COUNT, Limits
 from ffd._portable.contexts import MAX_TOKEN_CHARS
 from ffd.errors import Refusal
 

@@ -24,7 +24,7 @@ from ffd._api.connections.inflight import closing
 from ffd._api.engine import Engine
 from ffd._api.limits import ApiLimits, limit_exceeded, value_too_large
 from ffd._api.log_cursor import Cursor
-from ffd.core._views.workflows import no_task
+from ffd.core._handlers.preconditions import no_task
 from ffd.core.model import TERMINAL, AttemptId
 from ffd.core.pages import EventPage, TaskPage
 from ffd.errors import FfdError, Refusal, only_error

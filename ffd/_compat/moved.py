@@ -609,6 +609,11 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd._cli.admin.about": {
         "VARIABLE": "COMPLETION_ENV_VAR",
         "whoami": "ffd._cli.access.roles:whoami",
+        "ClientCommand": "ffd._cli.session:ClientCommand",
+        "Session": "ffd._cli.session:Session",
+        "pass_session": "ffd._cli.session:pass_session",
+        "terminal": "ffd._cli.access.roles:terminal",
+        "user_label": "ffd._view.user_label:user_label",
     },
     "ffd._cli.admin.config": {
         "TOKEN_CHARS": "MAX_TOKEN_CHARS",
@@ -618,6 +623,10 @@ RENAMED: dict[str, dict[str, str]] = {
         "each_of": "for_each_target",
         "retry": "ffd._cli.running.retry:retry",
         "until": "wait_for_state",
+    },
+    "ffd._cli.authoring.sdk": {
+        "LEFT_OUT": "ffd._host.sdk_files:LEFT_OUT",
+        "PARTS": "ffd._host.sdk_files:PARTS",
     },
     "ffd._cli.capacity.demo": {
         "END_S": "SHUTDOWN_TIMEOUT_S",
@@ -870,14 +879,18 @@ RENAMED: dict[str, dict[str, str]] = {
         "Settler": "SubmitTimeEvaluator",
         "SubmitTimeEvaluator.settled": "evaluate_document",
         "is_settled": "has_no_submit_time_expressions",
+        "declared_type": "ffd.core._expr.scope:declared_type",
     },
     "ffd.core._document.subworkflow": {
         "Child": "ffd.core._document.subworkflow_inlining:Child",
-        "ENDINGS": "FILE_EXTENSIONS",
+        "ENDINGS": "ffd.core._document.subworkflow_library:FILE_EXTENSIONS",
         "Subworkflow": "ffd.core._document.subworkflow_inlining:Subworkflow",
         "SubworkflowReader.check_later": "check_deferred_params",
         "UseReader": "SubworkflowReader",
         "Used": "ffd.core._document.subworkflow_inlining:Subworkflow",
+        "FILE_EXTENSIONS": "ffd.core._document.subworkflow_library:FILE_EXTENSIONS",
+        "Library": "ffd.core._document.subworkflow_library:Library",
+        "Readable": "ffd.core._document.subworkflow_library:Readable",
     },
     "ffd.core._document.subworkflow_inlining": {
         "with_used": "inline_subworkflows",
@@ -1167,8 +1180,9 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.core._scheduler.fit.placement": {
         "Level": "ffd.core._cluster.topology:Level",
         "Ints": "ffd.core._scheduler.fit.fit_index:Ints",
-        "TIGHTEST_TRIED": "MAX_DOMAINS_TRIED",
+        "TIGHTEST_TRIED": "ffd.core._scheduler.fit.packing:MAX_DOMAINS_TRIED",
         "has_room": "has_capacity",
+        "MAX_DOMAINS_TRIED": "ffd.core._scheduler.fit.packing:MAX_DOMAINS_TRIED",
     },
     "ffd.core._scheduler.preemption": {
         "Attempted": "SimulatedEviction",
@@ -1289,6 +1303,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "has_cache": "is_first_input_read",
         "task_counts": "ffd._compat.removed:task_counts",
         "task_word": "task_display_state",
+        "no_task": "ffd.core._handlers.preconditions:no_task",
     },
     "ffd.core._workflow.dag": {
         "Dag.is_excused": "is_failure_allowed",
@@ -1386,6 +1401,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "SWITCH_S": "GIL_SWITCH_INTERVAL_S",
         "ended_by_signals": "cancel_on_signals",
         "refuse_shared": "check_shared_store",
+        "registry": "_registry",
     },
     "ffd._daemon.write_path.commits": {
         "Commits.at_rest": "wait_readable",
@@ -1512,6 +1528,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "TURNS_COUNT": "MAX_SWEEP_BATCHES",
         "TURN_COUNT": "SWEEP_BATCH_SIZE",
         "Unavailable": "ffd.errors:Unavailable",
+        "ARCHIVE_ENABLED": "ffd._daemon.write_path.cleanup:ARCHIVE_ENABLED",
     },
     "ffd._daemon.backend.stale_artifacts": {
         "MOST_COUNT": "MAX_STALE_PATHS",
@@ -1980,6 +1997,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "InputFaults": "InvalidInput",
         "LISTED_COUNT": "MAX_LISTED_ERRORS",
         "TooMany": "TooManyErrors",
+        "text": "_text",
     },
     "ffd._simulate.engine": {
         "Fed": "TimedInput",
@@ -2142,6 +2160,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "QUIET_S": "RECOVERY_TIMEOUT_S",
         "TROUBLE_S": "FAILURE_PERIOD_S",
         "replayed": "commit_digests",
+        "builders": "_builders",
     },
     "ffd.testing._ledger": {
         "Ledger.fold": "replayed",
@@ -2160,10 +2179,12 @@ RENAMED: dict[str, dict[str, str]] = {
         "OF_TASKS": "TASK_ACTIONS",
         "OF_WORKFLOWS": "WORKFLOW_ACTIONS",
         "OfTask": "SelectedTask",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._app": {
         "ABOUT": "DETAIL_SCREENS",
         "PLACES": "TOP_LEVEL_SCREENS",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._feed": {
         "ASK_S": "POLL_INTERVAL_S",
@@ -2173,6 +2194,8 @@ RENAMED: dict[str, dict[str, str]] = {
     "ffd.tui._screens.cluster": {
         "HOLDS": "ALLOCATION_COLUMNS",
         "NODES_COUNT": "MAX_MAP_NODES",
+        "lists": "_lists",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.frame": {
         "Frame.called": "target_label",
@@ -2181,13 +2204,16 @@ RENAMED: dict[str, dict[str, str]] = {
         "LEAD_ON": "NAVIGATION_KEYS",
         "SAID_S": "MESSAGE_DURATION_S",
         "keys_of": "action_bindings",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.live_list": {
         "PAGE_COUNT": "PAGE_SIZE",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.logs": {
         "END_BYTES": "TAIL_BYTES",
         "TASKS_COUNT": "MAX_TASKS",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.overview": {
         "LIVE": "ffd._compat.removed:UNFINISHED_STATES",
@@ -2197,26 +2223,35 @@ RENAMED: dict[str, dict[str, str]] = {
         "SHOWN_COUNT": "MAX_PANEL_ROWS",
         "WORKFLOW_COLUMNS": "ffd._compat.removed:WORKFLOW_COLUMNS",
         "WorkflowRows": "ffd.tui._screens.workflows:WorkflowRows",
+        "lists": "_lists",
+        "overview_layout": "_overview_layout",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.pager": {
         "Reading": "Pager",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.report": {
         "ASK_AGAIN_S": "POLL_INTERVAL_S",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.why": {
         "said": "explanation_lines",
         "terminal": "ffd._compat.removed:terminal",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.workflow": {
         "OfWorkflow": "WorkflowScreen",
         "SIDES": "VIEWS",
         "TASKS_COUNT": "MAX_GRAPH_TASKS",
+        "lists": "_lists",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._screens.workflows": {
         "ASK_AGAIN_S": "POLL_INTERVAL_S",
         "FOUND_BY_DAEMON": "SERVER_FILTER_KEYS",
         "REASONS_COUNT": "MAX_WHY_REQUESTS",
+        "lists": "_lists",
     },
     "ffd.tui._state_styles": {
         "FOUND": "SEARCH_MATCH",
@@ -2225,24 +2260,29 @@ RENAMED: dict[str, dict[str, str]] = {
     },
     "ffd.tui._widgets.bars": {
         "LEAST_CUT": "MIN_TRUNCATED_WIDTH",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._widgets.gpu_map": {
         "sign": "node_symbol",
         "signs": "gpu_symbols",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._widgets.graph": {
         "LANES_COUNT": "MAX_GRAPH_WIDTH",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._widgets.lines": {
         "KEPT_COUNT": "MAX_CACHED_LINES",
         "Lines.draw_again": "redraw",
         "Lines.say_when_empty": "set_placeholder",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._widgets.log": {
         "HEADS": "PREFIX_STYLES",
         "KEPT_LINES": "MAX_LINES",
         "Log.go_to_found": "go_to_match",
         "Writers": "LineAssembler",
+        "state_styles": "_state_styles",
     },
     "ffd.tui._widgets.prose": {
         "LEAST_TEXT": "MIN_TEXT_WIDTH",
@@ -2251,6 +2291,7 @@ RENAMED: dict[str, dict[str, str]] = {
         "NAMES": "HIGHEST_PRIORITY",
         "Table.room": "available_width",
         "placed": "pad_to_width",
+        "state_styles": "_state_styles",
     },
     "ffd._view.details": {
         "of_item": "describe_item",

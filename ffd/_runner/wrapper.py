@@ -24,9 +24,10 @@ from functools import partial
 from itertools import count, takewhile
 from typing import TYPE_CHECKING, NoReturn
 
+from ffd._portable.checkpoint_dir import is_inside
 from ffd._runner.artifacts.failure_store import FailureStore
 from ffd._runner.artifacts.leftovers import Leftovers
-from ffd._runner.artifacts.store import ARTIFACT, Artifact, is_inside, locate_artifacts, store_artifacts
+from ffd._runner.artifacts.store import ARTIFACT, Artifact, locate_artifacts, store_artifacts
 from ffd._runner.daemon_link import DaemonLink
 from ffd._runner.output_filters import wait_for_filters
 from ffd._runner.progress_watch import ProgressWatch

@@ -15,8 +15,7 @@ from typing import Any, Literal
 import msgspec
 
 from ffd._compat import moved
-from ffd._portable.subworkflow_files import as_utf8 as as_utf8  # re-exported
-from ffd._portable.subworkflow_files import resolve_path
+from ffd._portable.subworkflow_files import as_utf8, resolve_path
 from ffd._source.json_text import RootKeys, has_duplicate_keys, read_json, report_syntax_error
 from ffd._source.python_faults import for_python
 from ffd._source.tree import Builder, ParseAborted, Positions

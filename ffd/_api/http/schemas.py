@@ -210,8 +210,11 @@ class Envelope(Body):
     code_commit: str = ""
 
 
-class RoundBody(Body):
+class _RoundBody(Body):
     if_round: Int = 0
+
+
+RoundBody = _RoundBody  # The class keeps its underscore, because the OpenAPI description has that name.
 
 
 class CancelBody(Body):

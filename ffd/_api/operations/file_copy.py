@@ -5,7 +5,7 @@ from __future__ import annotations
 from ffd._api.access import Access
 from ffd._api.limits import check_name
 from ffd._api.operations.running_replicas import LISTED_COUNT, all_tasks, has_running_items, only_running_item
-from ffd.core._views.workflows import no_task
+from ffd.core._handlers.preconditions import no_task
 from ffd.core.model import AttemptId
 from ffd.core.pages import TaskPage, WorkflowPage
 from ffd.errors import Refusal

@@ -10,7 +10,7 @@ import msgspec
 from ffd._api.access import Access
 from ffd._api.auth.permissions import owner_of
 from ffd._api.limits import check_name
-from ffd.core._views.workflows import no_task
+from ffd.core._handlers.preconditions import no_task
 from ffd.core.model import AttemptId
 from ffd.core.pages import GangRolePage, TaskPage
 from ffd.errors import Refusal

@@ -10,8 +10,6 @@ import click
 
 from ffd import __version__
 from ffd._cli import output
-from ffd._host.sdk_files import LEFT_OUT as LEFT_OUT
-from ffd._host.sdk_files import PARTS as PARTS
 from ffd._host.sdk_files import sdk_files
 from ffd._view import terminal
 from ffd.errors import Refusal

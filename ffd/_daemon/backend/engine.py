@@ -44,7 +44,7 @@ from ffd.core._document import cache_file_paths
 from ffd.core._explain.answers import outage_page
 from ffd.core._handlers.approval import late_approval_error
 from ffd.core._handlers.control import check_retry_fits
-from ffd.core._handlers.preconditions import key_scope
+from ffd.core._handlers.preconditions import key_scope, no_task
 from ffd.core._handlers.submit import check_fit
 from ffd.core._state.apply import State
 from ffd.core._state.reload import load_ended
@@ -471,7 +471,7 @@ class DaemonEngine(TaskCalls):
         def checked(state: State) -> T:
             live = state.workflows[workflow]
             if task not in live.tasks and (task or not may_be_none):
-                raise workflows.no_task(live.row.handle, task, live.dag.names)
+                raise no_task(live.row.handle, task, live.dag.names)
             return view(state)
 
         return await self.require_leader().reads.read(workflow, checked)

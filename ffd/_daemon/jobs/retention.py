@@ -18,7 +18,6 @@ from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.jobs.archiver import Archiver
 from ffd._daemon.jobs.removals import note_removal
 from ffd._daemon.leader_term import LeaderTerm
-from ffd._daemon.write_path.cleanup import ARCHIVE_ENABLED as ARCHIVE_ENABLED
 from ffd.core.model import Listing
 from ffd.errors import FfdError, Refusal
 from ffd.plugins._interfaces import optional

@@ -18,6 +18,7 @@ from ffd._daemon.queries.reads import Reads
 from ffd._daemon.series.curves import EXPIRED, AttemptCurves, Curve, downsample, join
 from ffd._daemon.series.files import SeriesStore
 from ffd._daemon.series.use import SUFFIX, use_series_of
+from ffd.core._handlers.preconditions import no_task
 from ffd.core._state.apply import State
 from ffd.core._views import workflows
 from ffd.core._workflow.skipped_attempts import attempt_numbers
@@ -238,7 +239,7 @@ def _sources(state: State, workflow: int, query: SeriesQuery, start: Position) -
     live = state.workflows[workflow]
     handle = live.row.handle
     if query.task and query.task not in live.tasks:
-        raise workflows.no_task(handle, query.task, live.dag.names)
+        raise no_task(handle, query.task, live.dag.names)
     if query.task:
         selected = live.tasks[query.task].items
         if query.item >= len(selected) > 0:

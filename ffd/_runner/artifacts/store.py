@@ -26,7 +26,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from ffd._portable.checkpoint_dir import is_inside as is_inside
+from ffd._portable.checkpoint_dir import is_inside
 from ffd._runner.artifacts import gang_exchange
 from ffd._runner.artifacts.gang_changes import InitialFiles
 from ffd._runner.artifacts.space_wait import SpaceWait

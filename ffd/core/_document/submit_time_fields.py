@@ -26,7 +26,6 @@ from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.params import Given, compile_params, known_values
 from ffd.core._document.raw import RawDocument
 from ffd.core._expr import ExprError, Program, Scope, compile_expr, evaluate, parse_text, references, render_text
-from ffd.core._expr.scope import declared_type as declared_type  # earlier releases offered it here
 from ffd.core._expr.scope import param_types
 from ffd.core.spec import Param
 

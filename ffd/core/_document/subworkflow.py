@@ -27,10 +27,12 @@ from ffd.core._document.params import Given, known_values, value_of
 from ffd.core._document.raw import RawTask
 from ffd.core._document.scalars import InvalidScalar
 from ffd.core._document.subworkflow_inlining import Child, Subworkflow, as_cel
-from ffd.core._document.subworkflow_library import FILE_EXTENSIONS as FILE_EXTENSIONS  # re-exported
-from ffd.core._document.subworkflow_library import Document, Place, find_document, with_location
-from ffd.core._document.subworkflow_library import Library as Library  # re-exported
-from ffd.core._document.subworkflow_library import Readable as Readable  # re-exported
+from ffd.core._document.subworkflow_library import (
+    Document,
+    Place,
+    find_document,
+    with_location,
+)
 from ffd.core._expr import ExprError, Scope, compile_expr, declared_type, evaluate, nearest, references, render_text
 from ffd.core._expr.scope import param_types
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, OutputType, Param, Spec, Task, Template

@@ -23,7 +23,7 @@ from ffd.core._scheduler.backfill import Reservation
 from ffd.core._scheduler.end_times import FOREVER_MS, end_at_ms
 from ffd.core._scheduler.fit.feasibility import closed_hosts, missing_label_text
 from ffd.core._scheduler.fit.fit_index import FitVectors, Ints, Models, fit_index_of
-from ffd.core._scheduler.fit.placement import ANY, COMPACT, model_choices
+from ffd.core._scheduler.fit.packing import ANY, COMPACT, model_choices
 from ffd.core._scheduler.fit.role_placement import RolePlacement
 from ffd.core._scheduler.fit.role_scopes import ANY_MIXING
 from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes

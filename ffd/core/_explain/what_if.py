@@ -37,7 +37,8 @@ from ffd.core._resources import BYTES, COUNTS, RESOURCES, parse_amount
 from ffd.core._scheduler.backfill import affinity_domains, fulfil, register_preemption
 from ffd.core._scheduler.cycle import Cycle
 from ffd.core._scheduler.fit.fit_index import fit_index_of
-from ffd.core._scheduler.fit.placement import ANY, find_places
+from ffd.core._scheduler.fit.packing import ANY
+from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.pending_item import PendingItem, Visibility
 from ffd.core._scheduler.proposal import Proposal
 from ffd.core._scheduler.recovery_plan import plan_holds

@@ -40,7 +40,7 @@ from ffd.core._scheduler.backfill import Reservation
 from ffd.core._scheduler.end_times import sorted_end_times
 from ffd.core._scheduler.eviction import SimulatedEviction
 from ffd.core._scheduler.fit.fit_index import Models, fit_index_of, has_non_gpu_bottleneck
-from ffd.core._scheduler.fit.placement import model_choices
+from ffd.core._scheduler.fit.packing import model_choices
 from ffd.core._scheduler.fit.role_placement import is_placed_by_role
 from ffd.core._scheduler.fit.role_scopes import ANY_MIXING, Scopes
 from ffd.core._scheduler.pending_item import label

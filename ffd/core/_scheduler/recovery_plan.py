@@ -27,7 +27,8 @@ from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import GPU_MILLIS, Amounts, amounts, amounts_on
 from ffd.core._role_request import RoleRequest, ask_of, by_node, by_rank, groups_of, joined
 from ffd.core._scheduler.fit.fit_index import FitVectors, fit_index_of
-from ffd.core._scheduler.fit.placement import ANY, COMPACT, find_places, model_choices, places_on
+from ffd.core._scheduler.fit.packing import ANY, COMPACT, model_choices
+from ffd.core._scheduler.fit.placement import find_places, places_on
 from ffd.core._scheduler.fit.role_placement import mixing_of
 from ffd.core._scheduler.fit.role_scopes import TOGETHER, Mask
 from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes, places_on_same_nodes

@@ -37,7 +37,7 @@ from ffd.core._resources import amounts
 from ffd.core._role_request import RoleRequest, by_node, resources_of_rank
 from ffd.core._scheduler.eviction import SimulatedEviction
 from ffd.core._scheduler.fit.fit_index import FitVectors, Ints, fit_index_of
-from ffd.core._scheduler.fit.placement import ANY, COMPACT, model_choices
+from ffd.core._scheduler.fit.packing import ANY, COMPACT, model_choices
 from ffd.core._scheduler.fit.role_placement import allocate_part, is_placed_by_role, mixing_of
 from ffd.core._scheduler.fit.role_scopes import Part, Scopes
 from ffd.core._scheduler.fit.same_nodes import fits_on_same_nodes

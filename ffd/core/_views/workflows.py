@@ -16,7 +16,6 @@ from msgspec.structs import asdict
 
 from ffd.core import events as ev
 from ffd.core._event_text import any_of, event_text, warning_text
-from ffd.core._handlers.preconditions import no_task as no_task  # re-exported
 from ffd.core._quota.goodput import time_page
 from ffd.core._scheduler.pending_item import gang_text
 from ffd.core._state.apply import State

@@ -30,9 +30,9 @@ from ffd.errors import Refusal
 from ffd.plugins._runtime.exit_report import Outputs, parse_outputs
 from ffd.plugins._runtime.kubernetes.api_errors import NoQuota, classify_error
 from ffd.plugins._runtime.kubernetes.client.api import Refused
-from ffd.plugins._runtime.kubernetes.client.objects import KubeNode
+from ffd.plugins._runtime.kubernetes.client.objects import KubeNode, quantity
 from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import FfdGangs
-from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of, quantity, use_of
+from ffd.plugins._runtime.kubernetes.inventory.nodes import node_of, use_of
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import key_of, name_of, pod_of, tombstone_pod
 from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings

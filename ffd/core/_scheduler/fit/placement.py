@@ -31,11 +31,16 @@ from ffd.core._cluster.gpu_assignment import assign
 from ffd.core._cluster.topology import SAME_NODE
 from ffd.core._role_request import RoleRequest
 from ffd.core._scheduler.fit.fit_index import FitVectors, Models, fit_index_of
-from ffd.core._scheduler.fit.packing import ANY as ANY
-from ffd.core._scheduler.fit.packing import COMPACT as COMPACT
-from ffd.core._scheduler.fit.packing import MAX_DOMAINS_TRIED as MAX_DOMAINS_TRIED
-from ffd.core._scheduler.fit.packing import Counts, compact, in_rank_order, on_fewest_nodes, one_node
-from ffd.core._scheduler.fit.packing import model_choices as model_choices
+from ffd.core._scheduler.fit.packing import (
+    ANY,
+    COMPACT,
+    Counts,
+    compact,
+    in_rank_order,
+    model_choices,
+    on_fewest_nodes,
+    one_node,
+)
 from ffd.core._scheduler.fit.role_placement import RolePlacement, is_placed_by_role
 from ffd.core.model import Place
 from ffd.core.spec import Gang, Resources

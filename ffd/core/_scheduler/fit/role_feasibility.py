@@ -19,7 +19,8 @@ from ffd.core._cluster.topology import SAME_NODE
 from ffd.core._resources import MODEL_PREFIX, add_amounts, amount_text, amounts, capacity_of
 from ffd.core._role_request import RoleRequest, gang_ask
 from ffd.core._scheduler.fit.fit_index import fit_index_of
-from ffd.core._scheduler.fit.placement import ANY, COMPACT, find_places
+from ffd.core._scheduler.fit.packing import ANY, COMPACT
+from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.fit.role_placement import MAX_CACHED_RESULTS, RolePlacement
 from ffd.core._text import counted
 from ffd.core.spec import Gang, Resources

@@ -7,7 +7,7 @@ import re
 from ffd.errors import FfdError, PluginError, Unavailable
 from ffd.plugins._runtime.kubernetes.client.api import Refused
 from ffd.plugins._runtime.kubernetes.client.error_policy import DENIED_BY_POLICY, action_for
-from ffd.plugins._runtime.kubernetes.inventory.nodes import quantity
+from ffd.plugins._runtime.kubernetes.client.objects import quantity
 
 PERMISSIONS_HINT = "apply the manifests in config/kubernetes to grant ffd the required permissions"
 POLICY_HINT = "change the admission policy or the pod, so that the policy allows the request"

@@ -29,8 +29,7 @@ from ffd.core.model import AttemptId
 from ffd.core.reports import AnyReport, QuotaAwaited
 from ffd.plugins._runtime.kubernetes.api_errors import QUOTA, NoQuota, parse_resources
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
-from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct
-from ffd.plugins._runtime.kubernetes.inventory.nodes import quantity
+from ffd.plugins._runtime.kubernetes.client.objects import KubeStruct, quantity
 from ffd.plugins._runtime.kubernetes.pod_client import API, collection
 from ffd.plugins._runtime.launch import Unstartable
 

@@ -25,10 +25,10 @@ from ffd.core.model import AttemptId
 from ffd.errors import PluginError
 from ffd.plugins._runtime.kubernetes.api_discovery import delete_object, served_version
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
-from ffd.plugins._runtime.kubernetes.client.objects import ForeignSpec, KubeStruct, Meta, Pod
+from ffd.plugins._runtime.kubernetes.client.objects import ForeignSpec, KubeStruct, Meta, Pod, quantity
 from ffd.plugins._runtime.kubernetes.client.reflector import Reflector
 from ffd.plugins._runtime.kubernetes.gangs.gang_ffd import Cluster, FfdGangs, Json, gang_name, node_affinity
-from ffd.plugins._runtime.kubernetes.inventory.nodes import quantity, requests_of
+from ffd.plugins._runtime.kubernetes.inventory.nodes import requests_of
 from ffd.plugins._runtime.kubernetes.manifest.pod_spec import OWNER, REPLICA, key_of
 from ffd.plugins._runtime.kubernetes.pod_client import collection, path_of
 from ffd.plugins._runtime.kubernetes.pod_events import PodEvent

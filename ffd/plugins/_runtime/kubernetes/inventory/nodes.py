@@ -29,8 +29,8 @@ from ffd.plugins._runtime.kubernetes.client.objects import (
     NodeStatus,
     Pod,
     Taint,
+    quantity,
 )
-from ffd.plugins._runtime.kubernetes.client.objects import quantity as quantity
 from ffd.plugins._runtime.kubernetes.client.optional_watch import watch_optional
 from ffd.plugins._runtime.kubernetes.client.reflector import Reflector
 from ffd.plugins._runtime.kubernetes.devices.inventory import DeviceInventory
