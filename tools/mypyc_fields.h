@@ -5,8 +5,8 @@
    and the field's offset. The name varies in `getattr(row, name)`. Modifying a type changes its version tag, which
    invalidates the cache.
 
-   `./dev` includes the header in every compiled source. It relies on CPython internals and only affects speed, so it
-   is not part of the package. See docs/decisions/0014-compiled-core.md. */
+   `./dev wheel` includes the header in every compiled source. It relies on CPython internals and only affects speed, so
+   it is not part of the package. See docs/decisions/0014-compiled-core.md. */
 
 #ifndef FFD_FIELDS_H
 #define FFD_FIELDS_H

@@ -4,38 +4,32 @@
                                                  ├──► bundle ──► makeself, with header.sh ──► dist/ffd
     conda-forge's gcc ──► wheel with the core ───┘
 
-Run this script with `./dev binary`. It needs micromamba, and makeself or apt-get. Each step is cached in
-`build/binary`, or in $FFD_BUILD_CACHE. See docs/decisions/0024-one-executable.md.
+Run this script with `./dev binary`. It needs micromamba, and makeself or apt-get. tools/steps.py caches each step.
+See docs/decisions/0024-one-executable.md.
 """
 
 from __future__ import annotations
 
-import hashlib
-import inspect
 import json
 import os
 import platform
 import re
 import shutil
-import subprocess
 import sys
 import tomllib
-from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from uv import find_uv_bin
 
 from ffd import __version__
+from tools.binary.toolchain import GLIBC, PYTHON, build_toolchain, conda_install, tool
+from tools.binary.wheel import build_wheel
+from tools.steps import CACHE, REPOSITORY, Unavailable, cached, download, run, run_script, say
 
-HERE = Path(__file__).parent
-REPOSITORY = HERE.parents[1]
-CACHE = Path(os.environ.get("FFD_BUILD_CACHE") or REPOSITORY / "build/binary").absolute()
+HERE = Path(__file__).resolve().parent
 OUTPUT = REPOSITORY / "dist/ffd"
 
-PYTHON = "3.11"
-GLIBC = "2.28"  # The oldest supported glibc. The build fails if any file needs a newer one.
 STDLIB = f"lib/python{PYTHON}"
-CONDA_PLATFORM = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 GLIBC_LIBRARY = re.compile(r"(lib(c|m|dl|pthread|rt|util|resolv)|ld-linux[\w-]*)\.so\.\d+")
 UNUSED_STDLIB = (
     "config-*", "curses", "ensurepip", "idlelib", "lib2to3", "site-packages", "test", "tkinter", "turtle*",
@@ -51,7 +45,7 @@ def main() -> None:
     packed = cached("packed", [bundle / "stamp", HERE / "header.sh"], pack, makeself, bundle / "root")
 
     OUTPUT.parent.mkdir(exist_ok=True)
-    Path(shutil.copy(packed / "ffd", OUTPUT.with_suffix(".new"))).replace(OUTPUT)
+    Path(shutil.copy(packed / "ffd", OUTPUT.with_suffix(f".{os.getpid()}"))).replace(OUTPUT)
     say(
         f"ffd {__version__}: {OUTPUT.stat().st_size / 1e6:.0f} MB, for {platform.machine()} with glibc {GLIBC} or newer"
     )
@@ -60,73 +54,20 @@ def main() -> None:
 
 def build_runtime() -> tuple[Path, Path]:
     """Return the directories of the compiler, and of Python with ffd's dependencies."""
-    if sys.platform != "linux" or platform.machine() not in CONDA_PLATFORM:
-        sys.exit(f"dev: this build works only on Linux, for {' or '.join(CONDA_PLATFORM)}")
-    if not shutil.which("micromamba"):
-        sys.exit("dev: micromamba is needed to download Python and a compiler; see https://mamba.readthedocs.io")
-    os.umask(0o022)
-    toolchain = cached("toolchain", [], install_toolchain)
+    toolchain = build_toolchain()
     project = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]
     dependencies = json.dumps([project["dependencies"], project["optional-dependencies"]])
-    inputs = [dependencies, REPOSITORY / "constraints.txt", Path(__file__), HERE / "ssl_defaults.py"]
+    inputs = [
+        dependencies,
+        toolchain / "stamp",
+        REPOSITORY / "constraints.txt",
+        Path(__file__),
+        HERE / "ssl_defaults.py",
+    ]
     return toolchain, cached("runtime", inputs, install_runtime, toolchain)
 
 
-def build_wheel(toolchain: Path) -> Path:
-    """Return the directory of a wheel with the compiled core."""
-    return cached("wheel", [*sources(), HERE.parent / "mypyc_fields.h"], compile_wheel, toolchain)
-
-
-def sources() -> list[Path]:
-    files = [path for path in (REPOSITORY / "ffd").rglob("*") if path.is_file() and path.suffix != ".pyc"]
-    return [REPOSITORY / "pyproject.toml", *sorted(files)]
-
-
-def cached(name: str, inputs: Iterable[Path | str], build: Callable[..., None], *arguments: Path) -> Path:
-    """Return the directory of a build step. Call `build(directory, *arguments)` if it or an input has changed."""
-    digest = hashlib.sha256(f"{CACHE} {PYTHON} {GLIBC} {inspect.getsource(build)}".encode())
-    for value in inputs:
-        if isinstance(value, Path):
-            value = f"{str(value).removeprefix(str(REPOSITORY))} {hashlib.sha256(value.read_bytes()).hexdigest()}"
-        digest.update(f"{value}\0".encode())
-    directory = CACHE / name
-    stamp = directory / "stamp"
-    if not stamp.exists() or stamp.read_text() != digest.hexdigest():
-        say(f"building {name}")
-        shutil.rmtree(directory, ignore_errors=True)
-        directory.mkdir(parents=True)
-        build(directory, *arguments)
-        stamp.write_text(digest.hexdigest())
-    return directory
-
-
 # ------------------------------------------------------------------------------------------------------------ steps
-
-
-def install_toolchain(directory: Path) -> None:
-    """Install a compiler that links against GLIBC, whichever glibc this machine has."""
-    conda = CONDA_PLATFORM[platform.machine()]
-    conda_install(directory / "env", f"python={PYTHON}", f"gcc_impl_{conda}=13", f"sysroot_{conda}={GLIBC}")
-    for specs in directory.glob("env/lib/gcc/*/*/specs"):  # See `check_binaries`.
-        specs.write_text(specs.read_text().replace(f"-rpath {directory}/env/lib", ""))
-
-
-def compile_wheel(directory: Path, toolchain: Path) -> None:
-    source = directory / "source"  # The build writes its output next to the sources.
-    shutil.copytree(REPOSITORY / "ffd", source / "ffd", ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(REPOSITORY / name, source)
-    shutil.copy(HERE.parent / "mypyc_fields.h", source)
-    gcc = tool(toolchain, "gcc")
-    env = os.environ | {
-        "HATCH_BUILD_HOOK_ENABLE_MYPYC": "1",
-        "CC": gcc,
-        "CFLAGS": "-DNDEBUG -fwrapv -include mypyc_fields.h",
-        "LDSHARED": f"{gcc} -shared -s",  # Python's default would add the toolchain's directory to the library path.
-    }
-    python = toolchain / "env/bin/python"
-    run(find_uv_bin(), "build", "--quiet", "--wheel", "--python", python, "--out-dir", directory, source, env=env)
-    shutil.rmtree(source)
 
 
 def install_runtime(directory: Path, toolchain: Path) -> None:
@@ -150,7 +91,7 @@ def install_runtime(directory: Path, toolchain: Path) -> None:
 
     extras = tomllib.loads((REPOSITORY / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     options = [f"--extra={name}" for name in extras if name != "dev"]
-    pip_install(root, *options, "-r", REPOSITORY / "pyproject.toml", "-c", REPOSITORY / "constraints.txt")
+    pip_install(root, *options, "-r", "pyproject.toml", "-c", "constraints.txt")
     for script in (root / "bin").iterdir():
         if script.name not in ("python3", "py-spy", "uv"):
             script.unlink()
@@ -234,22 +175,18 @@ def find_makeself(cache: Path) -> Path:
     program = directory / "usr/bin/makeself"
     if not program.exists():
         directory.mkdir(parents=True, exist_ok=True)
-        download = ["apt-get", "download", "-qq", "makeself"]
-        if not shutil.which("apt-get") or subprocess.run(download, cwd=directory, capture_output=True).returncode:
-            sys.exit("dev: makeself is needed; install it with your package manager")
+        try:
+            download("apt-get", "download", "-qq", "makeself", cwd=directory)
+        except Unavailable as error:
+            raise Unavailable(f"makeself is needed; install it with your package manager ({error})") from None
         run("dpkg", "--extract", max(directory.glob("*.deb")), directory)
     return program
-
-
-def conda_install(prefix: Path, *arguments: str) -> None:
-    channel = ["--override-channels", "--channel", "conda-forge"]
-    run("micromamba", "create", "--yes", "--quiet", *channel, "--prefix", prefix, *arguments)
 
 
 def pip_install(root: Path, *arguments: str | Path) -> None:
     target = f"{platform.machine()}-manylinux_{GLIBC.replace('.', '_')}"
     options = ["--python", root / "bin/python3", "--python-platform", target, "--only-binary=:all:", "--link-mode=copy"]
-    run(find_uv_bin(), "pip", "install", "--quiet", *options, *arguments)
+    run(find_uv_bin(), "pip", "install", "--quiet", *options, *arguments, cwd=REPOSITORY)
 
 
 def compile_bytecode(root: Path, directory: Path) -> None:
@@ -258,21 +195,5 @@ def compile_bytecode(root: Path, directory: Path) -> None:
     run(root / "bin/python3", "-I", "-B", "-m", "compileall", *options, directory)
 
 
-def tool(toolchain: Path, name: str) -> str:
-    return str(toolchain / f"env/bin/{platform.machine()}-conda-linux-gnu-{name}")
-
-
-def run(*command: str | Path, env: dict[str, str] | None = None, cwd: Path | None = None) -> str:
-    """Run a command and return its output. Exit if it fails."""
-    result = subprocess.run(command, env=env, cwd=cwd, stdout=subprocess.PIPE, text=True, check=False)
-    if result.returncode:
-        sys.exit(f"{result.stdout}dev: {Path(command[0]).name} failed with exit code {result.returncode}")
-    return result.stdout
-
-
-def say(text: str) -> None:
-    print(f"dev: {text}", file=sys.stderr, flush=True)
-
-
 if __name__ == "__main__":
-    main()
+    run_script(main)

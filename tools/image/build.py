@@ -13,18 +13,19 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
-import sys
 import zipfile
 from pathlib import Path
 
-from uv import find_uv_bin
+from tools.toolchain import PYTHON, tool
 
 from ffd import __version__
 from tools.binary import build as binary
-from tools.binary.build import PYTHON, REPOSITORY, STDLIB, cached, run
+from tools.binary.build import STDLIB
+from tools.binary.wheel import build_plain_wheel, build_wheel
 from tools.image import oci
+from tools.steps import REPOSITORY, Unavailable, cached, download, run, run_script, say
 
-HERE = Path(__file__).parent
+HERE = Path(__file__).resolve().parent
 NAME = "docker.io/library/ffd"
 UID = 65532
 PREFIX = "opt/ffd"
@@ -70,27 +71,23 @@ def main() -> None:
     parser.add_argument("--output", type=Path, default=REPOSITORY / "dist/ffd-image.tar", help="the archive to write")
     arguments = parser.parse_args()
     if not shutil.which("apt-get"):
-        sys.exit("dev: the image is made from Debian's packages; build it on Debian or Ubuntu, or in such a container")
+        raise Unavailable("the image needs Debian's packages; build it on Debian or Ubuntu, or in such a container")
 
     toolchain, runtime = binary.build_runtime()
-    wheel = cached("plain-wheel", binary.sources(), build_wheel) if arguments.plain else binary.build_wheel(toolchain)
     # The listed versions change when `apt-get update` finds a security update, which then rebuilds the layer.
-    versions = run("apt-cache", "show", "--no-all-versions", *PACKAGES)
+    versions = download("apt-cache", "show", "--no-all-versions", *PACKAGES)
     scripts = [HERE / "build.py", HERE / "oci.py"]
     system_inputs = [*scripts, HERE / "launcher.c", runtime / "stamp", versions]
     layers = [
         cached("image-system", system_inputs, pack_system, toolchain, runtime),
         cached("image-runtime", [HERE / "oci.py", runtime / "stamp"], pack_runtime, runtime),
-        cached("image-ffd", [*scripts, wheel / "stamp", runtime / "stamp"], pack_ffd, runtime, wheel),
     ]
+    wheel = build_plain_wheel() if arguments.plain else build_wheel(toolchain)
+    layers.append(cached("image-ffd", [*scripts, wheel / "stamp", runtime / "stamp"], pack_ffd, runtime, wheel))
     arguments.output.parent.mkdir(parents=True, exist_ok=True)
     oci.write_archive(arguments.output, NAME, __version__, SETTINGS, layers)
-    binary.say(f"ffd:{__version__}: {arguments.output.stat().st_size / 1e6:.0f} MB")
+    say(f"ffd:{__version__}: {arguments.output.stat().st_size / 1e6:.0f} MB")
     print(os.path.relpath(arguments.output))
-
-
-def build_wheel(directory: Path) -> None:
-    run(find_uv_bin(), "build", "--quiet", "--wheel", "--python", sys.executable, "--out-dir", directory, REPOSITORY)
 
 
 # ----------------------------------------------------------------------------------------------------------- layers
@@ -149,7 +146,7 @@ def pack_ffd(directory: Path, runtime: Path, wheel: Path) -> None:
 def install_package(root: Path, package: str, paths: tuple[str, ...], scratch: Path) -> None:
     """Unpack `paths` of a Debian package into `root`, and record its version where vulnerability scanners look."""
     scratch.mkdir()
-    run("apt-get", "download", "-qq", "-o", "APT::Sandbox::User=root", package, cwd=scratch)
+    download("apt-get", "download", "-qq", "-o", "APT::Sandbox::User=root", package, cwd=scratch)
     archive, unpacked = next(scratch.glob("*.deb")), scratch / "files"
     run("dpkg-deb", "--extract", archive, unpacked)
     selected = (*paths, f"usr/share/doc/{package}/copyright") if paths else (".",)
@@ -169,7 +166,7 @@ def install_portable_python(target: Path, system: Path, toolchain: Path, runtime
     """
     for name in ("bin", "libexec", f"{STDLIB}/lib-dynload", f"{STDLIB}/__pycache__"):
         (target / name).mkdir(parents=True)
-    run(binary.tool(toolchain, "gcc"), "-Os", "-static", "-s", "-o", target / "bin/python3", HERE / "launcher.c")
+    run(tool(toolchain, "gcc"), "-Os", "-static", "-s", "-o", target / "bin/python3", HERE / "launcher.c")
     shutil.copy(system / "usr/bin/busybox", target / "bin")
     shutil.copy(runtime / "bin/python3", target / "libexec")
 
@@ -206,9 +203,9 @@ def ignore_preload_file(loader: Path) -> None:
     """
     content, path = loader.read_bytes(), b"/etc/ld.so.preload\0"
     if path not in content:
-        sys.exit(f"dev: {loader.name} does not name /etc/ld.so.preload; build the image on Debian 12")
+        raise Unavailable(f"{loader.name} does not name /etc/ld.so.preload; build the image on Debian 12")
     loader.write_bytes(content.replace(path, b"\0" + path[1:]))
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)
