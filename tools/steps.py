@@ -19,7 +19,7 @@ from pathlib import Path
 REPOSITORY = Path(__file__).resolve().parents[1]
 USER_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 CACHE = Path(os.environ.get("FFD_BUILD_CACHE") or USER_CACHE / "ffd-build").absolute()
-DOWNLOAD_S = 600
+DOWNLOAD_S = 400
 KEPT_RESULTS = 3  # per step, besides those that were used in the last IN_USE_S
 IN_USE_S = 3_600
 

@@ -22,6 +22,7 @@ from pathlib import Path
 import pytest
 from support.servers.certificates import write_certificate
 from support.servers.lifecycle import from_conda_forge, installed
+from support.web.installed_pages import FETCH, page_digests
 
 ROOT = Path(__file__).parents[2]
 BINARY = os.environ.get("FFD_BINARY", "")
@@ -35,9 +36,8 @@ root=$1; shift 2; exec unshare --root="$root" --wd=/work "$@"
 """
 
 pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.timeout(600),
-    pytest.mark.skipif(not BINARY, reason="run ./dev test-binary"),
+    pytest.mark.server,
+    pytest.mark.skipif(not BINARY, reason="the executable is not built; run ./dev test-binary"),
 ]
 
 
@@ -149,6 +149,18 @@ def test_the_core_is_compiled_and_every_library_loads(bare: Machine) -> None:
 def test_run(bare: Machine) -> None:
     shutil.copy(ROOT / "config/examples/pipeline.yaml", bare.directory)
     assert "pipeline.1 succeeded" in bare("run", "pipeline.yaml")
+
+
+def test_the_readme_example(bare: Machine) -> None:
+    example = (ROOT / "README.md").read_text().split("```yaml file=train.yaml\n")[1].split("```")[0]
+    (bare.directory / "train.yaml").write_text(example)
+    bare("run", "train.yaml", "--pretend", "2x8:H100")
+    assert "rank 1 of 2, 1000 rows" in bare("logs", "llm.1")
+
+
+def test_the_daemon_serves_the_web_interface(bare: Machine) -> None:
+    python = f"{bare.bundle()}/bin/python3"
+    assert json.loads(bare.run(python, "-I", "-c", FETCH, bare.ffd, *page_digests())) == page_digests()
 
 
 def test_the_bundled_python_reads_a_python_workflow(bare: Machine) -> None:

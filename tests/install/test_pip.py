@@ -9,17 +9,25 @@ from pathlib import Path
 
 import pytest
 
+from tools.binary.toolchain import build_toolchain
+from tools.binary.wheel import build_wheel
+
 ROOT = Path(__file__).parents[2]
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif("FFD_BINARY" not in os.environ, reason="run ./dev test-binary")]
+pytestmark = [
+    pytest.mark.full,
+    pytest.mark.server,
+    pytest.mark.skipif("FFD_BINARY" not in os.environ, reason="run ./dev test-binary"),
+]
 
 
 @pytest.mark.parametrize("source", ["wheel", "git"])
 def test_a_new_environment_runs_the_example(tmp_path: Path, source: str) -> None:
     """The git URL installs the last commit, without uncommitted changes."""
     if source == "wheel":
-        [package] = ROOT.glob("build/binary/wheel/*.whl")
-        python, core = ROOT / "build/binary/toolchain/env/bin/python", "compiled core"
+        toolchain = build_toolchain()
+        [package] = build_wheel(toolchain).glob("*.whl")
+        python, core = toolchain / "env/bin/python", "compiled core"
     else:
         python, package, core = sys.executable, f"git+{ROOT.as_uri()}", "plain Python core"
     subprocess.run([python, "-m", "venv", tmp_path], check=True)

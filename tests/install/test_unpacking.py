@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import runpy
 import shlex
 import shutil
 import signal
@@ -13,9 +12,12 @@ from pathlib import Path
 import pytest
 from support.servers.lifecycle import installed
 
+from ffd import __version__
+from tools.binary import build
+from tools.steps import Unavailable
+
 pytestmark = pytest.mark.server
 
-BUILD = runpy.run_path(str(Path(__file__).parents[2] / "tools/binary/build.py"))
 TOOLS = ("chmod", "cksum", "gzip", "mkdir", "mktemp", "mv", "rm", "sync", "tail", "touch", "uname")
 # The stand-in passes the launcher's glibc check. Otherwise it drops `-I -m ffd` and runs the arguments.
 PYTHON = '#!/bin/sh\n[ "$2" != -S ] || exit {check}\nshift 3\nexec "$@"\n'
@@ -24,9 +26,9 @@ PYTHON = '#!/bin/sh\n[ "$2" != -S ] || exit {check}\nshift 3\nexec "$@"\n'
 def pack(directory: Path, check: int = 0) -> Path:
     def install(cache: Path) -> None:
         try:
-            program = BUILD["find_makeself"](cache)
-        except SystemExit as error:
-            raise OSError(error.code) from None
+            program = build.find_makeself(cache)
+        except Unavailable as error:
+            raise OSError(error) from None
         cache.mkdir(exist_ok=True)
         (cache / "program").symlink_to(program)
 
@@ -34,7 +36,7 @@ def pack(directory: Path, check: int = 0) -> Path:
     python.parent.mkdir(parents=True)
     python.write_text(PYTHON.format(check=check))
     python.chmod(0o755)
-    BUILD["pack"](directory, (installed("makeself", "program", install) / "program").resolve(), directory / "root")
+    build.pack(directory, (installed("makeself", "program", install) / "program").resolve(), directory / "root")
     return directory / "ffd"
 
 
@@ -114,7 +116,7 @@ def test_the_next_run_recovers_from_an_interruption(executable: Path, machine: M
     machine.after_tar("true")
     assert machine.run(executable, "/bin/echo", "ok") == (0, b"ok\n", b"")
     [name] = machine.unpacked()
-    assert name.startswith(f"{BUILD['__version__']}-")
+    assert name.startswith(f"{__version__}-")
 
 
 def test_each_build_has_its_own_private_directory(executable: Path, machine: Machine, tmp_path: Path) -> None:
@@ -122,8 +124,8 @@ def test_each_build_has_its_own_private_directory(executable: Path, machine: Mac
     machine.bundles.chmod(0o777)
     (tmp_path / "other/root").mkdir(parents=True)
     (tmp_path / "other/root/change").touch()
-    for build in (executable, pack(tmp_path / "other")):
-        assert machine.run(build, "/bin/true")[0] == 0
+    for file in (executable, pack(tmp_path / "other")):
+        assert machine.run(file, "/bin/true")[0] == 0
     assert len(machine.unpacked()) == 2
     assert machine.bundles.stat().st_mode & 0o777 == 0o700
 

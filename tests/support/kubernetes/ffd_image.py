@@ -1,11 +1,10 @@
-"""Build ffd's container image for the tests, as `./dev image --plain` does."""
+"""ffd's container image for the tests. CI names the compiled image in $FFD_IMAGE."""
 
 from __future__ import annotations
 
 import fcntl
 import os
 import subprocess
-import sys
 from functools import cache
 from pathlib import Path
 
@@ -18,19 +17,19 @@ REPOSITORY = Path(__file__).resolve().parents[3]
 
 @cache
 def archive() -> Path:
-    """Return an OCI archive of IMAGE with the current sources. Raise NotInstalled if its packages are unavailable."""
+    """Return an OCI archive of IMAGE: $FFD_IMAGE, or else a build of the current sources without the compiled core.
+
+    Raise NotInstalled if its packages are unavailable.
+    """
+    if path := os.environ.get("FFD_IMAGE"):
+        return Path(path).absolute()
     output = REPOSITORY / "build/ffd-test-image.tar"
-    env = os.environ | {"FFD_BUILD_CACHE": str(CACHE / "image")}
-    command = [sys.executable, "-m", "tools.image.build", "--plain", "--output", output]
+    command = [REPOSITORY / "dev", "image", "--plain", "--output", output]
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(CACHE / "image.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        result = subprocess.run(command, cwd=REPOSITORY, env=env, capture_output=True, text=True, timeout=INSTALL_S)
-    if result.returncode and any(word in result.stderr.splitlines()[-1] for word in ("micromamba", "apt-", "Debian")):
+        result = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_S)
+    if result.returncode == os.EX_UNAVAILABLE:
         raise NotInstalled(f"cannot build the image: {result.stderr[-500:]}")
     assert result.returncode == 0, result.stderr
     return output
-
-
-if __name__ == "__main__":
-    print(archive())

@@ -1,0 +1,104 @@
+"""The stages of `./dev test`, `.ci/run` and `./dev test-full`. CONTRIBUTING.md explains the markers."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from shlex import quote, split
+from typing import Any
+
+from tools.stages.runner import Stage
+from tools.steps import REPOSITORY
+
+
+def background(name: str, command: str, **options: Any) -> Stage:
+    return Stage(name, split(command), in_background=True, **options)
+
+
+def pytest(name: str, command: str, tests: Sequence[str] = (), **options: Any) -> Stage:
+    return Stage(name, split(command), tests, **options)
+
+
+# CI runs the slow tests of these directories only on the compiled core.
+CORE = ("tests/compat", "tests/core", "tests/daemon", "tests/golden", "tests/sim", "tests/simulate")
+# The exceptions, which patch or inspect modules that would be compiled.
+UNCOMPILED = ("tests/compat", "tests/core/test_search_rate.py", "tests/daemon/test_batching.py")
+
+BIN = quote(str(Path(sys.executable).parent))
+SLOW = "./dev pytest --effort ci -m '(slow or scaled) and not full and not server'"
+# A file's tests share their servers. They mostly wait, and their data is too large for /dev/shm.
+SERVERS = "./dev test -q -n 3 --dist loadfile --no-loadscope-reorder"
+INSTALL = f"env PYTHONPATH=tests nice {BIN}/python -m support.install"
+
+WHEEL = background("wheel", "./dev wheel")
+IMAGE = background("image", "./dev image", provides={"FFD_IMAGE": str(REPOSITORY / "dist/ffd-image.tar")})
+BINARY = background("binary", "./dev binary", provides={"FFD_BINARY": str(REPOSITORY / "dist/ffd")})
+KUEUE = background("kueue", f"{INSTALL} kueue")
+VOLCANO = background("volcano", f"{INSTALL} volcano", after=["kueue"])  # They share most of Go's build cache.
+
+TEST = [
+    background("ruff", f"{BIN}/ruff check ."),
+    background("format", f"{BIN}/ruff format --check ."),
+    background("mypy", f"{BIN}/mypy"),
+    background("imports", f"{BIN}/lint-imports"),
+    pytest("pytest", "./dev pytest -m 'not slow'"),
+]
+
+CI = [
+    # Downloads and builds run beside the first tests, which need none of them.
+    background("packages", ".ci/install-packages"),
+    background("downloads", f"{INSTALL} kubernetes kubelet helm python39 pytorch", after=["packages"]),
+    WHEEL,
+    replace(IMAGE, after=["packages"]),
+    Stage("test", ["./dev", "test"]),
+    pytest("slow", SLOW, [f"--ignore={path}" for path in CORE], after=["packages"]),
+    pytest("uncompiled", SLOW, UNCOMPILED, may_be_empty=True),
+    pytest("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE, after=["wheel"]),
+    # These use the CPU while the server tests wait.
+    replace(BINARY, command=["nice", *BINARY.command], after=["packages"]),
+    background("docs", "nice ./dev docs"),
+    background("web", "nice ./dev lint-web"),
+    background("floors", "nice ./dev floors ffd run config/examples/pipeline.yaml"),
+    pytest("newest", "nice ./dev newest quick", in_background=True),
+    pytest(
+        "servers",
+        f"{SERVERS} --effort ci -m 'server and not full'",
+        ["--ignore=tests/install"],
+        after=["downloads", "image"],
+    ),
+    pytest("executable", f"{SERVERS} -m 'server and not full'", ["tests/install"], after=["binary"]),
+]
+
+# The builds that the tests in each directory need.
+BUILDS = {"tests/kubernetes/real": [KUEUE, VOLCANO, IMAGE], "tests/install": [BINARY]}
+
+
+def full(paths: Sequence[str]) -> list[Stage]:
+    """Return the stages of `./dev test-full`. With `paths`, return only the `full` and `scaled` tests in them."""
+    selected = [Path(path).resolve() for path in paths] or [REPOSITORY]
+    builds = [
+        stage
+        for area, stages in BUILDS.items()
+        if any(path.is_relative_to(REPOSITORY / area) or path in (REPOSITORY / area).parents for path in selected)
+        for stage in stages
+    ]
+    options = {"tests": paths, "may_be_empty": bool(paths)}
+    tests = pytest("full", "./dev pytest --effort full -m '(full or scaled) and not server'", **options)
+    after = [stage.name for stage in builds]
+    servers = pytest("servers", f"{SERVERS} --effort full -m '(full or scaled) and server'", after=after, **options)
+    if paths:
+        return [*builds, tests, servers]
+    floors = pytest("floors", "./dev test-floors")
+    newest = pytest("newest", "./dev newest pytest -m 'not slow'", in_background=True)
+    return [*builds, tests, floors, servers, newest]
+
+
+def select(stages: Sequence[Stage], names: Sequence[str]) -> list[Stage]:
+    """Return the named stages and those that they wait for."""
+    wanted = set(names)
+    for stage in reversed(stages):
+        if stage.name in wanted:
+            wanted.update(stage.after)
+    return [stage for stage in stages if stage.name in wanted]

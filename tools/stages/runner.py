@@ -1,0 +1,125 @@
+"""Run every stage of a plan, even after a failure, and rerun the tests that may have failed by chance.
+
+    Stage("image", ..., in_background=True, provides={"FFD_IMAGE": ...})
+    Stage("slow", ...)
+    Stage("servers", ..., after=("image",))
+
+Stages start in order. Here, `image` and `slow` run together. `servers` starts when both have ended, and gets
+$FFD_IMAGE if the build succeeded. A background stage that exits with EX_UNAVAILABLE is skipped, and its output is the
+reason.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import tempfile
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+import msgspec
+from pytest import ExitCode
+
+from tools.stages.results import MAX_FLAKY, Failure, Result, list_failures
+
+RERUNS = 2
+NESTED_RESULTS = "FFD_STAGE_RESULTS"  # A stage that runs a plan of its own writes the results to this file.
+
+
+@dataclass(frozen=True)
+class Stage:
+    name: str
+    command: Sequence[str]
+    tests: Sequence[str] | None = None  # If the command runs pytest, the paths to append. A rerun replaces them.
+    may_be_empty: bool = False  # whether pytest may select no test
+    in_background: bool = False
+    after: Sequence[str] = ()  # earlier stages that must end first, whatever their result
+    provides: Mapping[str, str] = field(default_factory=dict)  # variables for later stages, if this one passes
+
+
+class Runner:
+    def __init__(self, reports: Path) -> None:
+        self._reports = reports
+        self._env = dict(os.environ)
+        self._started: dict[str, Future[dict[str, Result]]] = {}
+        self._is_stopped = False
+
+    def run(self, stages: Sequence[Stage]) -> dict[str, Result]:
+        """Run the stages, and return their results by name."""
+        with ThreadPoolExecutor(len(stages)) as threads:
+            try:
+                for stage in stages:
+                    self._started[stage.name] = threads.submit(self._run_stage, stage)
+                    if not stage.in_background:
+                        self._started[stage.name].result()
+                return {name: result for future in self._started.values() for name, result in future.result().items()}
+            finally:
+                self._is_stopped = True  # Ctrl+C ends the running commands, and the waiting ones must not start.
+
+    def _run_stage(self, stage: Stage) -> dict[str, Result]:
+        for name in stage.after:
+            self._started[name].result()
+        if self._is_stopped:
+            return {}
+        print(f"== {stage.name}: {shlex.join([*stage.command, *(stage.tests or ())])}\n", end="", flush=True)
+        start_s = time.monotonic()
+        results = self._execute(stage)
+        result = results[stage.name]
+        candidates = [test for test, failure in result.failures.items() if failure.may_rerun]
+        if len(candidates) <= MAX_FLAKY:  # Otherwise, the run fails whatever the reruns show.
+            for test in candidates:
+                if all(not self._is_stopped and self._passes_alone(stage, test) for _ in range(RERUNS)):
+                    result.flaky[test] = self._keep_report(stage, test, result.failures.pop(test))
+        if result.status == "passed":
+            self._env |= stage.provides
+        result.elapsed_s = time.monotonic() - start_s
+        lines = [f"\n== {stage.name}: {result.status} in {result.elapsed_s:.0f} s", *list_failures(results)]
+        print("\n".join([*lines, *(f"FLAKY {test}: see {path}" for test, path in result.flaky.items())]), flush=True)
+        return results
+
+    def _execute(self, stage: Stage) -> dict[str, Result]:
+        """Run a stage's command once. Return its result, and those of its own stages if it runs a plan."""
+        with tempfile.TemporaryDirectory(prefix="ffd-stage-") as directory:
+            record, nested, log = (Path(directory, name) for name in ("record", "nested", "log"))
+            if stage.tests is None:
+                env = self._env | {NESTED_RESULTS: str(nested)}
+            else:
+                options = shlex.join(["-p", "tools.stages.recorder", f"--record={record}"])
+                env = self._env | {"PYTEST_ADDOPTS": f"{self._env.get('PYTEST_ADDOPTS', '')} {options}"}
+            with log.open("w") as file:  # not a pipe, which a leftover process would keep open
+                streams = {"stdout": file, "stderr": file} if stage.in_background else {}
+                command = [*stage.command, *(stage.tests or ())]
+                code = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, check=False, **streams).returncode
+            output = log.read_text(errors="replace")
+            result = msgspec.json.decode(record.read_bytes(), type=Result) if record.exists() else Result()
+            inner = msgspec.json.decode(nested.read_bytes(), type=dict[str, Result]) if nested.exists() else {}
+
+        if code and output:
+            print(f"\n== {stage.name}: output\n{output}", flush=True)
+        is_empty = code == ExitCode.NO_TESTS_COLLECTED and stage.may_be_empty
+        if code == os.EX_UNAVAILABLE and stage.in_background and not result.durations_s:
+            result.is_skipped, result.skips = True, [f"{stage.name}: {output.rpartition('dev: ')[2][-500:]}"]
+        elif code and not is_empty and not (code == ExitCode.TESTS_FAILED and result.failures):
+            result.errors.append(f"the command exited with code {code}")
+        elif stage.tests is not None and not is_empty and not result.durations_s:
+            result.errors.append("pytest recorded no test")
+        return {stage.name: result} | {f"{stage.name}/{name}": value for name, value in inner.items()}
+
+    def _passes_alone(self, stage: Stage, test: str) -> bool:
+        print(f"== {stage.name}: rerunning {test}", flush=True)
+        result = self._execute(replace(stage, tests=["-n", "0", test]))[stage.name]
+        return result.status == "passed" and result.passed_count == 1
+
+    def _keep_report(self, stage: Stage, test: str, failure: Failure) -> str:
+        self._reports.mkdir(parents=True, exist_ok=True)
+        now = time.strftime("%Y-%m-%dT%H%M%S")
+        commit = subprocess.run(
+            ["env", "git", "describe", "--always", "--dirty"], capture_output=True, text=True
+        ).stdout
+        with tempfile.NamedTemporaryFile("w", dir=self._reports, prefix=f"{now}-", suffix=".txt", delete=False) as file:
+            file.write(f"FLAKY {test}\n{now}, stage {stage.name}, commit {commit}\n{failure.traceback}{failure.logs}\n")
+        return file.name
