@@ -16,11 +16,10 @@ import shutil
 import zipfile
 from pathlib import Path
 
-from tools.toolchain import PYTHON, tool
-
 from ffd import __version__
 from tools.binary import build as binary
 from tools.binary.build import STDLIB
+from tools.binary.toolchain import PYTHON, tool
 from tools.binary.wheel import build_plain_wheel, build_wheel
 from tools.image import oci
 from tools.steps import REPOSITORY, Unavailable, cached, download, run, run_script, say
