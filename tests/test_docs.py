@@ -21,13 +21,15 @@ from pathlib import Path
 import pytest
 from support.doc_pages import FENCE, ROOT, TIMEOUT_S, PageRunner, first_missing
 
+pytestmark = pytest.mark.process
+
 PAGES = [
     ROOT / "README.md",
     # `parts` holds page fragments
     *sorted(path for path in (ROOT / "docs").rglob("*.md") if path.parent.name != "parts"),
 ]
 RUNNABLE = [
-    pytest.param(path, marks=[pytest.mark.long] if path.parent.name == "how-to" else [])
+    pytest.param(path, marks=[pytest.mark.slow] if path.parent.name == "how-to" else [])
     for path in PAGES
     if "\n```console" in path.read_text()
 ]

@@ -5,7 +5,11 @@ from __future__ import annotations
 import itertools
 import socket
 
+import pytest
+
 from ffd.testing import _ports
+
+pytestmark = pytest.mark.process
 
 
 def test_ports_are_free_distinct_and_outside_the_range_that_the_kernel_assigns(monkeypatch):

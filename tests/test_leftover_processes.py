@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.process
+
 LEAKING_TEST = """
 import subprocess, leftover_processes
 leftover_processes.EXIT_S = 0.1

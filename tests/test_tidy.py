@@ -56,7 +56,6 @@ UNREFERENCED = {
     "run_dashboard",  # called by a benchmark's child process
 }
 CATCH_ALL = {"_daemon/error_boundary.py"}  # the error handler for the daemon's top-level tasks
-VIRTUAL_TIME = {"daemon", "sim"}  # these tests use a virtual clock, so sleeping takes no real time
 
 
 def sources(*directories: Path) -> list[Path]:
@@ -239,14 +238,14 @@ def test_only_the_error_boundary_catches_all_exceptions() -> None:
     assert caught == CATCH_ALL
 
 
-def test_tests_and_core_never_sleep_in_real_time() -> None:
-    """Tests must wait for events, and product code must use its injected clock."""
-    slept = []
-    for path in (*sources(ROOT / "tests"), *sources(FFD / "core")):
-        for node in nodes(path):
-            if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "sleep":
-                is_real = ast.unparse(node.func) == "time.sleep" or path.parent.name not in VIRTUAL_TIME
-                slept += [where(path, node)] if is_real else []
+def test_the_core_never_sleeps() -> None:
+    """The core gets the time from its commands."""
+    slept = [
+        where(path, node)
+        for path in sources(FFD / "core")
+        for node in nodes(path)
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "sleep"
+    ]
     assert not slept
 
 

@@ -11,6 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from support.servers.certificates import write_certificate
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.parametrize("is_closed", [True, False])
 def test_only_a_closed_connection_to_a_silent_peer_is_released(tmp_path, is_closed):

@@ -27,7 +27,7 @@ from ffd.plugins._auth.tokens import new_token
 from ffd.protocol.role_shapes import AuditEntry
 from ffd.protocol.shapes import Submission
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 
 @pytest.fixture

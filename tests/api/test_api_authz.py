@@ -21,6 +21,8 @@ from ffd.plugins._auth.local import LocalAuth
 from ffd.plugins._auth.tokens import TokenAuth, add_token, digest, forbidden_mode_bits, new_token
 from ffd.plugins.ports import Principal
 
+pytestmark = [pytest.mark.process, pytest.mark.safety]
+
 KEY = bytes(range(32))
 ATTEMPT = AttemptId(42, "train", 3, 2)
 NOW_S = 1_000_000.0

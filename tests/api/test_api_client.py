@@ -31,7 +31,7 @@ from ffd.plugins._auth.tokens import TokenAuth, new_token
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 # ----------------------------------------------------------------------------------------------------------- submission
@@ -93,6 +93,7 @@ async def test_project_precedence_is_argument_then_file_then_context(tmp_path: P
         assert raised.value.field == "project"
 
 
+@pytest.mark.safety
 async def test_idempotency_key_deduplicates_submissions(tmp_path: Path) -> None:
     async with served(tmp_path) as daemon, daemon.client() as client:
         first = await client.submit(HELLO, key="k")
@@ -104,6 +105,7 @@ async def test_idempotency_key_deduplicates_submissions(tmp_path: Path) -> None:
         assert len(daemon.engine.commands) == 1
 
 
+@pytest.mark.slow
 async def test_submit_many_returns_one_result_per_file(tmp_path: Path) -> None:
     async with served(tmp_path) as daemon, daemon.client() as client:
         documents = [b"name: w%d\ntasks: {a: {run: echo}}" % number for number in range(1_200)]
@@ -256,6 +258,7 @@ async def test_watcher_resumes_after_its_last_token(tmp_path: Path, monkeypatch:
     await client.aclose()
 
 
+@pytest.mark.safety
 async def test_watcher_without_a_token_misses_nothing_during_a_disconnect(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -385,6 +388,7 @@ async def test_unanswered_submit_warns_that_it_may_have_succeeded(
         assert unanswered.value.hint == "the request may have succeeded, so check before retrying"
 
 
+@pytest.mark.slow
 async def test_a_last_try_that_is_cut_short_does_not_hide_the_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -454,6 +458,7 @@ def test_ca_bundle_is_reloaded_when_it_changes(new_certificate: Callable[[], Tls
     assert bundle.text() == second
 
 
+@pytest.mark.safety
 async def test_tls_and_tokens(tmp_path: Path, certificate: Tls, monkeypatch: pytest.MonkeyPatch) -> None:
     token, sha = new_token()
     tokens = tmp_path / "tokens.toml"

@@ -16,7 +16,7 @@ from ffd._api.auth import audit
 from ffd._api.limits import ApiLimits
 from ffd.errors import FfdError, Refusal
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 async def test_a_reference_must_name_one_running_replica(tmp_path: Path) -> None:
@@ -53,6 +53,7 @@ async def test_the_audit_entry_names_the_program_but_not_its_arguments(tmp_path:
         assert entry.detail == "task=train item=0 attempt=0 rank=all program=curl"
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("cause", ["revoked", "demoted", "expired"])
 async def test_a_command_is_killed_and_not_repeated_when_access_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, cause: str

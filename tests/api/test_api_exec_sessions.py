@@ -21,7 +21,7 @@ from ffd.plugins.ports import Grant, Principal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.proto.ffd.v1.exec_grpc import ExecStub
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 ANA = Principal("ana", projects=(), permissions=(), grants=(Grant("team", "exec"),))
 REPLICA = {"ref": "llm", "task": "train"}
 

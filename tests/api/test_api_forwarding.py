@@ -28,7 +28,7 @@ from ffd.protocol._address import parse_address
 from ffd.sdk.context import _check_address
 from ffd.sdk.target import Target
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from ffd.protocol.schedule_shapes import Timetable
 from ffd.protocol.shapes import Submission
 from ffd.testing._builders import from_yaml
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 SERVER = """
 import ffd, http.server, os
 refused = []
@@ -63,6 +63,7 @@ async def test_a_runtime_without_gang_roles_refuses_them(tmp_path: Path) -> None
         assert not server.engine.commands
 
 
+@pytest.mark.safety
 async def test_each_role_gets_its_own_secrets_and_only_the_lead_role_has_results(tmp_path: Path) -> None:
     async with daemon(tmp_path) as client:
         for name, length in (("a/k", 11), ("b/k", 12), ("c/k", 13)):

@@ -36,7 +36,7 @@ from ffd.protocol._address import parse_address
 from ffd.protocol._problem import DocumentRefusal, from_grpc
 from ffd.protocol.shapes import Submission
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 ATTEMPT = AttemptId(1, "train", 0, 2)
 
 
@@ -132,6 +132,7 @@ async def test_unknown_workflows_and_tasks_are_not_found(tmp_path: Path) -> None
 # ---------------------------------------------------------------------------------------------------------- control
 
 
+@pytest.mark.safety
 async def test_control_commands_carry_caller_arguments_and_idempotency_key(tmp_path: Path) -> None:
     async with served(tmp_path) as daemon, daemon.client() as client:
         daemon.engine.add("llm", "research/llm")
@@ -444,6 +445,7 @@ async def test_file_descriptors_are_reserved_for_the_daemon_and_its_owner(tmp_pa
 # -------------------------------------------------------------------------------------------------------------- tasks
 
 
+@pytest.mark.safety
 async def test_task_calls_apply_to_the_attempt_in_the_token(tmp_path: Path) -> None:
     async with served(tmp_path) as daemon, channel(daemon) as connection:
         stub = TasksStub(connection)

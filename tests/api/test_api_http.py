@@ -29,7 +29,7 @@ from ffd.core.pages import DaemonPage
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import Principal
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 # ---------------------------------------------------------------------------------------------------------- workflows
@@ -51,6 +51,7 @@ async def test_submit_as_yaml_json_and_in_an_envelope(tmp_path: Path) -> None:
         assert len(commands) == 3
 
 
+@pytest.mark.safety
 async def test_idempotency_key_deduplicates_submissions(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
         headers = {**YAML, "Idempotency-Key": "k"}
@@ -314,6 +315,7 @@ async def test_unknown_host_header_is_rejected(tmp_path: Path) -> None:
         assert (await api.expect_error(403, "GET", "/healthz", headers=twice))["field"] == "Host"
 
 
+@pytest.mark.safety
 async def test_a_header_without_a_valid_token_does_not_skip_the_host_check(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
         for value, status in {
@@ -355,6 +357,7 @@ class RejectAllAuth:
         raise Refusal("unknown caller", code="unauthenticated")
 
 
+@pytest.mark.safety
 async def test_posting_task_metrics_requires_a_task_token(tmp_path: Path) -> None:
     attempt = AttemptId(1, "train", 0, 2)
     async with http(tmp_path) as api:
@@ -427,6 +430,7 @@ async def test_list_cordon_and_drain_nodes(tmp_path: Path) -> None:
         assert problem["field"] == "limits.labels_count"
 
 
+@pytest.mark.safety
 async def test_node_commands_are_idempotent_and_forbidden_to_regular_users(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
         for is_duplicate in (False, True):

@@ -14,11 +14,12 @@ import anyio
 import pytest
 from support.api.http_api import Http, W, http
 from support.api.scripted import ScriptedEngine
+from support.waiting import eventually_async
 
 from ffd._api.limits import ApiLimits
 from ffd.core.model import AttemptId
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 class Events:
@@ -86,15 +87,13 @@ async def test_client_disconnect_releases_the_watcher(tmp_path: Path) -> None:
     async with http(tmp_path) as api:
         async with stream(api, "/api/v1/events"):
             await api.daemon.engine.watching.wait()
-        while api.daemon.engine.watchers_count:
-            await anyio.lowlevel.checkpoint()
+        await eventually_async(lambda: api.daemon.engine.watchers_count == 0)
 
 
 async def test_idle_stream_sends_heartbeats(tmp_path: Path) -> None:
     async with http(tmp_path, limits=ApiLimits(heartbeat_ms=1)) as api, stream(api, "/api/v1/events") as events:
         reading = asyncio.ensure_future(events.next())
-        while events.comments.count(": alive") < 2:
-            await anyio.lowlevel.checkpoint()
+        await eventually_async(lambda: events.comments, lambda comments: comments.count(": alive") >= 2)
         reading.cancel()
         assert events.comments[0] == ": open"
 

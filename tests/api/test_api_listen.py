@@ -15,6 +15,8 @@ from ffd._api.connections.listen import BoundSocket, Tls, bind
 from ffd.errors import PluginError, Refusal
 from ffd.protocol._address import Address, default_address, found_address, parse_address
 
+pytestmark = pytest.mark.process
+
 GRPC = ("unix", "grpc", "grpcs")
 
 
@@ -79,6 +81,7 @@ def test_non_loopback_address_requires_tls(text: str) -> None:
         listen(text, remote_auth=True)
 
 
+@pytest.mark.safety
 def test_non_loopback_address_requires_token_auth(certificate: Tls) -> None:
     with pytest.raises(PluginError, match="token authentication is not configured"):
         listen("grpcs://0.0.0.0:0", certificate)

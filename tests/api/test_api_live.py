@@ -22,7 +22,7 @@ from ffd.core.pages import GpuPage, ItemPage, NodePage, QueuePage, SharePage, Ta
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.ports import Principal
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 @pytest.fixture(autouse=True)
@@ -174,6 +174,7 @@ async def _expect_gap(pages: AsyncIterator[LivePage[Any]]) -> None:
     assert (names(page), page.changed, page.gap) == (["a"], (), True)
 
 
+@pytest.mark.safety
 async def test_revoking_a_token_ends_its_live_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ffd._api.server_context.REAUTH_INTERVAL_S", 0.01)
     auth = FixedAuth(Principal("u"))

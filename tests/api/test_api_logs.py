@@ -22,7 +22,7 @@ from ffd.core.model import AttemptId
 from ffd.errors import Refusal
 from ffd.protocol.shapes import LogBatch
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 LIMITS = ApiLimits()
 Key = tuple[str, int, int, int]
 
@@ -314,6 +314,7 @@ async def test_a_retry_is_followed_into_the_next_attempt(engine: ScriptedEngine)
     assert reader.order == [("a", 0, 1, 0), ("a", 0, 1, 0), ("a", 0, 2, 0)]
 
 
+@pytest.mark.safety
 async def test_a_gap_in_the_events_loses_no_line(engine: ScriptedEngine) -> None:
     engine.add_task(1, "a", items=2)
     reader = Reader()
@@ -356,6 +357,7 @@ async def test_stalled_reader_applies_backpressure(engine: ScriptedEngine) -> No
 # ------------------------------------------------------------------------------------------------------------ resuming
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("seed", range(20))
 async def test_resuming_neither_loses_nor_repeats_output(engine: ScriptedEngine, seed: int) -> None:
     """The reader disconnects at random points while logs grow and attempts start and end."""

@@ -10,6 +10,8 @@ from support.api.scripted import served
 from ffd._api.grpc.series import Metrics
 from ffd.errors import Refusal
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.anyio
 async def test_an_unknown_method_asks_for_an_upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

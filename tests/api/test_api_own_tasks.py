@@ -16,7 +16,7 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 CASES = (  # the caller, who submitted, who retried, and whether the setting lets the caller in
     (ANA, "ana", "", True),
     (ANA, "ana", "ana", True),

@@ -34,7 +34,7 @@ from ffd.plugins.ports import INCLUDED, Grant, Principal
 from ffd.protocol._problem import from_grpc
 from ffd.protocol.export_shapes import SinkStatus
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 # A caller such as "write" has that role in `team` and can read `seen`. "write*" has the role in all projects.
 USERS = {

@@ -21,7 +21,7 @@ from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.protocol.shapes import EventBatch
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 
 async def test_project_name_must_be_a_valid_tenant_name(tmp_path: Path) -> None:

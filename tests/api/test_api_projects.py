@@ -20,6 +20,8 @@ from ffd.plugins._support.tenant_policy import TENANT_CHARS, check_claims, expan
 from ffd.plugins.ports import Capabilities, Offer
 from ffd.protocol.shapes import Submission
 
+pytestmark = [pytest.mark.process, pytest.mark.safety]
+
 LEVEL = st.text("ab-_.A", min_size=1, max_size=4)
 PATHS = st.lists(LEVEL, min_size=1, max_size=3).map("/".join).filter(PROJECT.fullmatch)
 

@@ -20,7 +20,7 @@ from ffd._api.limits import ApiLimits
 from ffd.core.model import AttemptId
 from ffd.errors import Unavailable
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 ATTEMPT = AttemptId(1, "t", 0, 1)
 W = "/api/v1/workflows"
 TASK = "/api/v1/task"

@@ -13,6 +13,7 @@ import pytest
 from support.api.exec_tasks import USER, run, with_tasks
 from support.api.fake_replicas import FakeStream
 from support.api.scripted import FixedAuth, served
+from support.waiting import eventually_async
 
 from ffd._api.auth.forwarding import Forwarding, TrustedProxies
 from ffd._api.limits import ApiLimits
@@ -23,7 +24,7 @@ from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.protocol import _heartbeats
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 GRPC = {":status": "200", "content-type": "application/grpc"}
 EMPTY_MESSAGE = bytes(5)
@@ -125,6 +126,7 @@ async def test_stopping_a_daemon_fails_without_a_route():
             await client.stop_daemon()
 
 
+@pytest.mark.safety
 async def test_an_unanswered_request_to_stop_is_not_repeated():
     async with fake_proxy({":status": "502"}) as (client, paths):
         client._connection._timeout_s = client._connection.reconnect_timeout_s = 0.5
@@ -160,8 +162,7 @@ async def test_a_session_ends_when_either_side_falls_silent(muted, forwarded, si
     with anyio.fail_after(60):
         with pytest.raises(FfdError, match=message):
             await run(forwarded, "hang")
-        while forwarded.engine.runtime.running_count:
-            await anyio.lowlevel.checkpoint()
+        await eventually_async(lambda: forwarded.engine.runtime.running_count == 0)
     assert len(forwarded.engine.runtime.started) == 1
 
 
@@ -172,6 +173,7 @@ async def test_a_stream_ends_when_the_daemon_falls_silent(muted, forwarded):
             await read_stream(client)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("input_count", [0, 1000])
 async def test_a_session_that_is_idle_or_waits_for_its_reader_continues(muted, forwarded, monkeypatch, input_count):
     async def stdin():

@@ -26,7 +26,7 @@ from ffd.plugins.ports import Grant, Principal
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 STREAM = {"Accept": "text/event-stream"}
 
 

@@ -10,6 +10,8 @@ from support.api.shared_daemon import WAITS, ended, shared_daemon
 
 from ffd.errors import Refusal
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.anyio
 async def test_requests_for_an_earlier_round_are_refused(tmp_path: Path) -> None:

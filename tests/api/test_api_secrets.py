@@ -11,11 +11,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-import anyio
-import anyio.lowlevel
 import msgspec
 import pytest
 from support.api.local_daemon import daemon, ended
+from support.waiting import eventually_async
 
 from ffd._api.operations import project_secrets
 from ffd._config.settings import Settings
@@ -30,7 +29,7 @@ from ffd.plugins._secrets.values import value_warning
 from ffd.plugins.ports import Capabilities
 from ffd.protocol.secret_shapes import SECRET_BYTES
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 VALUE = "s3cr3t-$(HOME)-välue"
 DIGEST = 'echo "got=$(printf %s "$KEY" | sha256sum | cut -c-64)" >$FFD_OUTPUT'
 OLD_KEY, NEW_KEY = "o" * 32 + "\n", "n" * 32 + "\n"
@@ -53,10 +52,10 @@ async def values(client: Any) -> dict[str, str]:
 
 
 async def waiting_reason(client: Client, ref: str) -> str:
-    with anyio.fail_after(60):
-        while "key" not in (reason := repr(await client.why(ref, "t"))).replace("wandb/key", ""):
-            await anyio.lowlevel.checkpoint()
-    return reason
+    why = await eventually_async(
+        lambda: client.why(ref, "t"), lambda page: "key" in repr(page).replace("wandb/key", "")
+    )
+    return repr(why)
 
 
 def write_file_secret(directory: Path, name: str, value: str) -> None:

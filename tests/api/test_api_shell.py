@@ -17,7 +17,7 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Grant
 from ffd.protocol.shapes import Submission
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 STAGES = Capabilities(stages_tasks=True, has_files=False)
 SHELL = Submission(source=b'{"defaults": {"resources": {"gpus": 2}}}', project="team")
 WITH_EXEC = replace(ANA, grants=(*ANA.grants, Grant("team", "exec")))

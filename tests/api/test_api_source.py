@@ -14,6 +14,8 @@ from hypothesis import strategies as st
 from ffd._source import compile_source, compile_worker, name_of, parse_source, source_lines
 from ffd.core._document import DocumentLimits, Given, render
 
+pytestmark = pytest.mark.process
+
 
 def mapping(text: str) -> Any:
     parsed = parse_source(text.encode(), "a.yaml")

@@ -29,7 +29,12 @@ from ffd.plugins._support import py_spy
 from ffd.plugins.replica_access import Command, Output
 from ffd.protocol.stack_shapes import StackGroup
 
-pytestmark = [pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
+    pytest.mark.slow,
+    pytest.mark.process,
+]
 ATTEMPT = AttemptId(1, "t", 0, 1)
 PRELUDE = "import os, signal, subprocess, sys, threading, time\ndef ready(): os.write(1, b'.')\n"
 
@@ -243,6 +248,7 @@ async def test_a_stopped_process_is_reported_and_answers_later(start: Callable[.
     assert outline(await replica.stacks()) == [("main", "<module>", [0])]
 
 
+@pytest.mark.safety
 @by_each_method
 async def test_secrets_are_masked_in_names_and_source_lines(start: Callable[..., Replica]) -> None:
     source = "import ffd\ndef größe_hunter22(): ready(); time.sleep(999) # pä'ss-word\ngröße_hunter22()"
@@ -266,7 +272,7 @@ waits()
 
 
 @by_each_method
-@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.full)])
 async def test_concurrent_captures_of_a_busy_process_agree(start: Callable[..., Replica], rounds: int) -> None:
     """`faulthandler` with `all_threads` crashes this program in about one of five dumps."""
     replica = start(BUSY)

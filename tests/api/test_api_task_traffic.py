@@ -33,7 +33,7 @@ from ffd.sdk.link import Wire
 from ffd.sdk.transport import Transport
 from ffd.sdk.values import Progress
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 each_wire = pytest.mark.parametrize("kind", [Transport, JsonTransport])
 GANG = b"name: w\ntasks: {t: {run: x, gang: 2, env: {VIRTUAL_DURATION: 1h}}}"
 
@@ -94,6 +94,7 @@ async def test_a_teams_tasks_lock_out_neither_other_tasks_nor_its_people(tmp_pat
         await rejected.heartbeat(10)
 
 
+@pytest.mark.safety
 @each_wire
 async def test_a_token_is_verified_once_but_expires_and_ends_with_its_attempt(
     tmp_path: Path, kind: type[Wire], monkeypatch: pytest.MonkeyPatch

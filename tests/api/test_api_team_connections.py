@@ -18,7 +18,7 @@ from ffd._api.server import ApiServer
 from ffd._config.limits import Limits
 from ffd.errors import Unavailable
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 class Pool:

@@ -31,7 +31,7 @@ from ffd.sdk._blobs.client import BlobClient
 from ffd.sdk.calls import Calls
 from ffd.testing._builders import from_yaml, submit
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 @asynccontextmanager
@@ -70,6 +70,7 @@ async def goaway_codes(connection: H2Connection, reader: asyncio.StreamReader) -
     return [event.error_code for event in events if isinstance(event, ConnectionTerminated)]
 
 
+@pytest.mark.slow
 async def test_a_caller_over_its_rate_is_told_to_wait_and_clients_retry(tmp_path: Path) -> None:
     async with limited(tmp_path, caller_requests_count=4) as (_, path):
         answers = await asyncio.gather(*(get(path, "token-ana") for _ in range(12)))
@@ -89,6 +90,7 @@ async def test_a_caller_over_its_rate_is_told_to_wait_and_clients_retry(tmp_path
         assert blobs.sent_bytes == 4
 
 
+@pytest.mark.safety
 async def test_failed_logins_are_limited_but_valid_tokens_from_the_address_work(tmp_path: Path) -> None:
     async with limited(tmp_path, failed_logins_count=2) as (_, path):
         assert [(await get(path, "wrong"))[0] for _ in range(2)] == [401, 401]

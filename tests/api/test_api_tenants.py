@@ -14,7 +14,7 @@ from ffd.core.commands import RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 T = "/api/v1/tenants"
 
 

@@ -14,7 +14,7 @@ from ffd.core.pages import IdleReplica, IdleReport, UsagePage, UsageReport
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 ROWS = (
     UsagePage(project="team/a", user="ann", model="H100", gpu_hours=3.0, failed_gpu_hours=1.0),
     UsagePage(project="team/b", user="ann", model="A100", gpu_hours=0.5),

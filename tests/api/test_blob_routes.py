@@ -27,6 +27,8 @@ from ffd.sdk._blobs.transfer import download, upload
 from ffd.sdk._http import blocking_retries
 from ffd.sdk.errors import Superseded
 
+pytestmark = [pytest.mark.process, pytest.mark.safety]
+
 
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory):
@@ -205,6 +207,7 @@ def test_files_outside_the_workflows_directory_are_not_served(daemon, tmp_path):
     assert os.listdir(tmp_path) == ["private"]
 
 
+@pytest.mark.slow
 def test_real_references_survive_collection(tmp_path):
     """Follow a code snapshot and a stored directory from a workflow into the result cache, and through a cache hit."""
     (tmp_path / "project").mkdir()

@@ -112,7 +112,12 @@ CLIENTS: dict[str, Connect] = {
     "blobs": blobs_client,
 }
 
-pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("connect", CLIENTS.values(), ids=CLIENTS)]
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.parametrize("connect", CLIENTS.values(), ids=CLIENTS),
+    pytest.mark.slow,
+    pytest.mark.process,
+]
 
 
 @pytest.fixture
@@ -177,6 +182,7 @@ async def test_a_call_follows_a_standby_to_the_leader(connect: Connect, daemon: 
     assert redirects.await_count == 1  # the client remembers the leader
 
 
+@pytest.mark.safety
 async def test_a_retry_after_a_lost_reply_is_idempotent(connect: Connect, daemon: Served, tmp_path: Path) -> None:
     proxy, path = ReplyDropper(daemon), tmp_path / "proxy.sock"
     async with await asyncio.start_unix_server(proxy.serve, path), connect(f"unix:{path}", LONG_S) as write:

@@ -32,6 +32,8 @@ from ffd.sdk._blobs.client import BlobClient, exchange
 from ffd.sdk._blobs.transfer import download, upload
 from ffd.sdk._http.keep_alive import ConnectionPool, Response
 
+pytestmark = pytest.mark.process
+
 CHUNK_BYTES = 128 << 10
 
 
@@ -150,6 +152,7 @@ def test_uploads_that_the_daemon_must_encrypt_pass_through_it(monkeypatch):
     assert "AWS_SERVER_SIDE_ENCRYPTION" in anyio.run(store.direct_upload_problem)
 
 
+@pytest.mark.safety
 @pytest.mark.server
 def test_an_upload_url_stores_only_the_signed_content(daemon):
     client, data = daemon.client(), os.urandom(1_000)
@@ -164,6 +167,7 @@ def test_an_upload_url_stores_only_the_signed_content(daemon):
     assert client.get(sha256(data).hexdigest()) == data
 
 
+@pytest.mark.safety
 @pytest.mark.server
 def test_download_urls_stay_inside_the_project(daemon, network):
     digest, other = daemon.client().put(b"private to a"), daemon.client("other", "b")

@@ -15,6 +15,8 @@ from ffd._api.http import blob_routes
 from ffd._api.http.lent_connection import LentConnection
 from ffd.sdk._http.keep_alive import open_connection
 
+pytestmark = pytest.mark.process
+
 SIZE = (5 << 20) + 1
 
 

@@ -35,7 +35,7 @@ from ffd.plugins._auth.local import LocalAuth
 from ffd.proto.ffd.v1 import exec_pb2
 from ffd.sdk._blobs.client import BlobClient
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.full]
 
 REPEATED = (test_api_client, test_api_exec, test_api_live, test_api_logs)
 USES_CLIENT = re.compile(r"\bdaemon\.client\(|\brun\(daemon")
@@ -119,6 +119,7 @@ async def test_concurrent_calls_outlast_the_requests_that_a_connection_may_carry
         assert len({result.handle for result in results}) == len(daemon.engine.commands) == 50
 
 
+@pytest.mark.safety
 async def test_a_command_runs_once_if_the_proxy_alternates_between_a_standby_and_the_leader(tmp_path, new_proxy):
     for name in ("a", "b"):
         (tmp_path / name).mkdir()
@@ -134,7 +135,6 @@ async def test_a_command_runs_once_if_the_proxy_alternates_between_a_standby_and
                 assert await anyio.to_thread.run_sync(ffd.connect(proxy.address, token=TOKEN).runs)
 
 
-@pytest.mark.long
 async def test_the_proxy_gives_up_on_a_dead_head_node_before_the_client_does(tmp_path, new_proxy):
     # A listener whose backlog is full drops connection requests, like a machine that is down.
     with socket.create_server(("127.0.0.1", 0), backlog=0) as dead, socket.create_connection(dead.getsockname()):

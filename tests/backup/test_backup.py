@@ -12,17 +12,17 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from support.backup.installation import Installation, small_disk, tree, until
+from support.backup.installation import Installation, small_disk, tree
+from support.waiting import eventually
 
 from ffd._backup import database, layout, repository, restore, sources
 from ffd.plugins._secrets.keys import Keyring
 from ffd.plugins._secrets.stored import StoredSecret
 from ffd.plugins._store.statedir import FileLock
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
 STORED = Path(__file__).parent.parent / "stored"
 SEGMENTS = "blobs/logs/abcd/{}/t.0.1/0"
-needs_postgres = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
 
 def load_database(state: Path, version: int) -> None:
@@ -133,8 +133,7 @@ def test_a_database_of_an_earlier_format_keeps_its_format_so_that_an_upgrade_can
         assert query(state / "ffd.db", "PRAGMA user_version") == [(version,)]
 
 
-@needs_postgres
-@pytest.mark.long
+@pytest.mark.postgres
 def test_a_backup_moves_between_sqlite_and_postgres(site: Installation) -> None:
     rows = "SELECT * FROM workflows JOIN story ON story.workflow = id ORDER BY id, story.number, idx"
     back_up(site)
@@ -150,6 +149,7 @@ def test_a_backup_moves_between_sqlite_and_postgres(site: Installation) -> None:
     assert query(restored(site) / "ffd.db", rows) == query(Path(kept, "ffd.db"), rows) == original
 
 
+@pytest.mark.slow
 def test_the_stored_example_of_format_1_restores(home: Path) -> None:
     shutil.copytree(STORED / "backup-format-1", home / "b")
     with Installation(home, cold_logs={"store": "blobs"}) as site:
@@ -403,6 +403,7 @@ def test_a_running_daemon_stops_a_restore_but_not_one_of_blobs(site: Installatio
     assert files_of(site.state) == original
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["_put_blobs", "restore_runs", "_restore_keys", "sync_file_system", "finish_restore"])
 def test_an_interrupted_restore_keeps_daemons_out_and_can_be_repeated(site: Installation, step: str) -> None:
     back_up(site)
@@ -423,6 +424,7 @@ def test_an_interrupted_restore_keeps_daemons_out_and_can_be_repeated(site: Inst
 # ---------------------------------------------------------------------------------------------- damage and bad input
 
 
+@pytest.mark.slow
 def test_any_damaged_or_missing_pack_is_found_and_never_restored(site: Installation, monkeypatch) -> None:
     monkeypatch.setattr(repository, "PACK_BYTES", 1)
     back_up(site)
@@ -480,7 +482,7 @@ def test_verify_checks_the_database(site: Installation) -> None:
     assert "commit" in site.ffd("backup", "verify", "b", code=1).stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_verify_finds_every_blob_that_the_database_names_and_the_backup_lacks(home: Path) -> None:
     with Installation(home, archive={"enabled": True}, cold_logs={"interval_ms": 50}) as site:
         site.start()
@@ -490,7 +492,9 @@ def test_verify_finds_every_blob_that_the_database_names_and_the_backup_lacks(ho
         site.ffd("wait", site.submit("w", {"t": task}, code="code"))
         write(home / "code/main.py", b"scheduled")
         site.ffd("schedule", "set", "daily", "workflow.json", "--cron", "0 0 1 1 *")
-        until(lambda: site.json("ls", "--archived") and not list(site.state.glob("runs/*/*.log")), "the archive")
+        eventually(
+            lambda: site.json("ls", "--archived") and not list(site.state.glob("runs/*/*.log")), what="the archive"
+        )
         site.stop()
     back_up(site)
     site.ffd("backup", "verify", "b")

@@ -11,9 +11,10 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.backup.installation import Installation, until
+from support.backup.installation import Installation
+from support.waiting import eventually
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -42,7 +43,7 @@ def test_a_log_that_was_shipped_after_the_backup_and_then_lost_is_missing(site: 
     site.stop()
     site.configure(cold_logs={"store": "blobs", "interval_ms": 50})
     site.start()
-    until(lambda: not list(site.state.glob("runs/1/*.log")), "the logs to be shipped")
+    eventually(lambda: not list(site.state.glob("runs/1/*.log")), what="the logs to be shipped")
     site.stop()
     delete_database(site)
     shutil.copy(copy / "ffd.db", site.state)
@@ -96,13 +97,13 @@ def test_a_new_database_does_not_index_the_archive_of_others(site: Installation)
             each.start()
             for name in names:
                 each.run(name, "true")
-        until(lambda: len(site.json("ls", "--archived") + other.json("ls", "--archived")) == 3, "the archive")
+        eventually(lambda: len(site.json("ls", "--archived") + other.json("ls", "--archived")) == 3, what="the archive")
     site.stop()
     mark = (site.state / "runs/mark").read_bytes()
     for flags, expected in (((), []), (("--accept-loss",), ["own"])):
         delete_database(site)
         (site.state / "runs/mark").write_bytes(mark)
         site.start(*flags)
-        until(is_indexed)
+        eventually(is_indexed)
         assert [each["name"] for each in site.json("ls", "--archived")] == expected
         site.stop()

@@ -18,17 +18,18 @@ import shutil
 import signal
 import sqlite3
 import subprocess
-import sys
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from support.backup.installation import ROOT, Installation, small_disk, until
+from support.backup.installation import ROOT, Installation, small_disk
+from support.scripts import PYTHON
 from support.servers.s3 import minio_server
+from support.waiting import eventually
 
 from ffd.plugins._runtime.local.supervisor import LOCK
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
 SCRIPT = """
 era=$(cat {home}/era); token=$era-$RANDOM$RANDOM$RANDOM
@@ -39,7 +40,7 @@ echo "$token end"; echo $token > stored; echo v=$token >> $FFD_OUTPUT
 """
 EXTRAS = {
     "plain": "",
-    "curve": f"{sys.executable} -c \"import ffd; ffd.progress(1, **{{'${{token//-/_}}': 1}})\"",
+    "curve": f"{PYTHON} -c \"import ffd; ffd.progress(1, **{{'${{token//-/_}}': 1}})\"",
     "flaky": '[ $era != before ] || { echo "$token end"; exit 1; }',
     "running": "while [ ! -e {home}/gate ]; do sleep 0.1; done",
     "approved": "",
@@ -89,7 +90,9 @@ class Scenario:
         fields = {"ttl": "1ms"} if expires else {}
         work = Work(self.site.submit("w", {"t": task}, project, code="code", **fields), project, kind, lines)
         if kind == "running":
-            until(lambda: f" {lines}\n" in self.ffd(work, "logs", work.handle, code=None).stdout, "a task's output")
+            eventually(
+                lambda: f" {lines}\n" in self.ffd(work, "logs", work.handle, code=None).stdout, what="a task's output"
+            )
         return work
 
     def some_work(self, kinds: list[str], *, may_expire: bool = False) -> list[Work]:
@@ -153,7 +156,7 @@ class Scenario:
         if self.random.random() < 0.5 and case.tool == "ffd":
             self.back_up()  # so that the next backup is incremental
         if case.history == "archive" and self.random.random() < 0.5:
-            until(lambda: site.json("ls", "--archived", "--all-projects"), "the archive")
+            eventually(lambda: site.json("ls", "--archived", "--all-projects"), what="the archive")
         views = {work: self.view(work) for work in finished}
         unfinished = [self.submit("running"), self.submit("approved")]
         unfinished += [self.submit("plain") for _ in range(self.random.randrange(3))]  # these race with the backup
@@ -256,7 +259,7 @@ class Scenario:
             before = set(self.home.glob(sign_of_progress))
             process = self.site.spawn(*command, stdout=subprocess.DEVNULL)
             signs = lambda: {*self.home.glob(sign_of_progress), *self.home.glob("tmp/ffd-backup-*/ffd.db")}  # noqa: E731
-            until(lambda: process.poll() is not None or signs() - before)
+            eventually(lambda: process.poll() is not None or signs() - before)
             with contextlib.suppress(subprocess.TimeoutExpired):
                 process.wait(self.random.random() * 0.2)
             process.kill()
@@ -288,8 +291,9 @@ def random_case(seed: int) -> Case:
 
 
 def as_parameter(case: Case, mark: pytest.MarkDecorator):
-    marks = [mark, pytest.mark.skipif(case.store == "postgres" and programs() is None, reason=NO_POSTGRES)]
-    marks += [pytest.mark.server] if case.place == "s3" and mark.name == "long" else []
+    marks = [mark]
+    marks += [pytest.mark.postgres] if case.store == "postgres" else []
+    marks += [pytest.mark.server] if case.place == "s3" else []
     return pytest.param(case, marks=marks, id="-".join(map(str, case)))
 
 
@@ -298,8 +302,8 @@ IN_CI = [
     Case(2, store="postgres", place="s3", history="cold", fault="kill"),
     Case(3, loss="database", tool="own"),
 ]
-CASES = [as_parameter(case, pytest.mark.long) for case in IN_CI]
-CASES += [as_parameter(random_case(seed), pytest.mark.slow) for seed in range(4, 40)]
+CASES = [as_parameter(case, pytest.mark.slow) for case in IN_CI]
+CASES += [as_parameter(random_case(seed), pytest.mark.full) for seed in range(4, 10)]
 
 
 @pytest.mark.parametrize("case", CASES)

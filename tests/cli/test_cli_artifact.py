@@ -7,9 +7,13 @@ import os
 import sys
 from pathlib import Path
 
+import pytest
 from support.forked_cli import run_ffd as ffd
+from support.scripts import PYTHON
 
 from ffd.sdk._results.artifact_download import ProgressBar
+
+pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 SWEEP = """
 name: sweep
@@ -60,7 +64,7 @@ tasks:
           needs: [make]
           run: echo two > "$FFD_RUN_DIR/m"; PYTHON -c 'import ffd; ffd.get_input("make.m")'
 """
-    done = ffd("run", "-", input=source.replace("PYTHON", sys.executable))
+    done = ffd("run", "-", input=source.replace("PYTHON", PYTHON))
     assert done.returncode == 1 and "has changed since it was registered" in done.stdout + done.stderr
 
 

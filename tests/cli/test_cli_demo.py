@@ -11,7 +11,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from ffd._cli import exit_codes
+
+pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 FFD = (sys.executable, "-m", "ffd._cli.main")
 DEMO = (*FFD, "demo", "--nodes", "32")

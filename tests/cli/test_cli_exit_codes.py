@@ -14,6 +14,8 @@ from ffd._cli import exit_codes
 from ffd.core.pages import WorkflowPage
 from ffd.errors import Fenced, FfdError, PluginError, Refusal, Unavailable
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[2]
 HELLO = WorkflowPage(id=1, handle="hello.1", name="hello", project="default", state="succeeded")
 

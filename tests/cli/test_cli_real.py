@@ -16,6 +16,8 @@ from support.forked_cli import run_ffd
 from ffd._portable.subworkflow_files import FILES_BYTES, used_files
 from ffd.errors import Refusal
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-W", "error", "-m", "ffd._cli.main")
 
@@ -57,6 +59,7 @@ def test_the_temporary_daemon_warns_that_it_ignores_the_settings_file(environmen
     assert "ignores FFD_CONFIG and runs tasks on this machine" in result.stderr
 
 
+@pytest.mark.slow
 def test_read_commands_work_without_a_daemon(environment: dict[str, str], home: Path) -> None:
     """Inspect a failed workflow without starting any tasks, then retry it in an embedded daemon."""
     fixed = home / "fixed"
@@ -89,6 +92,7 @@ def test_retry_hint_includes_the_simulated_nodes(environment: dict[str, str], ho
     assert retried.returncode == 0, retried.stderr
 
 
+@pytest.mark.slow
 def test_ls_reports_unfinished_workflows_without_starting_them(environment: dict[str, str], home: Path) -> None:
     """Kill `ffd run` while its task is pending, then check that reading the state does not start the task."""
     first = "name: first\ntasks: {a: {resources: {gpus: 1}, run: echo started}}"
@@ -199,6 +203,8 @@ def test_full_disk_on_stdout_is_reported(environment: dict[str, str]) -> None:
     assert "No space left on device" in result.stderr and "Traceback" not in result.stderr
 
 
+@pytest.mark.safety
+@pytest.mark.slow
 def test_cached_result_is_valid_while_its_input_files_are_unchanged(environment: dict[str, str], home: Path) -> None:
     """A retry must also detect files that changed after the workflow was submitted."""
     source = """
@@ -228,6 +234,8 @@ tasks:
     assert "cannot read the `cache.files` entry job.sh in " in rejected.stderr
 
 
+@pytest.mark.safety
+@pytest.mark.slow
 def test_artifacts_are_passed_downstream_and_must_be_intact_for_a_cache_hit(
     environment: dict[str, str], home: Path
 ) -> None:
@@ -264,6 +272,8 @@ tasks:
     assert (rerun_count(), rerun_count()) == (1, 0)
 
 
+@pytest.mark.safety
+@pytest.mark.slow
 def test_retry_rechecks_that_cached_artifacts_exist(environment: dict[str, str], home: Path) -> None:
     source = """
 name: w
@@ -283,6 +293,8 @@ tasks:
         assert expected in ffd(environment, "retry", "w").stderr
 
 
+@pytest.mark.safety
+@pytest.mark.slow
 def test_params_read_through_the_sdk_affect_cache_hits(environment: dict[str, str], home: Path) -> None:
     """The workflow file does not show which parameters a program reads at run time."""
     (home / "work" / "ask.py").write_text("import ffd\nprint('lr', ffd.params()['lr'])\n")
@@ -293,6 +305,7 @@ def test_params_read_through_the_sdk_affect_cache_hits(environment: dict[str, st
         assert (result.returncode, result.stdout) == (0, printed), result.stderr
 
 
+@pytest.mark.slow
 def test_subworkflows_end_to_end(environment: dict[str, str], home: Path) -> None:
     """Run and retry sub-workflows, read their logs, and check that validation errors name the sub-workflow file."""
     work = home / "work"

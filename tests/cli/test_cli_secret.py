@@ -11,6 +11,8 @@ from pathlib import Path
 import pytest
 from support.forked_cli import run_ffd
 
+pytestmark = [pytest.mark.process, pytest.mark.safety]
+
 FFD = (sys.executable, "-m", "ffd._cli.main")
 WORKFLOW = 'tasks: {t: {secrets: {A: a/piped, B: a/typed}, run: \'test "${#A} ${#B}" = "11 12"\'}}'
 
@@ -29,6 +31,7 @@ def ffd(*args: str, stdin: bytes = b"") -> tuple[int, str]:
     return done.returncode, done.stdout
 
 
+@pytest.mark.slow
 def test_piped_and_typed_values_reach_a_task() -> None:
     assert (
         "stored the secret a/piped in project default" in ffd("secret", "set", "a/piped", stdin=b"piped value\r\n")[1]

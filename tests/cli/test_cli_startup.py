@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[2]
 HEAVY = {
     "asyncio", "anyio", "msgspec", "grpclib", "google", "rich", "yaml", "textual", "aiohttp", "cel_expr_python",

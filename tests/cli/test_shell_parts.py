@@ -21,7 +21,10 @@ from ffd._source import compile_source
 from ffd.core.spec import Task
 from ffd.errors import Refusal
 
+pytestmark = pytest.mark.process
 
+
+@pytest.mark.safety
 @pytest.mark.parametrize("seed", range(20))
 def test_a_viewer_sees_each_byte_once_across_lost_connections(seed: int) -> None:
     rng, output, written, shown = random.Random(seed), Scrollback(), b"", b""

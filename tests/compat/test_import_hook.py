@@ -9,6 +9,8 @@ import textwrap
 from importlib.machinery import SourceFileLoader
 from unittest import mock
 
+import pytest
+
 from ffd.core import again
 from ffd.core._cache import cache_key
 from ffd.testing import _cluster
@@ -62,6 +64,7 @@ def test_a_module_keeps_its_regular_loader():
     assert type(_cluster.__loader__) is type(_cluster.__spec__.loader) is SourceFileLoader
 
 
+@pytest.mark.slow
 def test_old_names_survive_a_reload():
     run_in_new_process("""
         import importlib

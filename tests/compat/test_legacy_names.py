@@ -154,6 +154,7 @@ def test_old_names_are_not_reused():
             assert inspect.unwrap(namespace[name]) is namespace["__getattr__"](name), f"{module}:{name}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", sorted({name.split(".")[1] for name in (*MOVED, *RENAMED)}))
 def test_old_names_work_as_the_first_import_of_a_program(package):
     lines = [f"import {old}" for old in MOVED if old.split(".")[1] == package]
@@ -169,6 +170,7 @@ def test_indirectly_imported_classes_have_their_old_members(first):
     python("-c", f"import {first}; from ffd.core.state import State; State.space, State.let_go")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "statement",
     ["from {package} import {name} as module", "import {package}; module = {package}.{name}"],
@@ -210,6 +212,7 @@ def test_an_old_path_runs_as_a_script():
     assert python("-c", code) == "ffd._source.compile_worker\n"
 
 
+@pytest.mark.slow
 def test_python_m_runs_an_old_module_or_package():
     assert python("-m", "ffd.cli.main", "--version") == python("-m", "ffd", "--version")
     code = "import runpy; print(runpy.run_module('ffd.demo')['__file__'])"
@@ -227,6 +230,7 @@ print(MARK, SILENCE_S)
     assert python("-c", code) == "patched -1\n"
 
 
+@pytest.mark.slow
 def test_importing_an_old_path_replaces_no_attribute_of_its_package():
     """For example, `ffd.core.expr.evaluate` is both a module and a function."""
     code = f"""

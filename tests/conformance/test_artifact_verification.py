@@ -27,6 +27,8 @@ from ffd.plugins._runtime.shell_wrapper.artifacts import (
 )
 from ffd.testing.conformance.runtime import opened
 
+pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
+
 LARGE = checksums.MIN_RECORDED_BYTES
 WRITE_TREE = f"""mkdir -p m/sub; head -c {LARGE} /dev/zero > m/big; echo 1 > "m/sub/a b"; echo 2 > 'm/back\\slash'
     ln -s big m/link"""

@@ -22,6 +22,8 @@ from ffd.plugins._blobs.memory import MemoryBlobStore  # noqa: E402
 from ffd.plugins._blobs.settings import BlobSettings  # noqa: E402
 from ffd.testing.conformance._blobs import CHECKS  # noqa: E402
 
+pytestmark = [pytest.mark.process, pytest.mark.safety]
+
 every_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 
 

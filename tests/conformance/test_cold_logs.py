@@ -9,8 +9,10 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 
 import pytest
+from support import effort
 
 pytest.register_assert_rewrite("ffd.testing.conformance._cold_logs")
+
 
 from ffd._daemon.write_path.marks import ColdLogMark  # noqa: E402
 from ffd.core.model import AttemptId  # noqa: E402
@@ -27,6 +29,8 @@ from ffd.plugins._logs.settings import ColdLogSettings  # noqa: E402
 from ffd.plugins._logs.tiered import TieredLogs  # noqa: E402
 from ffd.plugins._runtime.log_truncation import record_timestamp  # noqa: E402
 from ffd.testing.conformance._cold_logs import CHECKS  # noqa: E402
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 A = AttemptId(7, "a", 0, 1)
 AT_MS = 1_700_000_000_000
@@ -194,7 +198,8 @@ def small_segments(monkeypatch):
     monkeypatch.setattr(tiered, "MIN_SEGMENT_BYTES", 32)
 
 
-@pytest.mark.parametrize("seeds", [range(24), pytest.param(range(24, 600), marks=pytest.mark.slow)], ids=str)
+@pytest.mark.scaled
+@pytest.mark.parametrize("seeds", [effort.seeds(range(24), fresh=200, quick=2)], ids=["seeds"])
 def test_tiered_logs_read_like_one_file(seeds, small_segments, tmp_path):
     for seed in seeds:
         print("seed", seed)

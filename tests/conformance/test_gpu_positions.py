@@ -18,6 +18,8 @@ from ffd.plugins._runtime.local.machine import this_machine
 from ffd.testing._builders import gpus
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 
 def listing(letters: str) -> list[str]:
     return [f"H100, 81559, {index}, , Disabled, GPU-{letter}" for index, letter in enumerate(letters)]

@@ -23,6 +23,8 @@ from ffd.plugins._runtime.local.records import name_of
 from ffd.plugins._runtime.local.reserved_ports import ReservedPorts
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 
 def gang_of(attempt: AttemptId, *roles: _RoleLaunch, **fields: Any) -> Launch:
     return launch_of(attempt, roles[-1].ranks.stop, roles=roles, **fields)
@@ -79,6 +81,7 @@ def test_a_port_that_another_program_uses_is_not_assigned(tmp_path: Path, monkey
         ReservedPorts(str(tmp_path)).assign(A, 1)
 
 
+@pytest.mark.safety
 @in_loop
 async def test_each_rank_gets_the_variables_secrets_files_and_gpus_of_its_role(world: LocalWorld) -> None:
     script = """echo $FFD_RANK $FFD_ROLE $NODE_RANK/$NNODES $WORLD_SIZE ${OWN-none} ${KEY-none} *.txt \\

@@ -15,6 +15,8 @@ from ffd.core.spec import Resources
 from ffd.plugins._runtime.local import log_pipes, supervisor_client
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
+pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
+
 THOUSAND = "".join(f"{number}\n" for number in range(1, 1001))
 # Each script prints the line `5`.
 REOPENINGS = (

@@ -21,6 +21,8 @@ from ffd.plugins.ports import Chunk
 from ffd.testing.conformance.logs import waiting
 from ffd.testing.conformance.runtime import PATIENCE_S, attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 A = attempt_of("a")
 PATIENCE_MS = int(PATIENCE_S * 1000)
 
@@ -205,6 +207,7 @@ def test_timestamps_are_recorded_only_for_long_running_logs(log: Log) -> None:
     assert all(offset >= 2 * part for part, offset in enumerate(since))  # Parts may share a timestamp.
 
 
+@pytest.mark.slow
 def test_thinned_timestamps_never_skip_log_data(log: Log) -> None:
     """Check that recent timestamps are exact and that older ones can only give an earlier offset.
 

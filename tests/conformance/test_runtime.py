@@ -11,9 +11,12 @@ from support.conformance.runtime_worlds import LocalWorld, PlacingWorld, Virtual
 
 from ffd.testing.conformance.runtime import CHECKS, Check, World
 
+pytestmark = pytest.mark.process
+
 WORLDS = (LocalWorld, VirtualWorld, PlacingWorld)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("world", WORLDS, ids=lambda world: world.__name__)
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 def test_conformance(world: Callable[[Path], World], check: Check, tmp_path: Path) -> None:

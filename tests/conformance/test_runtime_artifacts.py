@@ -21,6 +21,8 @@ from ffd.plugins._runtime.exit_report import parse_outputs
 from ffd.plugins._runtime.shell_wrapper.artifacts import ParsedArtifacts, parse_artifacts, wrap_with_artifacts
 from ffd.testing.conformance.runtime import opened
 
+pytestmark = pytest.mark.process
+
 WRITE_ARTIFACT = 'printf hello > "$FFD_ARTIFACT_m"'
 HELLO = {"size": 5, "sha256": sha256(b"hello").hexdigest()}
 

@@ -18,6 +18,8 @@ from ffd.plugins._runtime.local.inline_files import FileInUse, SharedFiles
 from ffd.plugins._runtime.local.prepare import link_sdk
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 B = attempt_of("b")
 
 

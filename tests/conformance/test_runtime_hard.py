@@ -26,6 +26,8 @@ from ffd.plugins._runtime.local.records import Records
 from ffd.plugins._runtime.local.supervisor import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, Connection, FilePool, claim
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
+pytestmark = pytest.mark.process
+
 A = attempt_of("a")
 
 

@@ -35,6 +35,8 @@ from ffd.plugins._runtime.local.supervisor_client import start_supervisor
 from ffd.plugins.ports import Found
 from ffd.testing.conformance.runtime import NEVER_MS, Watched, Wish, attempt_of, launched_waiting, opened
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 A = attempt_of("a")
 
 
@@ -66,6 +68,7 @@ class CrashingDaemon:
         self._process.stdout.close()
 
 
+@pytest.mark.safety
 @in_loop
 async def test_tasks_survive_a_killed_daemon_and_are_adopted(world: LocalWorld) -> None:
     daemon = CrashingDaemon(world.directory, 5)
@@ -203,6 +206,7 @@ async def test_concurrent_starts_yield_a_single_supervisor(world: LocalWorld) ->
         assert supervisor_pid(world) == first
 
 
+@pytest.mark.safety
 @in_loop
 async def test_same_launch_from_two_daemons_starts_once(world: LocalWorld) -> None:
     request = world.order(A, Wish(waits=True), 4)
@@ -592,6 +596,7 @@ async def test_failure_report_includes_the_log_tail(world: LocalWorld) -> None:
     assert exited.tail == "\n".join(f"line {k}" for k in range(81, 101))
 
 
+@pytest.mark.safety
 @in_loop
 async def test_python_output_is_not_lost_on_sigkill(world: LocalWorld) -> None:
     """Check that output is unbuffered. By default, Python buffers output to a file and loses it when killed."""

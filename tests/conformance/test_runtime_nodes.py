@@ -22,6 +22,8 @@ from ffd.plugins._support.pretend import parse_pretend
 from ffd.plugins._support.simulated_task import Behaviour, behavior_from_env
 from ffd.testing.conformance.runtime import attempt_of
 
+pytestmark = pytest.mark.process
+
 A = attempt_of("a")
 
 

@@ -6,12 +6,14 @@ import asyncio
 import json
 import os
 import sys
+from functools import partial
 from pathlib import Path
 
-import anyio.lowlevel
 import msgspec
 import pytest
 from support.conformance.runtime_worlds import LocalWorld, launch_of
+from support.scripts import PYTHON
+from support.waiting import eventually_async
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Place
@@ -25,6 +27,8 @@ from ffd.plugins._runtime.local.prepare import INHERITED, PACKAGE, HostContext, 
 from ffd.plugins._runtime.local.records import RecordContents, exit_of, parse
 from ffd.plugins._runtime.local.sdk_copy import SdkCopy
 from ffd.testing.conformance.runtime import CREDENTIALS, attempt_of, exits_of, opened
+
+pytestmark = pytest.mark.process
 
 A = attempt_of("a")
 PRINT_ENV = (sys.executable, "-c", "import json, os; print(json.dumps(dict(os.environ)))")
@@ -196,6 +200,7 @@ def test_gang_port_is_stable_across_daemon_restarts(tmp_path: Path) -> None:
     assert len(ports) == 1
 
 
+@pytest.mark.safety
 def test_inherited_variables_exclude_secrets_and_ffd_variables() -> None:
     assert not [name for name in INHERITED if any(word in name for word in ("TOKEN", "KEY", "SECRET", "FFD_"))]
 
@@ -253,7 +258,7 @@ def test_a_function_is_run_by_the_tasks_own_python(tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(
         "import sys\ndef where():\n    import ffd\n    print(sys.argv[0], sys.path[-1])\n"
     )
-    python = f'exec {sys.executable} -S "$@"'  # -S hides site-packages, as if ffd were not installed.
+    python = f'exec {PYTHON} -S "$@"'  # -S hides site-packages, as if ffd were not installed.
     request = launch_of(A, function="mine:where", base_dir=str(tmp_path), env=tool(tmp_path, "python3", python))
     (log,) = run_successfully(tmp_path, request)
     (directory,) = tmp_path.glob("state/runs/sdk-*")
@@ -261,6 +266,7 @@ def test_a_function_is_run_by_the_tasks_own_python(tmp_path: Path) -> None:
     assert set(os.listdir(directory)) - {"hook"} == {"ffd", "loader"}  # The hook is there if py-spy cannot be used.
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 @pytest.mark.parametrize("python_flags", ["", "-S"], ids=["installed", "copied"])
 def test_a_function_that_starts_worker_processes_runs_once(tmp_path: Path, method: str, python_flags: str) -> None:
@@ -275,7 +281,7 @@ def test_a_function_that_starts_worker_processes_runs_once(tmp_path: Path, metho
         "    worker.start()\n"
         "    worker.join()\n"
     )
-    env = tool(tmp_path, "python3", f'exec {sys.executable} {python_flags} "$@"')
+    env = tool(tmp_path, "python3", f'exec {PYTHON} {python_flags} "$@"')
     request = launch_of(A, function="mine:main", with_={"method": method}, base_dir=str(tmp_path), env=env)
     assert run_successfully(tmp_path, request) == ["main\nworker of a\n"]
 
@@ -363,6 +369,7 @@ def test_files_are_written_before_the_start(tmp_path: Path) -> None:
     assert run_successfully(tmp_path, request) == ["{}\néa.json\nb c.txt\n"]
 
 
+@pytest.mark.safety
 def test_secrets_are_read_when_the_task_starts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     request = launch_of(A, script='echo "<$KEY>"', secrets={"KEY": "wandb/api-key"})
@@ -563,9 +570,7 @@ def test_directory_pool_grows_to_the_largest_burst(tmp_path: Path, monkeypatch: 
             monkeypatch.setattr(supervisor, "IDLE_MS", 0)
             pool.fill()
             expected = max(MIN_POOL_SIZE, min(count, MAX_POOL_SIZE))
-            async with asyncio.timeout(60):
-                while len(os.listdir(spare)) < expected:
-                    await anyio.lowlevel.checkpoint()
+            await eventually_async(partial(os.listdir, spare), lambda names, count=expected: len(names) >= count)
         await pool.close()
 
     asyncio.run(check())

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import signal
-import sys
 from pathlib import Path
 from random import Random
 
 import msgspec
 import pytest
 from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, run
+from support.scripts import PYTHON
 
 from ffd.core._limits import Limits
 from ffd.core._workflow.outputs import SECRET_MASK, read_outputs
@@ -23,6 +23,8 @@ from ffd.plugins._runtime.local.secret_files import read_secret, secret_warning
 from ffd.sdk._masking import hide_secrets, restore_secrets
 from ffd.sdk.values import check_progress, encode_object, encode_output
 from ffd.testing.conformance.runtime import Wish, opened
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 VALUE = 'it\'s/a "töken"\\42'
 SECRETS = {"KEY": "api/key"}
@@ -64,7 +66,7 @@ async def test_printed_secret_is_nowhere_in_the_state_directory(world: LocalWorl
     store_secret(world)
     program = "import json, os, subprocess, urllib.parse as url; key = os.environ['KEY']"
     program += "; print(json.dumps(key), url.quote(key, '')); subprocess.run(['false', key], check=True)"
-    script = f'printf %s "${{KEY:0:5}}"; echo "${{KEY:5}}" >&2; set -x; test -n "$KEY"; {sys.executable} -c "{program}"'
+    script = f'printf %s "${{KEY:0:5}}"; echo "${{KEY:5}}" >&2; set -x; test -n "$KEY"; {PYTHON} -c "{program}"'
     exited = await run(world, launch_of(A, script=script, secrets=SECRETS))
     assert exited.exit_code == 1 and exited.tail.endswith("Command '['false', '***']' returned non-zero exit status 1.")
     assert log_of(world).startswith("***\n+ test -n '***'\n") and '\n"***" ***\n' in log_of(world)

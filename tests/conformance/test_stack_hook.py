@@ -22,7 +22,7 @@ from ffd.plugins._runtime.local.sdk_copy import SdkCopy
 from ffd.plugins._support import py_spy
 from ffd.testing.conformance.runtime import attempt_of
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"), pytest.mark.process]
 PYTHON = os.environ.get("FFD_TASK_PYTHON", sys.executable)
 OBSERVER = """
 import os, sys

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, given, settings
-from support.conformance.stores import NEEDS_POSTGRES, postgres, sqlite
+from support import effort
+from support.conformance.stores import postgres, sqlite
 
 from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
 from ffd.plugins.ports import Store
@@ -17,6 +18,8 @@ from ffd.testing._postgres import programs
 from ffd.testing.conformance._store_random import Operation, answers, operations
 from ffd.testing.conformance._store_setup import Check, Opener
 from ffd.testing.conformance.store import CHECKS
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 
 def memory(directory: Path) -> Opener:
@@ -32,17 +35,19 @@ STORES = (memory, sqlite, postgres) if programs() else (memory, sqlite)
 
 
 @pytest.mark.parametrize(
-    "store", [memory, sqlite, pytest.param(postgres, marks=NEEDS_POSTGRES)], ids=lambda store: store.__name__
+    "store", [memory, sqlite, pytest.param(postgres, marks=pytest.mark.postgres)], ids=lambda store: store.__name__
 )
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 def test_conformance(store: Callable[[Path], Opener], check: Check, tmp_path: Path) -> None:
     asyncio.run(check(store(tmp_path)))
 
 
+@pytest.mark.server
 @pytest.mark.hypothesis
-@pytest.mark.parametrize("count", [12, pytest.param(200, marks=pytest.mark.slow)])
-def test_all_stores_return_the_same_results(count: int) -> None:
-    examples = settings(max_examples=count, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+def test_all_stores_return_the_same_results() -> None:
+    examples = settings(
+        max_examples=effort.amount(10, 12, 100), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    )
     examples(given(operations())(compare_stores))()
 
 

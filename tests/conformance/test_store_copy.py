@@ -20,7 +20,7 @@ from ffd.plugins._store.postgres.settings import PostgresSettings
 from ffd.plugins._store.postgres.store import PostgresStore
 from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import CopiedStore, Head, ListQuery, Page
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 from ffd.testing.conformance._store_setup import (
     AT_MS,
     accepted,
@@ -36,7 +36,7 @@ from ffd.testing.conformance._store_setup import (
     updated,
 )
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 TTL_MS = 300
 WEEK_MS = 7 * 86_400_000

@@ -26,6 +26,8 @@ from ffd.testing.conformance._store_setup import (
     raises,
 )
 
+pytestmark = pytest.mark.safety
+
 
 async def commits(store: SqliteStore, lease: Lease, count: int) -> None:
     """Make `count` commits, each with the rows and events of a new workflow."""

@@ -29,6 +29,8 @@ from ffd.testing.conformance._store_setup import (
     raises,
 )
 
+pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
+
 
 @contextmanager
 def mounted(directory: Path, options: str) -> Iterator[Path]:

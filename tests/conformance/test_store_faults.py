@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import effort
 
 import ffd
 from ffd.errors import PluginError
@@ -33,6 +34,8 @@ from ffd.testing.conformance._store_setup import (
     progress,
     raises,
 )
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 ROOT = Path(ffd.__file__).parent.parent
 CHILD = Path(__file__).with_name("store_child.py")
@@ -189,7 +192,7 @@ def torn(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @given(cut=st.floats(0, 1), fill=st.sampled_from((b"", b"\0" * 5000, b"garbage" * 700)))
-@settings(max_examples=30, deadline=None)
+@settings(max_examples=effort.examples(30))
 def test_torn_wal_recovers_a_prefix_and_reports_the_lost_commits(
     torn: Path, tmp_path_factory: pytest.TempPathFactory, cut: float, fill: bytes
 ) -> None:

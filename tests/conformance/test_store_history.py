@@ -10,7 +10,7 @@ from asyncio import run
 import pytest
 from msgspec.structs import replace
 from support.conformance.store_sql import sql
-from support.conformance.stores import NEEDS_POSTGRES, postgres, sqlite
+from support.conformance.stores import postgres, sqlite
 
 from ffd._api.auth import audit
 from ffd._daemon.queries.archive import Indexed
@@ -43,10 +43,12 @@ from ffd.testing.conformance._store_setup import (
     raises,
 )
 
+pytestmark = [pytest.mark.process, pytest.mark.safety]
+
 TABLES = ("audit", "archived", "workflow_keys", "archived_keys", "migrations")
 
 
-@pytest.fixture(params=[sqlite, pytest.param(postgres, marks=NEEDS_POSTGRES)], ids=lambda store: store.__name__)
+@pytest.fixture(params=[sqlite, pytest.param(postgres, marks=pytest.mark.postgres)], ids=lambda store: store.__name__)
 def opener(request, tmp_path):
     return request.param(tmp_path)
 
@@ -177,6 +179,7 @@ def migrate_until(directory, statement):
     os._exit(0)
 
 
+@pytest.mark.slow
 def test_migration_resumes_after_kills(tmp_path):
     """Kill each try one statement later than the one before, so that the kills fall on all parts of a slice."""
     rng = random.Random(4)
@@ -221,7 +224,7 @@ def test_an_older_standby_cannot_lead_once_the_migration_has_started(opener, mon
     run(job())
 
 
-@NEEDS_POSTGRES
+@pytest.mark.postgres
 def test_a_copy_continues_a_partial_migration(tmp_path):
     opener = postgres(tmp_path)
 
@@ -261,7 +264,7 @@ def test_fsck_finds_damage_to_each_table(opener):
     run(job())
 
 
-@NEEDS_POSTGRES
+@pytest.mark.postgres
 def test_postgres_retention_needs_few_statements_and_works_in_slices(tmp_path, monkeypatch):
     opener = postgres(tmp_path)
 

@@ -30,7 +30,6 @@ from ffd.testing import _postgres as installed
 from ffd.testing._postgres import (
     FAST,
     NO_PGBOUNCER,
-    NO_POSTGRES,
     PASSWORD,
     PostgresServer,
     free_port,
@@ -56,7 +55,7 @@ from ffd.testing.conformance._store_setup import (
 )
 from ffd.testing.conformance.store import CHECKS
 
-pytestmark = pytest.mark.skipif(installed.programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 
 @asynccontextmanager

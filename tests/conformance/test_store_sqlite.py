@@ -41,6 +41,8 @@ from ffd.testing.conformance._store_setup import (
     raises,
 )
 
+pytestmark = pytest.mark.safety
+
 # ------------------------------------------------------------------------------------------------------------- files
 
 

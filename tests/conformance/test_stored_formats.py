@@ -41,6 +41,8 @@ from ffd.plugins._store.sqlite.writer import Writer
 from ffd.plugins.ports import Batch, Lease, ListQuery, Principal, Store
 from ffd.protocol.shapes import Submission
 
+pytestmark = [pytest.mark.process, pytest.mark.safety]
+
 STORED = Path(__file__).parents[1] / "stored"
 NODES = ["node-0000", "node-0001", "node-0002"]
 
@@ -177,6 +179,7 @@ def _migrate_until(directory: Path, statement: int) -> None:
     os._exit(0)
 
 
+@pytest.mark.slow
 def test_migration_recovers_from_a_kill_at_any_statement(old: Path) -> None:
     """Kill the migration at each statement in turn, and check that a restart in the same directory completes it."""
     original = (old / "ffd.db").read_bytes()

@@ -13,6 +13,8 @@ from ffd.core.model import Place
 from ffd.plugins._runtime.local.machine import this_machine
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 __all__ = ["machine"]  # fixtures
 
 SAME = ["H100, 81559, 0, , Disabled, GPU-aa0", "H100, 81559, 1, , Disabled, GPU-aa1"]

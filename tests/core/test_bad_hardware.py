@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from support import effort
 
 from ffd.core import events as ev
 from ffd.core._policy import Policy
@@ -146,7 +147,7 @@ def test_log_pattern_marks_a_failed_gpu_task(resources: str, patterns: tuple[str
     assert world.of(ev.AttemptEnded)[0].cause.kind == kind
 
 
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 200))])
+@effort.each_seed(range(8), fresh=200)
 def test_only_nodes_with_bad_gpus_are_quarantined_and_never_above_the_limit(seed: int) -> None:
     rng = random.Random(seed)
     inventory = nodes(rng.randint(2, 4), gpu_count=rng.choice([2, 4]))

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import effort
 from support.core.placement_strategies import clusters, gangs, requests
 
 from ffd.core._cluster.capacity import ClusterCapacity
@@ -17,7 +18,7 @@ from ffd.core.spec import Gang, Resources
 from ffd.testing._builders import gpus, nodes
 
 Allocations = list[tuple[tuple[Place, ...], Resources]]
-property_test = settings(max_examples=100, deadline=None, derandomize=True, print_blob=True)
+property_test = settings(max_examples=effort.examples(100))
 
 
 def snapshot(capacity: ClusterCapacity) -> Any:

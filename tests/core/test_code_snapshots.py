@@ -153,6 +153,7 @@ def test_a_new_snapshot_needs_a_new_approval() -> None:
     assert ran(cluster, Approve(workflow=1, task="review", by="lead")) == ["deploy", "review"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_results_of_an_older_snapshot_never_reach_a_new_submission(seed: int) -> None:
     """Each task outputs the oldest version that contributed to it. `cache.files` covers the file that changes."""

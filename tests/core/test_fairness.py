@@ -14,6 +14,7 @@ from typing import Any
 import hypothesis.strategies as st
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
+from support import effort
 
 from ffd.core import events as ev
 from ffd.core._policy import Policy
@@ -27,7 +28,7 @@ NODES_COUNT, GPUS = 4, 4
 PHASES = [Phase.explicit, Phase.generate]  # Skip shrinking, which takes minutes for these tests.
 
 
-@settings(max_examples=25, deadline=None, derandomize=True, phases=PHASES, suppress_health_check=list(HealthCheck))
+@settings(max_examples=effort.examples(25), phases=PHASES, suppress_health_check=list(HealthCheck))
 @given(
     weights=st.lists(st.sampled_from((500, 1_000, 2_000, 3_000)), min_size=2, max_size=3),
     replicas=st.sampled_from((1, 1, 2, 4)),
@@ -68,6 +69,7 @@ def _durations(seed: int) -> Any:
     return behave
 
 
+@pytest.mark.slow
 def test_shares_follow_weights_under_steady_load() -> None:
     """Admissions follow the 3:1 weights while both tenants have pending tasks."""
     cluster = Cluster(nodes(1, gpu_count=8), {"a": Behaviour(run_ms=1_000, start_ms=0)})
@@ -124,6 +126,7 @@ def small(run_ms: int = 0, **fields: Any) -> Task:
 MODEL_QUOTA = SetQuota(tenant="large", changes={"gpus/B": {"nominal": 0, "borrow_max": 0}})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("gang", "work", "more"),
     [
@@ -146,6 +149,7 @@ def test_large_gang_is_admitted_despite_a_constant_stream_of_small_tasks(
     assert at_ms is not None, "L8 the gang starved"
 
 
+@pytest.mark.slow
 def test_large_gang_starves_without_reservations() -> None:
     """Confirm that the load in the previous test is heavy enough to cause starvation."""
     assert started_ms(starvation_scenario(large(), small(), policy=Policy(reservations_count=0))) is None
@@ -169,6 +173,7 @@ def test_gang_limited_by_model_quota_starts_when_the_quota_is_removed() -> None:
     assert cluster.of(ev.ItemAdmitted)
 
 
+@pytest.mark.slow
 def test_reservation_moves_when_its_node_is_cordoned() -> None:
     """Otherwise the gang would wait for the cordoned node forever (invariant L8)."""
     cluster = starvation_scenario(task("g", resources=gpus(4)), small(), policy=Policy(overtakes_count=2))
@@ -199,7 +204,7 @@ def loads(draw: st.DrawFn) -> list[tuple[int, int, int]]:
     return draw(st.lists(gang, min_size=3, max_size=25))
 
 
-@settings(max_examples=25, deadline=None, derandomize=True, phases=PHASES, suppress_health_check=list(HealthCheck))
+@settings(max_examples=effort.examples(25), phases=PHASES, suppress_health_check=list(HealthCheck))
 @given(load=loads())
 def test_first_gang_in_the_queue_starts_by_its_promised_time(load: list[tuple[int, int, int]]) -> None:
     """Check the EASY backfill guarantee, given exact declared durations and no higher-priority arrivals.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
+from support import effort
 
 from ffd.core import events as ev
 from ffd.core._handlers.report_handlers import FEW_NODES_COUNT
@@ -80,7 +81,7 @@ _change = st.tuples(st.sampled_from(("others", "label", "gone", "back", "size"))
 
 
 @given(st.lists(st.lists(_change, min_size=1, max_size=4), max_size=12))
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=effort.examples(40))
 def test_capacity_index_tracks_every_inventory_change(batches: list[list[tuple[str, int, Use]]]) -> None:
     """After each step, the test cluster compares the free capacity with a full recomputation."""
     cluster = busy_cluster()

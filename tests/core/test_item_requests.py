@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
+from support import effort
 
 from ffd.core import events as ev
 from ffd.core._document import compile_document
@@ -49,7 +50,7 @@ def failures(cluster):
     return {event.attempt.item: event.cause.message for event in cluster.of(ev.ItemEnded) if event.state == "failed"}
 
 
-@pytest.mark.parametrize("seed", [*range(12), *(pytest.param(n, marks=pytest.mark.slow) for n in range(12, 400))])
+@effort.each_seed(range(12), fresh=300)
 def test_each_attempt_gets_the_request_of_a_plain_task_with_its_values(seed):
     """`Cluster` checks capacity, quotas and replay after every step, through restarts and preemptions."""
     random = Random(seed)

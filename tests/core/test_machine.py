@@ -20,6 +20,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
+from support import effort
 from support.core.core_strategies import INVENTORY, NAMES, inventories, specs
 
 from ffd.core import effects as ef
@@ -457,22 +458,12 @@ class Core(RuleBasedStateMachine):
             self.world.assert_no_violations(self.world.ledger.compare(self.world.state))
 
 
+@pytest.mark.scaled
 def test_core_under_random_histories() -> None:
     run_state_machine_as_test(
         Core,
         settings=settings(
-            max_examples=120, stateful_step_count=60, deadline=None, derandomize=True, print_blob=True,
-            suppress_health_check=list(HealthCheck),
-        ),
-    )  # fmt: skip
-
-
-@pytest.mark.slow
-def test_core_under_many_random_histories() -> None:
-    run_state_machine_as_test(
-        Core,
-        settings=settings(
-            max_examples=1_500, stateful_step_count=100, deadline=None, print_blob=True,
+            max_examples=effort.examples(120), stateful_step_count=effort.amount(60, 60, 100),
             suppress_health_check=list(HealthCheck),
         ),
     )  # fmt: skip

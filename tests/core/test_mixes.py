@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from support import effort
 
 from ffd.testing._mixes import play
 
 
-def check_mixes(seeds: range) -> None:
+def check_mixes(seeds: list[int]) -> None:
     """Check each random mix, then check that preemption gained more time than it lost overall."""
     lost_ms = gained_ms = 0
     for seed in seeds:
@@ -18,10 +19,6 @@ def check_mixes(seeds: range) -> None:
     assert 0 < lost_ms < gained_ms
 
 
+@pytest.mark.scaled
 def test_no_gang_is_preempted_forever() -> None:
-    check_mixes(range(60))
-
-
-@pytest.mark.slow
-def test_no_gang_is_preempted_forever_in_many_mixes() -> None:
-    check_mixes(range(60, 5_000))
+    check_mixes(effort.seeds(range(60), fresh=1_000, quick=15))

@@ -6,6 +6,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
+from support import effort
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, NODE_GPUS, Job, Quotas, SharedCluster, other_nodes, pool
 
 from ffd.core._policy import Policy
@@ -88,17 +89,16 @@ def check_no_starvation(seed: int, has_faults: bool, has_roles: bool) -> None:
         assert gang.starts and gang.starts[0] <= deadline_ms, f"seed {seed}: {gang} starved on {sizes} with {quotas}"
 
 
+@pytest.mark.scaled
 @pytest.mark.parametrize("has_roles", [False, True], ids=["equal", "roles"])
 @pytest.mark.parametrize(
     ("seeds", "has_faults"),
     [
-        pytest.param(range(10), False, id="quick"),
-        pytest.param(range(4), True, id="quick with faults"),
-        pytest.param(range(10, 600), False, id="many", marks=pytest.mark.slow),
-        pytest.param(range(4, 600), True, id="many with faults", marks=pytest.mark.slow),
+        pytest.param(effort.seeds(range(10), fresh=80, quick=2), False, id="no faults"),
+        pytest.param(effort.seeds(range(4), fresh=50, quick=2), True, id="faults"),
     ],
 )
-def test_every_gang_starts_within_the_bound(seeds: range, has_faults: bool, has_roles: bool) -> None:
+def test_every_gang_starts_within_the_bound(seeds: list[int], has_faults: bool, has_roles: bool) -> None:
     for seed in seeds[: len(seeds) // 2] if has_roles else seeds:
         check_no_starvation(seed, has_faults, has_roles)
 

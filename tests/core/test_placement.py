@@ -13,6 +13,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import effort
 from support.core.placement_strategies import MODELS, clusters, gangs, requests
 
 from ffd.core._cluster.capacity import ClusterCapacity, could_host
@@ -32,7 +33,7 @@ MIXES: tuple[dict[Shape, float], ...] = (
     {(1_000, 1, 500, ()): 3, (1_500, 2, 1000, ()): 2, (0, 1, 300, ("H100",)): 1},
     {(4_000, 4, 1000, ()): 1, (1_000, 1, 700, ("A100",)): 5, (9_000, 0, 1000, ()): 2},
 )
-property_test = settings(max_examples=100, deadline=None, derandomize=True, print_blob=True)
+property_test = settings(max_examples=effort.examples(100))
 
 
 def make_capacity(

@@ -7,8 +7,10 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
+from support import effort
 from support.core.core_strategies import INVENTORY, inventories, specs
 from support.core.scheduler_strategies import NODES, PROJECTS, gang_specs, policies, quotas, tenants
 
@@ -31,7 +33,7 @@ from ffd.testing._cluster import Behaviour, Cluster
 SCENARIO = Path(__file__).parent / "hash_seed_scenario.py"
 
 
-@settings(max_examples=150, deadline=None, derandomize=True, print_blob=True, suppress_health_check=list(HealthCheck))
+@settings(max_examples=effort.examples(150), suppress_health_check=list(HealthCheck))
 @given(
     first=st.lists(specs(), max_size=2),
     then=st.lists(specs(), min_size=1, max_size=3),
@@ -67,7 +69,7 @@ def test_every_proposal_can_be_applied(
     )
 
 
-@settings(max_examples=60, deadline=None, derandomize=True, print_blob=True, suppress_health_check=list(HealthCheck))
+@settings(max_examples=effort.examples(60), suppress_health_check=list(HealthCheck))
 @given(
     rules=st.lists(quotas() | tenants(), max_size=6),
     first=st.lists(st.tuples(gang_specs(), st.sampled_from(PROJECTS)), max_size=5),
@@ -130,6 +132,7 @@ def _is_unchanged(node: Node) -> bool:
     return node in INVENTORY
 
 
+@pytest.mark.slow
 def test_decisions_do_not_depend_on_hash_seed() -> None:
     outputs = [
         subprocess.run(

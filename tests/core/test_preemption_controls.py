@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from support import effort
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
 from ffd._config.settings import load
@@ -69,10 +70,9 @@ def test_fair_share_preemption_respects_nominal_quota() -> None:
     assert running_gpus(cluster, "early") == 6
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(30), pytest.param(range(30, 1_000), marks=pytest.mark.slow)], ids=["quick", "many"]
-)
-def test_preemption_by_all_rules_comes_to_rest(seeds: range) -> None:
+@pytest.mark.scaled
+@pytest.mark.parametrize("seeds", [effort.seeds(range(30), fresh=300, quick=3)], ids=["seeds"])
+def test_preemption_by_all_rules_comes_to_rest(seeds: list[int]) -> None:
     """With jobs that never end, no preemption may happen long after the last submission (invariant L7)."""
     for seed in seeds:
         rng = Random(seed)

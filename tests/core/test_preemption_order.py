@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from support import effort
 from support.core.guarantee_worlds import DAY, HOUR, MINUTE, Job, SharedCluster, pool
 
 from ffd.core._policy import Policy
@@ -74,8 +75,9 @@ def test_urgent_task_preempts_if_that_also_makes_room_for_the_gang_ahead() -> No
     assert (len(training.stops), urgent.starts, ahead.starts) == (1, [2 * HOUR], [2 * HOUR])
 
 
-@pytest.mark.parametrize("seeds", [range(30), pytest.param(range(30, 1_000), marks=pytest.mark.slow)])
-def test_lower_priorities_never_delay_the_first_gang(seeds: range) -> None:
+@pytest.mark.scaled
+@pytest.mark.parametrize("seeds", [effort.seeds(range(30), fresh=400, quick=3)], ids=["seeds"])
+def test_lower_priorities_never_delay_the_first_gang(seeds: list[int]) -> None:
     """The first gang may not preempt the task that it waits for, and must start when that task ends."""
     for seed in seeds:
         rng = Random(seed)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
+from support import effort
 from support.core.guarantee_worlds import (
     DAY,
     HOUR,
@@ -24,14 +25,13 @@ from support.core.reclaim_check import (
 from ffd.core._policy import Policy
 
 
+@pytest.mark.scaled
 @pytest.mark.parametrize("has_roles", [False, True], ids=["equal", "roles"])
 @pytest.mark.parametrize(
     ("seeds", "has_faults"),
     [
-        pytest.param(range(20), False, id="quick"),
-        pytest.param(range(8), True, id="quick with faults"),
-        pytest.param(range(20, 1_500), False, id="many", marks=pytest.mark.slow),
-        pytest.param(range(8, 600), True, id="many with faults", marks=pytest.mark.slow),
+        pytest.param(effort.seeds(range(20), fresh=120, quick=2), False, id="no faults"),
+        pytest.param(effort.seeds(range(8), fresh=50, quick=2), True, id="faults"),
     ],
 )
 def test_gang_starts_whenever_the_reference_finds_victims(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from support import effort
 
 from ffd.core import events as ev
 from ffd.core._policy import Policy
@@ -144,8 +145,7 @@ def check_history(seed: int) -> int:
     return len(cluster.of(ev.RecoveryStarted))
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(5), pytest.param(range(5, 400), marks=pytest.mark.slow)], ids=["quick", "many"]
-)
-def test_random_histories_with_failures(seeds: range) -> None:
+@pytest.mark.scaled
+@pytest.mark.parametrize("seeds", [effort.seeds(range(5), fresh=50)], ids=["seeds"])
+def test_random_histories_with_failures(seeds: list[int]) -> None:
     assert sum(map(check_history, seeds)) >= 3 * len(seeds)

@@ -8,6 +8,7 @@ from itertools import combinations_with_replacement, product
 from random import Random
 
 import pytest
+from support import effort
 
 from ffd.core._cluster.capacity import ClusterCapacity
 from ffd.core._role_request import ModelLimits, RoleRequest, ask_of
@@ -149,10 +150,9 @@ def check_placement(seed: int) -> str:
 
 
 @pytest.mark.parametrize("is_greedy", [True, False], ids=["normal", "search alone"])
-@pytest.mark.parametrize(
-    "seeds", [range(150), pytest.param(range(150, 20_000), marks=pytest.mark.slow)], ids=["quick", "many"]
-)
-def test_gang_is_placed_if_and_only_if_a_placement_exists(seeds: range, is_greedy: bool, monkeypatch) -> None:
+@pytest.mark.scaled
+@pytest.mark.parametrize("seeds", [effort.seeds(range(150), fresh=4000, quick=50)], ids=["seeds"])
+def test_gang_is_placed_if_and_only_if_a_placement_exists(seeds: list[int], is_greedy: bool, monkeypatch) -> None:
     if not is_greedy:
         monkeypatch.setattr(RolePlacement, "_pack_greedily", lambda *_: None)
     results = Counter(map(check_placement, seeds))

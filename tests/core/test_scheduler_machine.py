@@ -19,6 +19,7 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
+from support import effort
 from support.core.scheduler_strategies import NODES, PROJECTS, TENANTS, behave, gang_specs, policies, quotas, tenants
 
 from ffd.core import events as ev
@@ -252,22 +253,12 @@ class Scheduler(RuleBasedStateMachine):
         assert preempted <= MAX_PREEMPTIONS, f"L7 {preempted} preemptions without any external change"
 
 
+@pytest.mark.scaled
 def test_scheduler_invariants_hold_in_random_histories() -> None:
     run_state_machine_as_test(
         Scheduler,
         settings=settings(
-            max_examples=100, stateful_step_count=30, deadline=None, derandomize=True, print_blob=True, phases=PHASES,
-            suppress_health_check=list(HealthCheck),
-        ),
-    )  # fmt: skip
-
-
-@pytest.mark.slow
-def test_scheduler_invariants_hold_in_many_random_histories() -> None:
-    run_state_machine_as_test(
-        Scheduler,
-        settings=settings(
-            max_examples=2_000, stateful_step_count=50, deadline=None, print_blob=True, phases=PHASES,
+            max_examples=effort.examples(100), stateful_step_count=effort.amount(30, 30, 50), phases=PHASES,
             suppress_health_check=list(HealthCheck),
         ),
     )  # fmt: skip

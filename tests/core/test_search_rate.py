@@ -6,6 +6,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from support import effort
 from support.core.preemption_timeline import quota, timeline
 from support.core.reclaim_check import check_reclaim
 
@@ -55,6 +56,7 @@ def test_bucket_allows_a_burst_and_then_a_steady_rate() -> None:
     assert times == [0] * BURST_COUNT + [250, 500, 750, 1_000]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not cycle.__file__.endswith(".py"), reason="a compiled module cannot be patched")
 def test_fruitless_searches_follow_the_time_and_not_the_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, searches, plan = busy_cluster(), [], cycle.plan_preemption
@@ -69,6 +71,7 @@ def test_fruitless_searches_follow_the_time_and_not_the_steps(monkeypatch: pytes
     assert 10 <= len(searches) <= 2 * (5_000 // SEARCH_INTERVAL_MS + 1)
 
 
+@pytest.mark.slow
 def test_every_lane_gets_its_turn_and_a_successful_one_goes_on_without_waiting() -> None:
     runs = []
     for _ in range(2):
@@ -113,9 +116,10 @@ def test_clock_that_is_set_back_does_not_suspend_preemption() -> None:
 
 
 @pytest.mark.parametrize("has_faults", [False, True])
-@pytest.mark.parametrize(
-    "seeds", [range(8), pytest.param(range(8, 300), marks=pytest.mark.slow)], ids=["quick", "many"]
-)
-def test_quota_is_reclaimed_without_any_burst(seeds: range, has_faults: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.scaled
+@pytest.mark.parametrize("seeds", [effort.seeds(range(8), fresh=100, quick=3)], ids=["seeds"])
+def test_quota_is_reclaimed_without_any_burst(
+    seeds: list[int], has_faults: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(search_rate, "BURST_COUNT", 1)
     assert sum(check_reclaim(seed, has_faults, has_roles=False) for seed in seeds)

@@ -7,6 +7,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from support import effort
 
 from ffd.core import events as ev
 from ffd.core._views.cluster import queue_pages
@@ -120,7 +121,7 @@ def starts_of_cheat(seed: int, *, invents: bool, is_forbidden: bool) -> int:
     return sum(event.attempt.workflow in own for event in world.of(ev.ItemAdmitted))
 
 
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 100))])
+@effort.each_seed(range(8), fresh=100)
 def test_inventing_subprojects_gains_nothing_where_it_is_forbidden(seed: int) -> None:
     honest = starts_of_cheat(seed, invents=False, is_forbidden=True)
     assert starts_of_cheat(seed, invents=True, is_forbidden=True) == honest

@@ -7,6 +7,7 @@ from typing import Any
 import hypothesis.strategies as st
 from hypothesis import given, settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
+from support import effort
 
 from ffd.core._quota.admission import allowed_models, check_gang, check_quota, permanent_quota_block
 from ffd.core._quota.fair_share import dominant_resource, share_billionths
@@ -145,7 +146,7 @@ class TenancyMachine(RuleBasedStateMachine):
 
 
 TestTenancy = TenancyMachine.TestCase
-TestTenancy.settings = settings(max_examples=150, stateful_step_count=30, deadline=None, derandomize=True)
+TestTenancy.settings = settings(max_examples=effort.examples(150), stateful_step_count=30)
 
 
 # ------------------------------------------------------------------------------------------------------------- examples

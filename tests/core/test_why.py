@@ -10,6 +10,7 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
+from support import effort
 from support.core.why_worlds import PROJECTS, Recipe, apply_what_if, pending_items, recipes, run_until_idle
 
 from ffd.core._explain.checks import BRIEF_REASONS
@@ -23,9 +24,7 @@ from ffd.errors import Refusal
 from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster
 
-property_test = settings(
-    max_examples=120, deadline=None, derandomize=True, print_blob=True, suppress_health_check=list(HealthCheck)
-)
+property_test = settings(max_examples=effort.examples(120), suppress_health_check=list(HealthCheck))
 
 
 def why(cluster: Cluster, pending: Any, **more: Any) -> Explain:
@@ -49,7 +48,7 @@ def test_gang_beyond_what_if_limits_is_still_explained() -> None:
         assert "will never run here" in explain(cluster.state, 1, "big", 0, cluster.now_ms).headline
 
 
-@settings(property_test, max_examples=40)
+@settings(property_test, max_examples=effort.examples(40))
 @given(recipe=recipes())
 def test_queue_reason_matches_explanation(recipe: Recipe) -> None:
     cluster = recipe.build()
@@ -183,10 +182,11 @@ def test_what_if_predicts_outcome_of_real_change(recipe: Recipe, data: st.DataOb
 
 
 @pytest.mark.hypothesis
-@pytest.mark.parametrize("count", [20, pytest.param(400, marks=pytest.mark.slow)])
-def test_removing_reported_cause_changes_outcome(count: int) -> None:
-    """Most examples have no cause that can be removed, so Hypothesis tries several times `count`."""
-    settings(property_test, max_examples=count)(given(recipes(), st.data())(remove_reported_cause))()
+def test_removing_reported_cause_changes_outcome() -> None:
+    """Most examples have no cause that can be removed, so Hypothesis tries several times as many."""
+    settings(property_test, max_examples=effort.amount(3, 20, 100))(
+        given(recipes(), st.data())(remove_reported_cause)
+    )()
 
 
 def remove_reported_cause(recipe: Recipe, data: st.DataObject) -> None:

@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from typing import Any, get_args
 
 import pytest
-from golden.test_explain import DIRECTORY, NAMES, SEPARATOR, World
 from hypothesis import given, settings
 from msgspec.structs import replace
+from support import effort
+from support.core.explain_world import DIRECTORY, NAMES, SEPARATOR, World
 from support.core.why_worlds import Recipe, recipes
 
 from ffd._cli.viewing.why import text
@@ -60,6 +61,7 @@ def explanations(cluster: Cluster, workflows: list[int]) -> Iterator[Explain]:
                 yield explain(state, workflow, name, item, cluster.now_ms)
 
 
+@pytest.mark.slow
 def test_every_cause_of_waiting_has_the_form() -> None:
     reasons = set()
     for name in NAMES:
@@ -71,7 +73,7 @@ def test_every_cause_of_waiting_has_the_form() -> None:
     assert reasons >= {*BLOCKERS, "needs"}
 
 
-@settings(max_examples=15, deadline=None, derandomize=True)
+@settings(max_examples=effort.examples(15))
 @given(recipes())
 def test_random_clusters_have_the_form(recipe: Recipe) -> None:
     cluster = recipe.build()

@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
+from support import effort
 
 from ffd.core import events as ev
 from ffd.core._policy import Policy
@@ -31,20 +32,20 @@ ROLE_REQUESTS = (
     *(Resources(cpu_millis=5_000), Resources(mig_profile=MIG, mig_count=1)),
 )
 # In seed 211, a reservation passes to a gang of another project that has the same request.
-QUICK_SEEDS = (*range(7), 211)
-QUICK_FAULT_SEEDS = range(3)
-QUICK_ROLE_SEEDS = (0,)
+FIXED_SEEDS = (*range(7), 211)
+FIXED_FAULT_SEEDS = range(3)
+FIXED_ROLE_SEEDS = (0,)
 SEEDS = pytest.mark.parametrize(
     ("seed", "has_faults", "has_roles"),
     [
-        pytest.param(seed, has_faults, has_roles, marks=() if seed in quick else pytest.mark.slow)
-        for has_faults, has_roles, quick in (
-            (False, False, QUICK_SEEDS),
-            (True, False, QUICK_FAULT_SEEDS),
-            (False, True, QUICK_ROLE_SEEDS),
-            (True, True, QUICK_ROLE_SEEDS),
+        pytest.param(seed, has_faults, has_roles, marks=pytest.mark.scaled)
+        for has_faults, has_roles, fixed in (
+            (False, False, FIXED_SEEDS),
+            (True, False, FIXED_FAULT_SEEDS),
+            (False, True, FIXED_ROLE_SEEDS),
+            (True, True, FIXED_ROLE_SEEDS),
         )
-        for seed in range(300)
+        for seed in effort.seeds(fixed, fresh=25)
     ],
 )
 
@@ -162,7 +163,7 @@ def test_start_times_come_true(seed: int, has_faults: bool, has_roles: bool) -> 
                 break
 
 
-@pytest.mark.parametrize("seed", [pytest.param(n, marks=() if n in (0, 2) else pytest.mark.slow) for n in range(300)])
+@effort.each_seed((0, 2), fresh=100)
 def test_the_named_gang_role_has_no_room_even_without_the_others(seed: int) -> None:
     world = busy_cluster(seed, has_roles=True)
     for workflow, page in answers(world).items():

@@ -21,6 +21,8 @@ from ffd.plugins._runtime.exit_report import read_outputs
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.plugins._runtime.staging import wrap
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 # Limits how long the wrapper waits for the reader.
 IMPATIENT = "import ffd._runner.curves.launcher as l\nl.FINISH_S[b's'] = %s\n"
 READER = "$(cut -d' ' -f1 /proc/$PPID/task/$PPID/children)"
@@ -81,6 +83,7 @@ def test_an_unavailable_daemon_does_not_hold_up_a_failure(pod, tmp_path: Path) -
     assert (code, log, outputs) == (3, b"loss 2\n", {}) and "their last points" in messages
 
 
+@pytest.mark.safety
 @pytest.mark.skipif(
     not os.path.exists(f"/proc/self/task/{os.getpid()}/children"), reason="needs /proc/PID/task/*/children"
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import threading
+import time
 
 import anyio
 import pytest
@@ -37,7 +37,7 @@ def test_batches_grow_with_the_backlog_up_to_a_limit() -> None:
 def test_time_without_a_cpu_does_not_count() -> None:
     cpu_ms = cpu_clock(SystemClock())
     before_ms = cpu_ms()
-    threading.Event().wait(0.2)
+    time.sleep(0.2)
     assert 0 <= cpu_ms() - before_ms < 100
 
 

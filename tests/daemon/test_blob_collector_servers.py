@@ -15,9 +15,9 @@ from ffd._config.settings import build
 from ffd._daemon import blob_collector
 from ffd._daemon.bootstrap import running
 from ffd._daemon.project_blobs import UNUSED_RECORDS, BlobId
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
-pytestmark = [pytest.mark.server, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 ORPHANS_COUNT = 5  # several pages of records
 

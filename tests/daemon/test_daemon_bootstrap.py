@@ -35,6 +35,8 @@ from ffd.plugins._runtime.virtual.settings import VirtualSettings
 from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
 from ffd.plugins.ports import Batch, Capabilities, Head
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture
 def state() -> Iterator[Path]:
@@ -177,6 +179,7 @@ def test_startup_errors_explain_the_cause(state: Path) -> None:
     run(test)
 
 
+@pytest.mark.safety
 def test_rejected_store_password_is_retried_until_a_deadline(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """During a password rotation, the database is updated before the daemon's settings are."""
     errors = [WrongSettings("refused", code="wrong_password")] * 3
@@ -209,6 +212,7 @@ def _find_with_store(find: Callable[[str, str], object], store: object, kind: st
     return store if name == "changing" else find(kind, name)
 
 
+@pytest.mark.slow
 def test_workflow_ids_are_not_reused_after_data_loss(state: Path) -> None:
     """The attempt records and logs of lost workflows are still on disk under their IDs."""
 
@@ -404,6 +408,7 @@ def test_token_of_an_inactive_attempt_is_superseded(state: Path) -> None:
     run(test)
 
 
+@pytest.mark.slow
 def test_sigterm_stops_the_daemon_cleanly_and_leaves_tasks_running(state: Path) -> None:
     """A real daemon exits with code 0 on SIGTERM, and the next daemon adopts its running task.
 
@@ -456,6 +461,7 @@ async def _with_client(state: Path, phase) -> None:  # type: ignore[no-untyped-d
             await phase(client)
 
 
+@pytest.mark.slow
 def test_sigterm_during_startup_stops_the_daemon_cleanly(state: Path) -> None:
     process = subprocess.Popen(
         [sys.executable, "-m", "ffd._cli.main", "daemon", "run", "--state", str(state), "--listen", _socket(state)],

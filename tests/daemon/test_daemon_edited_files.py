@@ -98,6 +98,7 @@ def test_reports_of_one_attempt_keep_their_order(project: Path) -> None:
     assert checked(started(project), *reports) == [reports[2], *reports[:2]]
 
 
+@pytest.mark.slow
 def test_hung_directory_delays_only_its_own_tasks(project: Path, tmp_path_factory, monkeypatch) -> None:
     hung, release, current_digest = tmp_path_factory.mktemp("hung"), threading.Event(), edited_files.current_digest
     (hung / "src").mkdir()

@@ -9,6 +9,7 @@ from random import Random
 import anyio
 import msgspec
 import pytest
+from support import effort
 from support.daemon.fake_broker import HOUR_S, URL, Broker, daemon_of, finish, nothing, status
 from support.daemon.world import FaultyStore, World, failing, lasting, run, submit, task
 
@@ -72,7 +73,7 @@ async def survive_faults(seed):
         assert {sink.state for sink in daemon.engine.export().statuses()} == {"idle"}
 
 
-@pytest.mark.parametrize("seed", [*range(12), *(pytest.param(n, marks=pytest.mark.slow) for n in range(12, 500))])
+@effort.each_seed(range(12), fresh=150)
 def test_every_event_arrives_in_order_despite_faults_and_crashes(seed, monkeypatch):
     monkeypatch.setattr(Relay, "flush", nothing)  # to the relay, each stop is then a crash
     run(lambda: survive_faults(seed))()
@@ -259,6 +260,7 @@ async def test_a_replay_resends_despite_deduplication_and_survives_a_restart():
     assert broker.events()[: 3 * len(events) - second + 2] == events + events[second:] + events[-2:] + events
 
 
+@pytest.mark.slow
 @run
 async def test_retention_waits_for_a_sink_up_to_the_bound_and_then_reports_the_gap():
     world, broker = World(), Broker()

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from support.waiting import eventually
 
 from ffd._daemon.backend import stale_artifacts
 from ffd._daemon.backend.stale_artifacts import lost_artifacts
@@ -30,8 +31,8 @@ def artifacts(tmp_path: Path) -> tuple[Path, int]:
     (tmp_path / "directory" / "deep").mkdir(parents=True)
     (tmp_path / "directory" / "deep" / "file").write_text("x")
     changed_ns = max(path.stat().st_ctime_ns for path in (tmp_path, *tmp_path.rglob("*")))
-    while time.time_ns() < changed_ns + 20_000_000:  # file timestamps have a coarse resolution
-        pass
+    # File timestamps have a coarse resolution.
+    eventually(lambda: time.time_ns() >= changed_ns + 20_000_000)
     return tmp_path, changed_ns // 1_000_000
 
 

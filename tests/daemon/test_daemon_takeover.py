@@ -13,6 +13,7 @@ import anyio
 import msgspec
 import pytest
 from anyio.abc import TaskGroup
+from support import effort
 from support.daemon.world import TTL_MS, World, ended, lasting, run, submit
 
 from ffd._config.settings import DaemonSettings
@@ -176,11 +177,12 @@ def repair(site: Site) -> None:
         machine.is_cut_off, machine.delay_s = False, lambda: 0.001
 
 
-@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(n, marks=pytest.mark.slow) for n in range(8, 300))])
+@effort.each_seed(range(8), fresh=100)
 def test_no_effect_starts_after_a_takeover(seed: int) -> None:
     assert simulate(violations_of(seed)) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", ["effects until the TTL ends", "no wait for the window"])
 def test_the_property_detects_an_unsafe_protocol(mistake: str, monkeypatch: pytest.MonkeyPatch) -> None:
     if mistake == "no wait for the window":

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import anyio
 import msgspec
+import pytest
 from support.daemon.world import SimClock, World, leader_term, run
 
 from ffd._config.settings import Limits
@@ -47,6 +48,7 @@ async def test_cluster_is_busy_from_the_start() -> None:
         assert demo.ticks.now_ms() - oldest.accepted_at_ms > 60_000
 
 
+@pytest.mark.slow
 @run
 async def test_demo_keeps_submitting_and_its_state_stays_bounded() -> None:
     world = World()
@@ -61,6 +63,7 @@ async def test_demo_keeps_submitting_and_its_state_stays_bounded() -> None:
         assert max(sizes) < 2 * min(sizes)
 
 
+@pytest.mark.slow
 @run
 async def test_generated_history_is_deterministic_and_passes_fsck() -> None:
     heads = []

@@ -27,10 +27,12 @@ from ffd.plugins._store.postgres import retention as postgres_retention
 from ffd.plugins._store.postgres import snapshot as postgres_snapshot
 from ffd.plugins._store.sqlite import retention as sqlite_retention
 from ffd.plugins.ports import ListQuery
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
+
+pytestmark = pytest.mark.safety
 
 STORED = Path(__file__).parents[1] / "stored"
-POSTGRES = pytest.param("postgres", marks=pytest.mark.skipif(programs() is None, reason=NO_POSTGRES))
+POSTGRES = pytest.param("postgres", marks=pytest.mark.postgres)
 only_postgres = pytest.mark.parametrize("site", [POSTGRES], indirect=True)
 
 
@@ -77,7 +79,7 @@ async def sweep(daemon, limit):
         return await daemon._deps.store.sweep(1 << 50, 1, 0, limit)
 
 
-@pytest.mark.parametrize("checks_count", [12, pytest.param(300, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("checks_count", [12, pytest.param(300, marks=pytest.mark.full)])
 def test_commits_retries_and_retention_raise_no_false_alarm(site, checks_count, monkeypatch):
     for retention in (sqlite_retention, postgres_retention):
         monkeypatch.setattr(retention, "SLICE_ROW_COUNT", 2)

@@ -13,6 +13,7 @@ from pathlib import Path
 import anyio
 import msgspec
 import pytest
+from support import effort
 from support.daemon.archive_site import Site, without_threads  # noqa: F401 (a fixture)
 from support.daemon.world import ended, lasting, run, submit
 
@@ -200,7 +201,8 @@ async def random_history(directory: Path, seed: int) -> None:
     assert not list(directory.rglob("*.diverged"))
 
 
-@pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 300), marks=pytest.mark.slow)], ids=str)
+@pytest.mark.scaled
+@pytest.mark.parametrize("seeds", [effort.seeds(range(12), fresh=100)], ids=["seeds"])
 def test_a_new_leader_has_everything_up_to_the_last_round(seeds, tmp_path, monkeypatch):
     for module, sizes in (
         (tiered, {"SEGMENT_BYTES": 256, "MIN_SEGMENT_BYTES": 64}),
@@ -215,6 +217,7 @@ def test_a_new_leader_has_everything_up_to_the_last_round(seeds, tmp_path, monke
         run(lambda seed=seed: random_history(tmp_path / str(seed), seed))()
 
 
+@pytest.mark.slow
 def test_requests_of_a_round_do_not_grow_with_the_number_of_logs(tmp_path):
     @run
     async def scenario():

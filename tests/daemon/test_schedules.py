@@ -77,6 +77,7 @@ class Site(World):
         return [event for entry in entries for event in entry.events if isinstance(event, kind)]
 
 
+@pytest.mark.slow
 @run
 async def test_a_year_with_200_failovers_during_the_commit_starts_365_runs():
     site, random = Site(), Random(1)
@@ -145,6 +146,7 @@ async def test_an_extra_run_does_not_hide_the_unfinished_scheduled_run():
         assert await site.outcomes() == ["started", "started", "skipped"]
 
 
+@pytest.mark.slow
 @run
 async def test_after_downtime_only_the_latest_time_runs_and_only_within_the_catch_up_period():
     site = Site()

@@ -237,6 +237,7 @@ async def test_head_nodes_without_a_shared_directory_complete_each_other(
     assert await third.version(ATTEMPT) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 async def test_compaction_after_failovers_neither_loses_nor_repeats_points_nor_adds_gaps(
     tmp_path: Path, seed: int
@@ -275,6 +276,7 @@ async def test_a_file_with_very_many_gaps_stays_within_its_size_and_keeps_them_m
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(15))
 async def test_each_metric_comes_from_the_lowest_rank_that_reports_it(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)

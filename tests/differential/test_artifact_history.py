@@ -15,9 +15,12 @@ from typing import Any
 import pytest
 from support.differential.project_directory import Directory
 from support.differential.workflow_runner import Results, Runner
+from support.waiting import eventually
 
 from ffd.plugins._runtime.shell_wrapper import artifact_history as history
 from ffd.plugins._runtime.shell_wrapper import artifact_shell
+
+pytestmark = pytest.mark.slow
 
 RETRY = {"max": 1, "backoff": "1ms"}
 DIR = "${{ tasks.make.artifacts.out.uri }}"
@@ -54,7 +57,7 @@ LEAVING_FILES = {
 }
 
 
-@pytest.mark.parametrize("store", [False, pytest.param(True, marks=pytest.mark.server)])
+@pytest.mark.parametrize("store", [False, True])
 @pytest.mark.parametrize(("kind", "replicas"), [*((kind, 1) for kind in LEAVING_FILES), ("adds", 2)])
 def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str, replicas: int, store: bool) -> None:
     artifacts = {"out": {"path": "out", "store": store}}
@@ -65,7 +68,7 @@ def test_leftovers_cause_a_warning_and_are_not_cached(here: Directory, kind: str
         assert "artifact out may contain data from w." in warning and "/make[0]#1, which did not succeed" in warning
 
 
-@pytest.mark.parametrize("store", [False, pytest.param(True, marks=pytest.mark.server)])
+@pytest.mark.parametrize("store", [False, True])
 @pytest.mark.parametrize("remedy", ["deletes", "overwrites", "empties", "checkpoint", "writes nothing"])
 def test_retry_without_doubtful_leftovers_is_cached(here: Directory, remedy: str, store: bool) -> None:
     (here.path / "out").mkdir()
@@ -95,7 +98,7 @@ def test_warning_about_an_untouched_artifact_returns_with_a_cache_hit(here: Dire
 
 
 @pytest.mark.parametrize("store", [False, True])
-@pytest.mark.parametrize("is_private", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_private", [False, pytest.param(True, marks=pytest.mark.full)])
 @pytest.mark.parametrize("artifact", ["out", "out/model"])
 def test_artifact_that_an_earlier_attempt_saved_in_the_checkpoint_causes_no_warning(
     here: Directory, artifact: str, is_private: bool, store: bool
@@ -118,7 +121,7 @@ def test_leftovers_of_an_earlier_workflow_are_noticed(here: Directory) -> None:
 # ---------------------------------------------------------------------------------------- changes by an upstream task
 
 
-@pytest.mark.parametrize("reader", ["expression", pytest.param("sdk", marks=pytest.mark.server)])
+@pytest.mark.parametrize("reader", ["expression", "sdk"])
 @pytest.mark.parametrize("slim", [f'rm "{DIR}/optimizer"', "rm ck/optimizer"])
 def test_reader_gets_the_change_of_an_upstream_task_in_every_run(here: Directory, slim: str, reader: str) -> None:
     program = "import ffd, os; print(*os.listdir(ffd.get_input('make.out')['uri']))"
@@ -349,8 +352,10 @@ def test_task_waits_for_a_path_whose_writer_is_being_cancelled(here: Directory, 
     (here.path / "started").read_text()
     runner.portal.call(runner.client.cancel, old)
     new = here.submit(make={"run": "echo new > m", "artifacts": {"out": {"path": "m"}}}, read=printing(f'cat "{DIR}"'))
-    while (page := runner.portal.call(runner.client.why, new)).answer.state in ("waiting", "ready", "admitted"):
-        pass
+    page = eventually(
+        lambda: runner.portal.call(runner.client.why, new),
+        lambda page: page.answer.state not in ("waiting", "ready", "admitted"),
+    )
     awaited = f"waiting for {here.path}/m, which w.1/make[0] uses until it has stopped"
     assert awaited in page.headline and awaited in " ".join((page.answer.summary, *page.answer.details))
     (here.path / "go").write_text("")

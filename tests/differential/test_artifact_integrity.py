@@ -13,6 +13,8 @@ from support.differential.workflow_runner import Runner
 
 from ffd.protocol.shapes import Submission
 
+pytestmark = pytest.mark.slow
+
 MODEL = "${{ tasks.train.artifacts.model.uri }}"
 TRAIN = {"run": 'echo "${{ params.data }}" > "$FFD_ARTIFACT_model"', "artifacts": {"model": {"path": "model.bin"}}}
 READ = {"run": f'echo "v=$(cat "{MODEL}")" >> "$FFD_OUTPUT"', "outputs": {"v": "string"}}

@@ -4,14 +4,12 @@ from collections.abc import Iterator
 from random import Random
 
 import pytest
+from support import effort
 from support.differential.by_hand import differences, run_by_hand
 from support.differential.random_pipelines import FAILED_CODE, Artifact, Features, Pipeline, Stage, random_pipeline
 from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
 
-
-def seeds(quick: tuple[int, ...], in_ci: int, count: int) -> list:
-    marks = (() if seed in quick else pytest.mark.server if seed < in_ci else pytest.mark.slow for seed in range(count))
-    return [pytest.param(seed, marks=mark) for seed, mark in enumerate(marks)]
+pytestmark = pytest.mark.slow
 
 
 def check(runner, workflow: str, pipeline: Pipeline, tmp_path) -> int:
@@ -31,12 +29,12 @@ def check_with_edits(runner, tmp_path, rng: Random, features: Features) -> None:
     check(runner, runner.submit_remotely(pipeline, tmp_path / "project"), pipeline, tmp_path)
 
 
-@pytest.mark.parametrize("seed", seeds((0,), 4, 200))
+@effort.each_seed(range(4), fresh=12)
 def test_a_run_and_a_cached_run_after_an_edit_equal_runs_by_hand(runner, tmp_path, seed):
     check_with_edits(runner, tmp_path, Random(seed), Features(index_url=runner.index_url))
 
 
-@pytest.mark.parametrize("seed", seeds((), 2, 100))
+@effort.each_seed(range(2), fresh=8)
 def test_a_retry_with_an_updated_file_equals_a_run_by_hand(runner, tmp_path, seed):
     rng = Random(f"retry {seed}")
     pipeline = random_pipeline(rng, Features(index_url=runner.index_url))
@@ -57,7 +55,7 @@ def s3_variables(tmp_path_factory) -> Iterator[dict[str, str]]:
         yield {**keys, "AWS_ENDPOINT_URL": server.endpoint, "AWS_REGION": REGION}
 
 
-@pytest.mark.parametrize("seed", seeds((), 2, 40))
+@effort.each_seed(range(2), fresh=3)
 def test_runs_that_copy_through_s3_equal_runs_by_hand(runner, tmp_path, s3_variables, seed):
     features = Features(s3=s3_variables, bucket=f"s3://{BUCKET}/{seed}", index_url=runner.index_url)
     check_with_edits(runner, tmp_path, Random(f"s3 {seed}"), features)

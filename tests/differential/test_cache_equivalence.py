@@ -3,14 +3,16 @@
 from random import Random
 
 import pytest
+from support import effort
 from support.differential.random_workflows import random_project
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = 3
-QUICK_SEEDS = (1, 7, 12, 13, 14)  # each of these fails with release d9722ce
-SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(200)]
+FIXED_SEEDS = (1, 7, 12, 13, 14)  # each of these fails with release d9722ce
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@effort.each_seed(FIXED_SEEDS, fresh=15)
 def test_a_cached_run_equals_an_uncached_run(runner, tmp_path, seed):
     rng = Random(seed)
     project = random_project(rng)
@@ -25,4 +27,4 @@ def test_a_cached_run_equals_an_uncached_run(runner, tmp_path, seed):
         actual = runner.results(cached)
         assert actual.tasks == expected.tasks, actual.causes
         reused_count += actual.reused_count
-    assert reused_count or seed not in QUICK_SEEDS, "a cache that never hits would pass the comparison"
+    assert reused_count or seed not in FIXED_SEEDS, "a cache that never hits would pass the comparison"

@@ -3,13 +3,15 @@
 from random import Random
 
 import pytest
+from support import effort
 from support.differential.random_workflows import EDIT_KINDS, Options, random_project
 
+pytestmark = pytest.mark.slow
+
 ROUNDS = 2
-SEEDS = [pytest.param(seed, marks=() if seed == 1 else pytest.mark.slow) for seed in range(40)]
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@effort.each_seed([1], fresh=6)
 def test_a_cached_run_from_a_snapshot_equals_a_run_in_the_directory(runner, tmp_path, seed):
     rng = Random(seed)
     project = random_project(rng, Options(places=("run_dir",), sdk=0, steps=(3, 4)))

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import shutil
-import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 from support.differential.project_directory import Directory
 from support.differential.workflow_runner import Runner
+from support.scripts import PYTHON
+
+pytestmark = pytest.mark.slow
 
 REGEX = r"step (?P<step>\d+) loss (?P<loss>\S+)(?: accuracy (?P<accuracy>\S+))?"
-WRITE = f"{sys.executable} -I -S event_writer.py"
+WRITE = f"{PYTHON} -I -S event_writer.py"
 
 
 @pytest.fixture
@@ -51,7 +53,7 @@ def test_the_best_trial_is_picked_by_its_last_loss_after_a_resume(here: Director
 
 def test_the_programs_own_outputs_and_the_lowest_rank_take_precedence(here: Directory) -> None:
     outputs = {"loss": "float", "accuracy": "float", "absent": "int"}
-    sdk = f"{sys.executable} -c 'import ffd; ffd.set_output(\"loss\", 7)'"
+    sdk = f"{PYTHON} -c 'import ffd; ffd.set_output(\"loss\", 7)'"
     gang = """
         [ $FFD_RANK = 0 ] || printf "step 1 loss $FFD_RANK accuracy 1" >&2
         [ $FFD_RANK != 0 ] || echo '{"accuracy": 0.5}' > "$FFD_OUTPUT"

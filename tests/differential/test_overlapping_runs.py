@@ -7,10 +7,11 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from support import effort
 from support.differential.random_workflows import Options, Project, Step, random_project
 from support.differential.workflow_runner import Results, Runner
 
-SEEDS = [8, 14, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(15, 45))]
+pytestmark = pytest.mark.slow
 
 
 def two_runs(rng: Random, places: tuple[str, ...]) -> tuple[Project, Project]:
@@ -40,7 +41,7 @@ def run_overlapping(runner: Runner, first: Project, second: Project, directory: 
 
 
 @pytest.mark.parametrize("places", [("directory",), ("per_run", "run_dir")], ids=["shared paths", "own paths"])
-@pytest.mark.parametrize("seed", SEEDS)
+@effort.each_seed((8, 14), fresh=6)
 def test_overlapping_runs_equal_separate_runs(
     runner: Runner, tmp_path: Path, seed: int, places: tuple[str, ...]
 ) -> None:

@@ -16,10 +16,13 @@ from typing import Any, NamedTuple
 
 import pytest
 from msgspec.structs import replace
+from support import effort
 
 from ffd._source import compile_source
 from ffd.client._code_client import with_snapshot
 from ffd.protocol.shapes import Submission
+
+pytestmark = pytest.mark.slow
 
 # For each field that takes a map, values that can override each other.
 FIELDS = {
@@ -172,9 +175,7 @@ def comparable(task):
     return replace(task, line=0, function="", argv=(), with_={}, env=env)
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=pytest.mark.server if seed < 3 else pytest.mark.slow) for seed in range(36)]
-)
+@effort.each_seed(range(3), fresh=8)
 def test_both_forms_give_the_same_results(runner, tmp_path, seed):
     forms, root = generate(seed, str(tmp_path / "shared")), tmp_path / "code"
     write(forms, root)

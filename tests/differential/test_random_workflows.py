@@ -3,10 +3,13 @@
 from random import Random
 
 import pytest
+from support import effort
 from support.differential.random_workflows import random_project
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 40))])
+
+@effort.each_seed([0], fresh=10)
 def test_a_generated_project_succeeds_with_the_same_outputs_in_any_directory(runner, tmp_path, seed):
     project = random_project(Random(seed))
     first = runner.run(project, tmp_path / "first")

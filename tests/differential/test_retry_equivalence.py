@@ -3,13 +3,15 @@
 from random import Random
 
 import pytest
+from support import effort
 from support.differential.random_workflows import EDIT_KINDS, FIXED_FILE, Options, Step, random_project
 
-QUICK_SEEDS = (0, 2, 7, 12, 15, 24)  # each of these fails with release d9722ce
-SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(300)]
+pytestmark = pytest.mark.slow
+
+FIXED_SEEDS = (0, 2, 7, 12, 15, 24)  # each of these fails with release d9722ce
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@effort.each_seed(FIXED_SEEDS, fresh=25)
 def test_a_retry_with_an_updated_file_equals_a_fresh_run(runner, tmp_path, seed):
     rng = Random(seed)
     project = random_project(rng, Options(places=("directory", "run_dir"), sdk=0.4))

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
+import pytest
 from support.differential.workflow_runner import Runner
 
 from ffd.protocol.shapes import Submission
+
+pytestmark = pytest.mark.slow
 
 SOURCE = b"{name: w, params: {version: 1.5}, tasks: {t: {run: exit 1}}}"
 

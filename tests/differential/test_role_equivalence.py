@@ -9,6 +9,8 @@ from support.differential.random_pipelines import Features, random_pipeline
 from ffd.core._document import compile_document
 from ffd.core._roles import lead_task
 
+pytestmark = pytest.mark.slow
+
 PROGRAM_FIELDS = ("run", "command", "args", "call", "with")
 OPTIONAL_FIELDS = ("image", "python", "env", "files", "secrets", "resources")  # may also stay in the task
 

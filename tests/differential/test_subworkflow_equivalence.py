@@ -11,10 +11,12 @@ from random import Random
 from typing import Any
 
 import pytest
+from support import effort
 from support.differential.random_workflows import MAIN_FILE, PARAM_VALUES, Options, Project, Step, Use, random_project
 
-QUICK_SEEDS = range(8)
-SEEDS = [pytest.param(seed, marks=() if seed in QUICK_SEEDS else pytest.mark.slow) for seed in range(200)]
+pytestmark = pytest.mark.slow
+
+FIXED_SEEDS = range(8)
 USED_FILE = "used.yaml"
 
 
@@ -64,7 +66,7 @@ def random_parent(rng: Random, child: Project) -> tuple[Parent, dict[str, dict[s
     return Parent(child.main, child.sources, tasks=tasks), copies
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@effort.each_seed(FIXED_SEEDS, fresh=25)
 def test_a_used_workflow_equals_the_workflow_alone(runner, tmp_path, seed):
     rng = Random(seed)
     child = random_child(rng)

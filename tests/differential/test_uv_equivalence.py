@@ -24,7 +24,7 @@ SIMPLE = [
     ("requirements", "wrong_hash"), ("locked", "explicit_index"), ("member", "nested"),
 ]  # fmt: skip
 LAYOUTS = [*(Layout(form, frozenset({feature})) for form, feature in SIMPLE), *map(Layout.generate, range(48))]
-NUMBERS = [pytest.param(n, marks=pytest.mark.server if n < 8 else pytest.mark.slow) for n in range(len(LAYOUTS))]
+NUMBERS = [pytest.param(n, marks=pytest.mark.slow if n < 4 else pytest.mark.full) for n in range(len(LAYOUTS))]
 # Prints the version, the dependencies and the code of each installed package.
 PROBE = """
 import importlib.metadata, importlib.util, json

@@ -16,7 +16,7 @@ from support.servers.s3 import garage_server
 from ffd.sdk._blobs import batches, transfer
 from ffd.sdk._blobs.client import BlobClient
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.safety]
 
 
 @pytest.fixture(params=["directory", pytest.param("bucket", marks=pytest.mark.server)])

@@ -15,6 +15,8 @@ from support.e2e.harness import RealDaemon
 
 import ffd
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
@@ -24,12 +26,13 @@ def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
     started.stop()
 
 
+@pytest.mark.safety
 def test_gang_resumes_from_its_own_files_and_stores_them(daemon: RealDaemon, tmp_path: Path) -> None:
     cases = [Case(True, "a/out/step", "a/out/sub/f", "a", 2)]
     check_checkpoint_paths(ffd.connect(daemon.address), tmp_path / "project", cases)
 
 
-@pytest.mark.server
+@pytest.mark.full
 @pytest.mark.timeout(400)
 def test_every_pair_of_equal_and_nested_paths(daemon: RealDaemon, tmp_path: Path) -> None:
     check_checkpoint_paths(ffd.connect(daemon.address), tmp_path / "project", pairwise_cases())

@@ -9,9 +9,8 @@ import pytest
 
 from bench import cluster_day
 from bench.full_cluster import checks
-from ffd.testing import _postgres
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(_postgres.programs() is None, reason=_postgres.NO_POSTGRES)]
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 
 def test_nothing_is_lost_or_doubled_across_a_kill() -> None:

@@ -27,6 +27,8 @@ from ffd.sdk._blobs.client import BlobClient
 from ffd.sdk._code.archive import pack
 from ffd.testing._ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 WORKFLOW = """\
 name: NAME
 code: .
@@ -195,7 +197,7 @@ def test_without_a_daemon(project: Path, tmp_path: Path) -> None:
     assert "keeps results or checkpoints of features" in preview.stdout, preview.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_from_init_to_the_restored_lock_file(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (project / "requirements.txt").write_text("# no packages, so that no index is needed\n")
     (project / "train.py").write_text("import sys; print(sys.prefix != sys.base_prefix)")

@@ -17,11 +17,14 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.index_settings import package_index
 from support.e2e.staging import causes, stored, submit, succeed
+from support.scripts import PYTHON
 from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
 
 import ffd
 from ffd._runner.artifacts import store
 from ffd._runner.setup import Setup
+
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
 RETRY = {"max": 2, "backoff": "1ms"}
 ROOT = f"s3://{BUCKET}"
@@ -112,7 +115,7 @@ except StagingError as error:
 
 
 def test_a_pod_stores_an_artifact_that_it_cannot_copy_to_s3(daemon: RealDaemon, tmp_path: Path) -> None:
-    script = f"echo >> {tmp_path}/runs; mkdir out; echo w > out/model; {sys.executable} pod.py"
+    script = f"echo >> {tmp_path}/runs; mkdir out; echo w > out/model; {PYTHON} pod.py"
     make = {"run": script, "files": {"pod.py": AS_IN_A_POD}, "retry": RETRY}
     kind, message = causes(daemon, submit(daemon, {"make": make}, code=".").wait(120))["make"]
     assert (kind, Path("runs").read_text()) == ("output", "\n"), message

@@ -11,17 +11,17 @@ from pathlib import Path
 from typing import Any
 
 import anyio
-import anyio.lowlevel
 import asyncpg
 import pytest
 from support.e2e.harness import RealDaemon
+from support.waiting import eventually_async
 
 from ffd.client._client import Client
 from ffd.errors import Refusal
 from ffd.testing._polling import next_poll
-from ffd.testing._postgres import FAST, NO_POSTGRES, PASSWORD, USER, PostgresServer, programs
+from ffd.testing._postgres import FAST, PASSWORD, USER, PostgresServer
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 FFD = (sys.executable, "-m", "ffd._cli.main")
 PATIENCE_S = 60.0
@@ -180,9 +180,7 @@ async def wait_for_replication(database: Database) -> None:
     ]
     try:
         written = await primary.fetchval("SELECT pg_current_wal_lsn()::text")
-        with anyio.fail_after(PATIENCE_S):
-            while not await replica.fetchval("SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn", written):
-                await anyio.lowlevel.checkpoint()
+        await eventually_async(lambda: replica.fetchval("SELECT pg_last_wal_replay_lsn() >= $1::text::pg_lsn", written))
     finally:
         await primary.close()
         await replica.close()

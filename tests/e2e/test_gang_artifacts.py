@@ -10,6 +10,8 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.staging import stored, submit
 
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
+
 RELEASED_DIGEST = "145e771f53fcfc2f574995dbf3f94b76208fcc9044561b8e5856f619880223e8"
 # Rank 0 ends only after the crash, while the others wait for its answer to their file lists.
 SCRIPT = """mkdir out; seq $FFD_RANK 1500000 > out/shard-$FFD_RANK; echo c > out/config

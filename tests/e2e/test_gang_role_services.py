@@ -20,6 +20,8 @@ import ffd
 from ffd._cli.main import main
 from ffd._source import parse_source
 
+pytestmark = pytest.mark.slow
+
 EXAMPLE = Path(__file__).parents[2] / "config/examples/gang-roles.yaml"
 REPLICAS_COUNT = 4  # The example has this many, so the machine fits one copy.
 IDLE = {"service": True, "run": "sleep 3600"}
@@ -49,7 +51,6 @@ def example() -> dict[str, Any]:
     return parse_source(EXAMPLE.read_bytes(), EXAMPLE.name).mapping
 
 
-@pytest.mark.long
 def test_the_example_survives_a_killed_server_and_daemon_while_a_copy_waits(daemon: RealDaemon) -> None:
     document = example()
     task = document["tasks"]["learn"]
@@ -74,7 +75,7 @@ def test_the_example_survives_a_killed_server_and_daemon_while_a_copy_waits(daem
     ]
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_twenty_copies_of_the_example_finish_on_a_machine_that_fits_one(daemon: RealDaemon) -> None:
     runs = [ffd.connect(daemon.address).submit(EXAMPLE) for _ in range(20)]
     assert {run.wait(10 * WAIT_S, check=True)["learn"].outputs["word"] for run in runs} == {"flowforge"}

@@ -13,10 +13,12 @@ from support.e2e.load import assert_ran_exactly_once, document, lines_of
 
 from ffd.errors import Unavailable
 
+pytestmark = pytest.mark.safety
+
 PATIENCE_S = 240.0
 
 
-@pytest.mark.parametrize("cycles", [pytest.param(10, marks=pytest.mark.long), pytest.param(50, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("cycles", [pytest.param(10, marks=pytest.mark.slow), pytest.param(30, marks=pytest.mark.full)])
 def test_kills_under_load(tmp_path: Path, cycles: int) -> None:
     anyio.run(_kills, tmp_path, cycles)
 

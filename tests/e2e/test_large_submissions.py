@@ -11,10 +11,11 @@ import pytest
 from support.e2e.harness import RealDaemon
 
 from ffd.errors import Refusal
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
+
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
 POSTGRES = '[daemon]\nstore = "postgres"\n[postgres]\ndsn = "{dsn}"\n[local]\nallow_shared_store = true\n'
-NEEDS_POSTGRES = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
 
 def document(name: str, tasks_count: int) -> bytes:
@@ -24,7 +25,7 @@ def document(name: str, tasks_count: int) -> bytes:
     return json.dumps({"name": name, "defaults": defaults, "tasks": tasks}).encode()
 
 
-@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=NEEDS_POSTGRES)])
+@pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)])
 def daemon(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealDaemon]:
     config = tmp_path / "ffd.toml"
     config.write_text(POSTGRES.format(dsn=new_database("large")) if request.param == "postgres" else "")
@@ -54,7 +55,7 @@ def test_oversized_submission_is_rejected_alone(daemon: RealDaemon) -> None:
     assert oversized.endswith("(limit expanded_bytes)")
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_submissions_that_total_over_a_gigabyte_are_all_stored(daemon: RealDaemon) -> None:
     names = [f"w{number}" for number in range(9)]
     assert submit_all(daemon, [document(name, 1_300) for name in names]) == [f"{name}.1" for name in names]

@@ -26,6 +26,7 @@ from support.e2e.launcher_scenario import (
     submit,
     submit_stoppable,
 )
+from support.scripts import PYTHON
 
 import ffd
 from ffd._runner.launchers import rendezvous
@@ -35,6 +36,8 @@ from ffd._runner.launchers.rendezvous import Connection, gather_workers, join_le
 from ffd._runner.launchers.replica import LOOPBACK, SPARED, LauncherError, Replica
 from ffd.plugins._runtime import stack_probe
 from ffd.sdk.stop import StopNotice
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +62,7 @@ def test_concurrent_ray_clusters_give_their_programs_results(client: ffd.Daemon,
     tasks = {
         "plain": {"gang": RAY_GANG, "resources": {"cpus": 0.5, "gpus": 2}, **describe, **results},
         "role": {"roles": roles, **results},
-        "failing": {"gang": RAY_GANG, "run": f"{sys.executable} -c 'import ffd; ffd.barrier(\"never\")' || exit 7"},
+        "failing": {"gang": RAY_GANG, "run": f"{PYTHON} -c 'import ffd; ffd.barrier(\"never\")' || exit 7"},
     }
     run = submit(client, tmp_path, "results", tasks).wait(WAIT_S)
     reasons = {row["task"]: row["reason"] for row in run.tasks}

@@ -8,16 +8,18 @@ import tempfile
 from pathlib import Path
 
 import anyio
-import anyio.lowlevel
 import pytest
 from click.testing import CliRunner
-from support.e2e.history_site import Site, until
+from support.e2e.history_site import Site
+from support.waiting import eventually_async
 
 from ffd._cli.main import main
 from ffd._config.settings import DaemonSettings, Settings
 from ffd._daemon import bootstrap
 from ffd.client._client import Client
 from ffd.testing._polling import next_poll
+
+pytestmark = pytest.mark.safety
 
 LINES = b"".join(b"line %d \xff\xfe\n" % number for number in range(20_000))
 PROGRAM = """
@@ -54,7 +56,7 @@ async def scenario(site: Site) -> None:
     (site.directory / "talk.json").write_text(json.dumps({"name": "talk", "tasks": {"t": task}}))
     await site.start()
     await site.ffd("submit", str(site.directory / "talk.json"))
-    await until(lambda: site.files("blobs/logs/**/*.gz"))
+    await eventually_async(lambda: site.files("blobs/logs/**/*.gz"))
     while (await site.ffd("logs", "talk.1")).stdout_bytes != LINES:
         await next_poll()
     resume_id, _ = (await site.log_events())[-1]
@@ -62,7 +64,7 @@ async def scenario(site: Site) -> None:
     gate.touch()
     await site.start()
     await site.ffd("wait", "talk.1")
-    await until(lambda: not site.files("runs/1/*.log"))
+    await eventually_async(lambda: not site.files("runs/1/*.log"))
     await check_reads(site, resume_id)
     assert "has no archive" in (await site.ffd("ls", "--archived", code=7)).stderr
     without_settings = Settings(daemon=DaemonSettings(state_dir=str(site.daemon.state), listen=(reader_address,)))
@@ -110,7 +112,7 @@ async def check_losses(site: Site) -> None:
     assert (await site.ffd("ls", "--archived", "-o", "name")).stdout == "talk.1\n"
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_logs_and_history_outlast_the_local_files() -> None:
     with tempfile.TemporaryDirectory(prefix="ffd-") as directory:  # short, because it holds a socket
         site = Site(Path(directory))

@@ -10,6 +10,7 @@ import socket
 import struct
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -17,6 +18,7 @@ import anyio
 import pytest
 from support.e2e import macos_simulation
 from support.e2e.harness import RealDaemon
+from support.waiting import eventually_async
 
 from ffd._api.auth import peers
 from ffd._host import open_files
@@ -73,7 +75,7 @@ def ffd(*arguments: str, exit_code: int = 0) -> str:
     return result.stdout
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_a_workflow_runs_without_a_daemon(mac: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("FFD_STATE", str(mac.parent / "s"))
     (mac / "program.py").write_text(PROGRAM)
@@ -85,7 +87,7 @@ def test_a_workflow_runs_without_a_daemon(mac: Path, monkeypatch: pytest.MonkeyP
     assert "cannot reach them" in ffd("doctor")
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_daemon_runs_and_stops_tasks_and_says_what_it_cannot_do(mac: Path) -> None:
     script = 'echo "key $KEY"; mkdir "$FFD_CHECKPOINT_DIR/kept"; sleep 999 & wait'
@@ -99,8 +101,9 @@ async def test_a_daemon_runs_and_stops_tasks_and_says_what_it_cannot_do(mac: Pat
             await client.submit(json.dumps({"name": "w", "fail_fast": False, "tasks": tasks}).encode())
             with anyio.fail_after(120):
                 for name, state in (("hung", "running"), ("idle", "failed")):
-                    while (await client.items("w", name))[0].state != state:
-                        pass
+                    await eventually_async(
+                        partial(client.items, "w", name), lambda items, state=state: items[0].state == state
+                    )
                 while not list(daemon.state.glob("runs/*/hung.*.checkpoint/kept")):
                     await client.items("w", "hung")
             daemon.kill()
@@ -115,15 +118,14 @@ async def test_a_daemon_runs_and_stops_tasks_and_says_what_it_cannot_do(mac: Pat
             (item,) = await client.items("w", "hung")
             assert (item.state, item.attempt) == ("running", 1)
             await client.cancel("w")
-            with anyio.fail_after(120):
-                while (await client.items("w", "hung"))[0].state != "cancelled":
-                    pass
+            await eventually_async(lambda: client.items("w", "hung"), lambda items: items[0].state == "cancelled")
         log = ffd("logs", "w", *address)
         assert "hung#1 | key ***" in log and "cannot record the stacks" in log, log
     finally:
         daemon.stop()
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize(
     ("platform", "answer", "peer"),
     [

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -13,12 +12,13 @@ from pathlib import Path
 import anyio
 import pytest
 from support.e2e.harness import RealDaemon
+from support.forked_cli import run_ffd
 from support.sampling import nvml_stand_in
 
 from ffd.client._client import Client
 from ffd.core.pages import UsePage
 
-pytestmark = [pytest.mark.anyio, pytest.mark.long, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")]
 SMI = "#!/bin/sh\nfor n in 0 1; do echo NVIDIA H100, 81920, $n, 0:0:0.0, Disabled, GPU-$n; done\n"
 PROGRAM = "import signal; data = b'x' * (64 << 20); signal.pause()"
 TASK = {"command": [sys.executable, "-S", "-c", PROGRAM], "resources": {"gpus": 1, "memory": "128Mi"}, "gang": 2}
@@ -27,8 +27,7 @@ TASK = {"command": [sys.executable, "-S", "-c", PROGRAM], "resources": {"gpus": 
 async def measured(client: Client, is_done: Callable[[UsePage], object]) -> UsePage:
     with anyio.fail_after(120):
         while not ((use := (await client.items("w", "t", history=True))[0].use) and is_done(use)):
-            with anyio.move_on_after(0.5):  # Samples cause no event to wait for.
-                await anyio.sleep_forever()
+            await anyio.sleep(0.5)  # Samples cause no event to wait for.
     return use
 
 
@@ -45,8 +44,9 @@ async def test_an_adopted_gang_is_measured_and_its_use_outlives_it(
     daemon = RealDaemon(tmp_path / "d")
 
     def ffd(*arguments: str) -> str:
-        command = [sys.executable, "-m", "ffd._cli.main", "--address", daemon.address, *arguments]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+        result = run_ffd("--address", daemon.address, *arguments)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
     await daemon.start()
     try:

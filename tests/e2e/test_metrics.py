@@ -14,14 +14,14 @@ from typing import Any
 
 import aiohttp
 import anyio
-import anyio.lowlevel
 import pytest
-from support.e2e.history_site import Site, until
+from support.e2e.history_site import Site
+from support.waiting import eventually_async
 
 import ffd
 from ffd.errors import Refusal
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.safety]
 # The first attempt of item 1 saves a checkpoint at step 600, and is killed. Item 0 uses HTTP instead of gRPC.
 TRIAL = """
 import ffd, os, sys
@@ -144,22 +144,20 @@ async def test_the_points_of_a_sweep_are_complete_in_every_interface(site: Site)
     await anyio.to_thread.run_sync(use_python_client)
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_a_million_points_survive_a_restart_a_failure_and_archiving_without_a_commit(site: Site) -> None:
     gate = site.directory / "gate"
     await site.start()
     await submit(
         site, {"name": "long", "tasks": {"t": {"command": [sys.executable, "-c", ENDLESS, str(gate), "1000000"]}}}
     )
-    await until(lambda: site.files("runs/1/*.metrics"))
+    await eventually_async(lambda: site.files("runs/1/*.metrics"))
     site.daemon.kill()
     await site.start()
 
     async def commit_number() -> int:
         count = sum(one["point_count"] for one in await series(site, "long"))
-        with anyio.fail_after(60):
-            while (await series(site, "long"))[0]["point_count"] == count:
-                await anyio.lowlevel.checkpoint()
+        await eventually_async(lambda: series(site, "long"), lambda found: found[0]["point_count"] != count)
         return int(json.loads((await site.ffd("daemon", "status", "-o", "json")).stdout)["commit_number"])
 
     await commit_number()
@@ -178,7 +176,7 @@ async def test_a_million_points_survive_a_restart_a_failure_and_archiving_withou
     assert "1e+09" in chart and "nan at step 765,432" in chart
 
 
-@pytest.mark.slow
+@pytest.mark.full
 async def test_a_gang_has_one_curve_across_a_stop_and_manual_retries(site: Site) -> None:
     await site.start()
     task = {"command": [sys.executable, "-c", GANG], "gang": 2, "resources": {"cpus": 0.1}}
@@ -186,9 +184,7 @@ async def test_a_gang_has_one_curve_across_a_stop_and_manual_retries(site: Site)
     await site.ffd("wait", "gang", code=1)
     async with site.daemon.client() as client:
         await client.retry("1")
-        with anyio.fail_after(60):
-            while (await series(site, "gang"))[0]["values"] != [0] * 7:
-                await anyio.lowlevel.checkpoint()
+        await eventually_async(lambda: series(site, "gang"), lambda found: found[0]["values"] == [0] * 7)
         await site.ffd("cancel", "gang")
         await site.ffd("wait", "gang", code=9)
     (curve,) = await series(site, "gang")

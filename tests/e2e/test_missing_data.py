@@ -7,7 +7,6 @@ import os
 import shutil
 import sqlite3
 import subprocess
-import sys
 import tempfile
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -15,6 +14,7 @@ from pathlib import Path
 import anyio
 import pytest
 from click.testing import CliRunner
+from support.scripts import PYTHON
 
 import ffd
 from ffd._cli.main import main
@@ -22,13 +22,13 @@ from ffd._config import settings
 from ffd._daemon import bootstrap
 from ffd._daemon.jobs.retention import Retention
 from ffd.client._client import Client
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
-pytestmark = pytest.mark.long
-POSTGRES = pytest.param("postgres", marks=pytest.mark.skipif(programs() is None, reason=NO_POSTGRES))
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
+POSTGRES = pytest.param("postgres", marks=pytest.mark.postgres)
 COLD = '[cold_logs]\nstore = "blobs"\ninterval_ms = 50\n'
 ARCHIVE = "[archive]\nenabled = true\n[cold_logs]\ninterval_ms = 50\n"
-TRAIN = f"{sys.executable} -c 'import ffd; ffd.progress(1, loss=0.5)'; echo hello; echo weights > m"
+TRAIN = f"{PYTHON} -c 'import ffd; ffd.progress(1, loss=0.5)'; echo hello; echo weights > m"
 TASKS = {"t": {"run": TRAIN, "artifacts": {"m": {"path": "m", "store": True}}}, "quiet": {"run": "true"}}
 
 

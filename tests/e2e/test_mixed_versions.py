@@ -18,9 +18,9 @@ from support.e2e.releases import PREVIOUS_RELEASE, ROOT, install
 from ffd.plugins._store.lease import LEGACY_TTL_MS
 from ffd.plugins._store.postgres.settings import PostgresSettings
 from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 SETTINGS = """
 [daemon]

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from support.e2e.harness import RealDaemon
 
+pytestmark = pytest.mark.slow
+
 WORKFLOW = b"tasks: {t: {run: 'echo files=$(ulimit -Sn) >> $FFD_OUTPUT', outputs: {files: int}}}"
 
 

@@ -7,15 +7,15 @@ from pathlib import Path
 import anyio
 import pytest
 from support.e2e.harness import RealDaemon
-from support.e2e.operator_commands import command, configure, echo, needs_postgres
+from support.e2e.operator_commands import command, configure, echo
 
 from ffd.testing._postgres import new_database, server
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
 SECRET = "postgres://ffd:Zebra@127.0.0.1:1/ffd"
 
 
-@needs_postgres
+@pytest.mark.postgres
 def test_loss_accepted_by_a_standby_applies_to_the_next_leader(tmp_path: Path) -> None:
     """Restore a backup that was taken while the lease was held, so that the first daemon starts as a standby."""
     daemon = configure(tmp_path, "postgres", new_database("dumped"))
@@ -32,7 +32,7 @@ def test_loss_accepted_by_a_standby_applies_to_the_next_leader(tmp_path: Path) -
     assert not (daemon.state / "accepted-loss").exists()
 
 
-@needs_postgres
+@pytest.mark.postgres
 def test_switch_to_an_outdated_store_is_rejected_until_the_state_is_copied(tmp_path: Path) -> None:
     dsn = new_database("switched")
     echo(configure(tmp_path, "sqlite", dsn), "first")
@@ -44,7 +44,7 @@ def test_switch_to_an_outdated_store_is_rejected_until_the_state_is_copied(tmp_p
         assert echo(daemon, new) == new
 
 
-@needs_postgres
+@pytest.mark.postgres
 def test_accept_loss_discards_the_previous_store(tmp_path: Path) -> None:
     dsn = new_database("discarded")
     for _ in range(3):

@@ -9,9 +9,12 @@ from hashlib import sha256
 
 import pytest
 from support.e2e.staging import daemon, submit_directory, succeed  # noqa: F401
+from support.scripts import PYTHON
 
 from ffd._runner import output_filters
 from ffd.plugins._runtime.shell_wrapper.output_filters import FILTERS
+
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
 
 FIVE = b"1\n2\n3\n4\n5\n"
 
@@ -64,7 +67,7 @@ if os.fork() == 0:
 @pytest.mark.parametrize("waiter", WAITERS)
 def test_filter_that_has_not_connected_its_pipe_yet_is_awaited(tmp_path, waiter):
     (tmp_path / "late.py").write_text(LATE_FILTER)
-    command = (*WAITERS[waiter], f"{sys.executable} -S late.py >out")
+    command = (*WAITERS[waiter], f"{PYTHON} -S late.py >out")
     subprocess.run(command, stdin=subprocess.DEVNULL, process_group=0, cwd=tmp_path, check=True)
     assert (tmp_path / "out").read_text() == "complete"
 

@@ -13,8 +13,11 @@ from pathlib import Path
 import anyio
 import pytest
 from support.e2e.harness import RealDaemon
+from support.scripts import PYTHON
 
 from ffd.testing._polling import next_poll
+
+pytestmark = pytest.mark.slow
 
 PATIENCE_S = 120.0
 
@@ -40,7 +43,7 @@ if state["step"] == 0:
 def document(name: str, program: str, journal: Path, is_script: bool = False) -> bytes:
     task: dict[str, object] = {"resources": {"gpus": 1}, "checkpoint": {"grace": "60s"}}
     if is_script:
-        task |= {"files": {f"{name}.py": program}, "run": f"{sys.executable} {name}.py {journal}\ntrue"}
+        task |= {"files": {f"{name}.py": program}, "run": f"{PYTHON} {name}.py {journal}\ntrue"}
     else:
         task["command"] = [sys.executable, "-c", program, str(journal)]
     return json.dumps({"name": name, "tasks": {"train": task}}).encode()
@@ -53,6 +56,7 @@ with pathlib.Path(sys.argv[1]).open("a") as file:
 """
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize(
     ("is_killed", "is_script"),
     [(False, False), (True, False), (False, True)],

@@ -6,13 +6,14 @@ import json
 import re
 import subprocess
 import sys
-import threading
+import time
 from pathlib import Path
 
 import anyio
 import pytest
 import yaml
 from support.e2e.harness import RealDaemon
+from support.forked_cli import run_ffd
 from support.servers.lifecycle import free_ports
 from support.servers.prometheus import Prometheus, program
 
@@ -37,7 +38,7 @@ def wait_for_series(prometheus, queries):
     for _ in range(600):
         if not (queries := [query for query in queries if not prometheus.query(query)]):
             return
-        threading.Event().wait(0.1)
+        time.sleep(0.1)
     pytest.fail(f"these queries return nothing: {queries}")
 
 
@@ -51,7 +52,8 @@ def test_every_query_of_the_dashboard_and_the_alerts_finds_its_series(tmp_path):
     daemon = RealDaemon(tmp_path / "state", *options)
 
     def ffd(*args):
-        subprocess.run([sys.executable, "-m", "ffd._cli.main", *args, "--address", daemon.address], check=True)
+        result = run_ffd(*args, "--address", daemon.address)
+        assert result.returncode == 0, result.stderr
 
     dashboard = json.loads((CONFIG / "grafana-dashboard.json").read_text())
     queries = [each["expr"] for panel in dashboard["panels"] for each in panel["targets"]]

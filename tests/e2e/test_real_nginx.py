@@ -16,6 +16,7 @@ import anyio
 import pytest
 from support.e2e.exec_scenario import WAIT_S, Cli, check_exec_and_port_forward, finish
 from support.e2e.harness import RealDaemon
+from support.scripts import PYTHON
 from support.servers.lifecycle import free_ports
 from support.servers.nginx import SOURCE, Nginx
 
@@ -83,6 +84,7 @@ def request(connection, method, path, headers=None, body=None):
         return response.status, json.loads(response.read()), response.headers
 
 
+@pytest.mark.full
 def test_exec_and_port_forward(site, tmp_path):
     check_exec_and_port_forward(site.daemon, tmp_path / "project", proxy=site.proxy.address)
 
@@ -91,7 +93,7 @@ def test_code_outputs_and_artifacts(site, tmp_path):
     project, cli = tmp_path / "project", Cli(site.proxy.address)
     project.mkdir()
     (project / "produce.py").write_text(PRODUCER)
-    task = {"run": f"{sys.executable} produce.py", "artifacts": {"model": {"path": "model.bin", "store": True}}}
+    task = {"run": f"{PYTHON} produce.py", "artifacts": {"model": {"path": "model.bin", "store": True}}}
     (project / "w.json").write_text(json.dumps({"name": "stored", "code": ".", "tasks": {"a": task}}))
     code, stdout, stderr = cli.run("run", str(project / "w.json"))
     assert code == 0, (stdout, stderr)
@@ -101,6 +103,7 @@ def test_code_outputs_and_artifacts(site, tmp_path):
     assert (tmp_path / "model.bin").read_bytes() == random.Random(1).randbytes(20_000_000)
 
 
+@pytest.mark.full
 def test_quiet_streams_survive_the_idle_timeout_and_a_reload(site, tmp_path):
     cli, gate = Cli(site.hasty.address), tmp_path / "gate"
     task = {"run": f"echo up; until [ -e {gate} ]; do sleep 0.1; done; echo down"}
@@ -131,6 +134,7 @@ def test_the_audit_log_has_the_address_of_the_client(site):
     assert b"192.0.2.1" not in stdout
 
 
+@pytest.mark.safety
 def test_only_a_direct_request_counts_as_the_daemons_user(site, monkeypatch):
     monkeypatch.delenv("FFD_TOKEN")
     with connect(site) as connection:
@@ -140,6 +144,7 @@ def test_only_a_direct_request_counts_as_the_daemons_user(site, monkeypatch):
     assert Cli(site.upstream).run("whoami")[0] == 0
 
 
+@pytest.mark.safety
 def test_an_upgraded_upload_leaves_no_tunnel_past_the_proxy(site):
     data = bytes(1 << 20)
     name = hashlib.sha256(data).hexdigest()

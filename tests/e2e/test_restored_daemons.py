@@ -5,20 +5,20 @@ from __future__ import annotations
 import json
 import shutil
 import sqlite3
-import sys
 from contextlib import closing
 from pathlib import Path
 
 import anyio
 import pytest
 from support.e2e.harness import RealDaemon
-from support.e2e.operator_commands import command, configure, echo, needs_postgres
+from support.e2e.operator_commands import command, configure, echo
+from support.scripts import PYTHON
 
 from ffd._backup.losses import begin_restore, finish_restore
 from ffd._config.settings import build
 from ffd.testing._postgres import new_database, server
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
 TRAIN = """import os, pathlib, sys, ffd
 state = pathlib.Path(os.environ["FFD_CHECKPOINT_DIR"], "state")
 word, step, code = pathlib.Path(sys.argv[1]).read_text().split()
@@ -37,7 +37,7 @@ class Site:
         self.dsn = new_database(name) if store == "postgres" else ""
         self.daemon = configure(directory, store, self.dsn)
         (directory / "train.py").write_text(TRAIN)
-        task = {"run": f"{sys.executable} {directory}/train.py {directory}/ctl", "checkpoint": {}}
+        task = {"run": f"{PYTHON} {directory}/train.py {directory}/ctl", "checkpoint": {}}
         (directory / "w.yaml").write_text(json.dumps({"name": "w", "tasks": {"t": task}}))
 
     def ffd(self, *args: str) -> str:
@@ -74,8 +74,8 @@ class Site:
         ("sqlite", "accepted"),
         ("sqlite", "unannounced"),
         ("sqlite", "recorded"),
-        pytest.param("postgres", "unannounced", marks=needs_postgres),
-        pytest.param("postgres", "recorded", marks=needs_postgres),
+        pytest.param("postgres", "unannounced", marks=pytest.mark.postgres),
+        pytest.param("postgres", "recorded", marks=pytest.mark.postgres),
     ],
 )
 def test_work_after_a_restore_shares_nothing_with_lost_work(tmp_path: Path, store: str, how: str) -> None:

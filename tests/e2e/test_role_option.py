@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -13,11 +12,12 @@ import anyio
 import pytest
 from click.testing import CliRunner
 from support.e2e.harness import RealDaemon
+from support.forked_cli import run_ffd
 
 import ffd
 from ffd._cli.main import main
 
-pytestmark = [pytest.mark.anyio, pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 PROGRAM = """import os, pathlib, threading, ffd
 from ffd.errors import Refusal
 pathlib.Path("rank").write_text(os.environ["FFD_RANK"])
@@ -57,10 +57,9 @@ async def test_commands_address_the_replicas_of_a_role(tmp_path: Path, monkeypat
     monkeypatch.setenv("FFD_ADDRESS", daemon.address)
 
     async def cli(line: str, exit_code: int = 0) -> str:
-        command = [sys.executable, "-m", "ffd._cli.main", *line.split()]
-        result = await anyio.run_process(command, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, check=False)
+        result = await anyio.to_thread.run_sync(lambda: run_ffd(*line.split(), merges_stderr=True))
         assert bool(result.returncode) == bool(exit_code), result.stdout
-        return result.stdout.decode()
+        return result.stdout
 
     async def quick(line: str) -> str:
         return (await anyio.to_thread.run_sync(CliRunner().invoke, main, line.split())).output

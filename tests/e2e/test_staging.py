@@ -116,6 +116,7 @@ def test_failures_keep_their_status_or_say_what_went_wrong(daemon: RealDaemon) -
     assert {name: (kind, text[: len(expected[name][1])]) for name, (kind, text) in found.items()} == expected
 
 
+@pytest.mark.safety
 def test_the_cache_and_a_retry_notice_a_lost_blob(daemon: RealDaemon) -> None:
     tasks = {"t": {"run": "echo >>runs; mkdir -p d; printf chunk >d/f", "artifacts": stored("d"), "cache": True}}
     first = succeed(daemon, tasks)
@@ -135,6 +136,7 @@ def test_the_cache_and_a_retry_notice_a_lost_blob(daemon: RealDaemon) -> None:
     run.wait(WAIT_S, check=True)
 
 
+@pytest.mark.safety
 def test_a_param_passes_an_artifact_within_its_project_only(daemon: RealDaemon) -> None:
     uri = succeed(daemon, {"t": {"run": "echo model >m", "artifacts": stored("m")}})["t"].outputs["out"]["uri"]
     tasks = {"t": {"run": "grep model m", "inputs": {"m": "${{ params.model }}"}}}
@@ -159,6 +161,7 @@ def test_a_stopped_program_gets_its_grace_period_and_stores_nothing(daemon: Real
     assert not blob_file(daemon, b"saved\n").exists()
 
 
+@pytest.mark.safety
 def test_an_upload_waits_for_the_next_daemon_without_a_rerun(daemon: RealDaemon) -> None:
     os.mkfifo("started")
     os.mkfifo("go")

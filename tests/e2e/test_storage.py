@@ -12,7 +12,7 @@ from support.forked_cli import run_ffd
 
 import ffd
 
-pytestmark = pytest.mark.server
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -30,6 +30,7 @@ def cli(*words, **env):
     return run_ffd(*words, env={**os.environ, **env})
 
 
+@pytest.mark.safety
 def test_cached_results_can_be_listed_and_dropped(daemon, tmp_path):
     task = {"cache": True, "run": "head -c 3000 /dev/urandom > m; echo >> $RUNS", "env": {"RUNS": f"{tmp_path}/runs"}}
     stored = {**task, "foreach": [1, 2], "artifacts": {"m": {"path": "m${{ item }}", "store": True}}}

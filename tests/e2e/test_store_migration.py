@@ -10,9 +10,9 @@ import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.load import assert_ran_exactly_once, document, lines_of
 
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 SETTINGS = """
 [postgres]

@@ -17,12 +17,13 @@ import anyio
 import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.load import assert_ran_exactly_once, document, lines_of
+from support.scripts import PYTHON
 
 import ffd
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs, server
+from ffd.testing._postgres import new_database, server
 from ffd.testing._proxy import Proxy
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 PATIENCE_S = 240.0
 FFD = (sys.executable, "-m", "ffd._cli.main")
 SETTINGS = """
@@ -69,7 +70,7 @@ class Pair:
             assert head.stop() == 0
 
 
-@pytest.mark.parametrize("count", [pytest.param(5, marks=pytest.mark.long), pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [pytest.param(5, marks=pytest.mark.slow), pytest.param(30, marks=pytest.mark.full)])
 def test_takeovers_under_load(tmp_path: Path, count: int) -> None:
     """Repeatedly kill the leader with SIGKILL, and restart it as a service manager would."""
     anyio.run(_takeovers, Pair(tmp_path, "takeovers"), count)
@@ -128,7 +129,6 @@ ffd.set_output("steps", step)
 """
 
 
-@pytest.mark.slow
 def test_a_leader_that_is_cut_off_from_the_database_is_replaced(tmp_path: Path) -> None:
     """Check that the old leader becomes a standby when the network recovers, and that its tasks run exactly once."""
     anyio.run(_cut_off, Pair(tmp_path, "cut_off"))
@@ -154,7 +154,7 @@ async def _cut_off(pair: Pair) -> None:
     await pair.stop()
 
 
-@pytest.mark.long
+@pytest.mark.slow
 def test_clients_fail_over_from_a_stopped_or_frozen_leader(tmp_path: Path) -> None:
     """Check that takeovers are transparent to a task's SDK calls, to `ffd logs -f` and to `Run.wait`."""
     anyio.run(_follow, Pair(tmp_path, "followers"))
@@ -163,7 +163,7 @@ def test_clients_fail_over_from_a_stopped_or_frozen_leader(tmp_path: Path) -> No
 async def _follow(pair: Pair) -> None:
     gate, script = pair.directory / "gate", pair.directory / "talks.py"
     script.write_text(STEP_PROGRAM.format(gate=str(gate)))
-    source = {"name": "talks", "tasks": {"t": {"run": f"{sys.executable} {script}", "outputs": {"steps": "int"}}}}
+    source = {"name": "talks", "tasks": {"t": {"run": f"{PYTHON} {script}", "outputs": {"steps": "int"}}}}
     await pair.start()
     program = ffd.connect(pair.standby.address).submit(source)
     follow = [*FFD, "--address", pair.standby.address, "logs", "-f", program.handle]

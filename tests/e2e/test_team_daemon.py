@@ -8,12 +8,15 @@ from pathlib import Path
 from typing import Any
 
 import anyio
+import pytest
 from support.e2e.harness import RealDaemon
 
 from ffd.client import Client
 from ffd.core.pages import WorkflowPage
 from ffd.plugins._auth.tokens import add_token
 from ffd.protocol.shapes import Submission
+
+pytestmark = pytest.mark.safety
 
 SECRET = "sk-4f1c9a77e2"
 

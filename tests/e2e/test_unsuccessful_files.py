@@ -69,7 +69,7 @@ def content(path: str) -> dict[str, str]:
     return {each.name: each.read_text().strip() for each in Path(path).iterdir()}
 
 
-@pytest.mark.server
+@pytest.mark.slow
 def test_the_files_of_unsuccessful_attempts(daemon: RealDaemon, cli: Cli, tmp_path: Path) -> None:
     tasks = {name: {**task, "artifacts": MODEL, "env": {"READY": str(tmp_path)}} for name, task in TASKS.items()}
     tasks["reader"] = {"run": "true", "inputs": {"in": "${{ tasks.crash.artifacts.model.uri }}"}}
@@ -143,7 +143,7 @@ def check_copies(cli: Cli, daemon: RealDaemon) -> None:
     assert "task=crash item=0 attempt=1 rank=0 path='out'" in cli("audit", "-o", "json")[1]
 
 
-@pytest.mark.server
+@pytest.mark.slow
 def test_a_task_in_the_directory_of_its_submission(daemon: RealDaemon, cli: Cli) -> None:
     task = {"run": f"{SAVE}; ln -s {daemon.state}/ffd.toml out/link", "foreach": [1, 2], "max_parallel": 1}
     submit(daemon, "plain", {"t": {**task, "run": f"{task['run']}$FFD_ITEM"}}).wait(WAIT_S)
@@ -161,7 +161,7 @@ def test_a_task_in_the_directory_of_its_submission(daemon: RealDaemon, cli: Cli)
     assert cli("cp", "plain/t[1]:out/rank0", "-")[0] == 2
 
 
-@pytest.mark.server
+@pytest.mark.slow
 def test_a_preempted_attempt_stores_nothing(daemon: RealDaemon, cli: Cli) -> None:
     task = {"run": f"{SAVE}; [ $FFD_ATTEMPT = 1 ] || exit 2; echo ready; sleep 600", "artifacts": MODEL}
     run = submit(daemon, "drained", {"t": task}, code=".")

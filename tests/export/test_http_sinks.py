@@ -24,7 +24,7 @@ from ffd.plugins._sinks.webhook import WebhookSink, slack_body
 from ffd.plugins.event_sink import RetryLater, SinkContext, SinkSettings
 from ffd.testing.conformance import sink as suite
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 
 
 @pytest.fixture

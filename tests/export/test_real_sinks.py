@@ -16,13 +16,13 @@ import msgspec
 import pytest
 from support.e2e.harness import RealDaemon
 from support.export.destinations import BACKENDS, PASSWORD, backend_of
+from support.tiers import full_except
 
 from ffd._daemon.export.feed import CLOSE_TIMEOUT_S
 from ffd.errors import Refusal, Unavailable
 from ffd.plugins.event_sink import SinkContext, SinkSettings
 from ffd.testing.conformance import sink as suite
 
-KINDS = [pytest.param(kind, marks=() if kind == "webhook" else pytest.mark.server) for kind in BACKENDS]
 PATIENCE_S = 120
 
 
@@ -33,8 +33,8 @@ def backends(tmp_path_factory):
         yield cache(lambda kind: stack.enter_context(backend_of(kind, tmp_path_factory.mktemp(kind), is_secure=True)))
 
 
-@pytest.mark.parametrize("check", suite.CHECKS)
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("check", full_except({"messages_arrive_once_and_in_order"}, suite.CHECKS))
+@pytest.mark.parametrize("kind", BACKENDS)
 def test_conformance(backends, kind, check):
     async def run(backend):
         await backend.reset()
@@ -44,7 +44,7 @@ def test_conformance(backends, kind, check):
     anyio.run(run, backends(kind))
 
 
-@pytest.mark.server
+@pytest.mark.full
 @pytest.mark.parametrize("may_look", [True, False])
 def test_a_deleted_redis_stream_is_noticed_with_the_documented_commands(tmp_path, may_look):
     from redis.asyncio import Redis
@@ -77,7 +77,7 @@ def test_a_deleted_redis_stream_is_noticed_with_the_documented_commands(tmp_path
         anyio.run(run, port)
 
 
-@pytest.mark.server
+@pytest.mark.safety
 @pytest.mark.parametrize("kind", ["redis", "nats", "kafka", "clickhouse"])
 def test_lost_messages_are_detected(backends, kind):
     if kind == "clickhouse" and os.environ.get("FFD_TEST_CLICKHOUSE_URL"):
@@ -85,7 +85,7 @@ def test_lost_messages_are_detected(backends, kind):
     test_conformance(backends, kind, suite.lost_messages_are_detected)
 
 
-@pytest.mark.server
+@pytest.mark.full
 def test_kafka_tells_loss_from_expiry_and_ignores_the_records_of_other_writers(backends):
     from aiokafka import TopicPartition
     from aiokafka.admin import AIOKafkaAdminClient, RecordsToDelete
@@ -129,7 +129,9 @@ async def send(backend, messages, **changes):
         await sink.close()
 
 
-@pytest.mark.parametrize("kind", [each for each in KINDS if each.values[0] not in ("clickhouse", "otlp")])
+@pytest.mark.safety
+@pytest.mark.full
+@pytest.mark.parametrize("kind", [each for each in BACKENDS if each not in ("clickhouse", "otlp")])
 def test_an_unknown_certificate_is_rejected(backends, kind):
     backend = backends(kind)
     anyio.run(backend.reset)
@@ -139,7 +141,8 @@ def test_an_unknown_certificate_is_rejected(backends, kind):
     assert anyio.run(backend.events) == []
 
 
-@pytest.mark.server
+@pytest.mark.safety
+@pytest.mark.full
 def test_kafka_reports_a_wrong_password(backends):
     backend = backends("kafka")
     anyio.run(backend.reset)
@@ -147,7 +150,7 @@ def test_kafka_reports_a_wrong_password(backends):
         anyio.run(lambda: send(backend, suite.MESSAGES, url=backend.settings.url.replace("pa55", "wrong")))
 
 
-@pytest.mark.server
+@pytest.mark.full
 @pytest.mark.parametrize("kind", ["kafka", "nats"])
 def test_nothing_overtakes_a_refused_message(backends, kind):
     backend, large = backends(kind), suite._message(3, text="x" * 600_000)
@@ -157,7 +160,7 @@ def test_nothing_overtakes_a_refused_message(backends, kind):
     assert anyio.run(backend.received) == [(1, suite.AT_MS)]
 
 
-@pytest.mark.server
+@pytest.mark.full
 def test_nats_shares_a_stream_with_another_writer_and_names_a_missing_stream(backends):
     backend = backends("nats")
 
@@ -179,7 +182,7 @@ def test_nats_shares_a_stream_with_another_writer_and_names_a_missing_stream(bac
     anyio.run(run)
 
 
-@pytest.mark.server
+@pytest.mark.full
 def test_redis_tells_loss_from_trimming(backends):
     backend = backends("redis")
 
@@ -197,7 +200,8 @@ def test_redis_tells_loss_from_trimming(backends):
     anyio.run(run)
 
 
-@pytest.mark.server
+@pytest.mark.safety
+@pytest.mark.full
 def test_nats_does_not_fall_back_to_plain_text(tmp_path):
     with backend_of("nats", tmp_path) as backend:
         anyio.run(backend.reset)
@@ -206,7 +210,7 @@ def test_nats_does_not_fall_back_to_plain_text(tmp_path):
         assert anyio.run(backend.events) == []
 
 
-@pytest.mark.server
+@pytest.mark.full
 @pytest.mark.parametrize("kind", ["kafka", "nats", "redis", "webhook"])
 def test_a_sink_whose_server_hangs_can_be_abandoned_without_leaving_tasks(backends, kind):
     backend = backends(kind)
@@ -239,8 +243,8 @@ def test_a_sink_whose_server_hangs_can_be_abandoned_without_leaving_tasks(backen
 WORKFLOW = json.dumps({"name": "load", "tasks": {"work": {"run": "true", "foreach": list(range(8))}}}).encode()
 
 
-@pytest.mark.server
-@pytest.mark.parametrize("kind", BACKENDS)
+@pytest.mark.safety
+@pytest.mark.parametrize("kind", full_except({"redis", "webhook", "otlp"}, BACKENDS))
 def test_a_consumer_gets_every_event_although_the_daemon_and_the_server_are_killed(kind, tmp_path):
     with backend_of(kind, tmp_path / "server") as backend:
         anyio.run(backend.reset)

@@ -10,6 +10,8 @@ from ffd.errors import Unavailable
 from ffd.plugins._support.clickhouse import INSERT_SETTINGS, connect, translated_errors
 from ffd.plugins._support.server_url import parse_url, without_secrets
 
+pytestmark = pytest.mark.process
+
 
 def test_a_url_is_printed_without_its_credentials():
     url = parse_url("kafka://me:p%40ss@a:1,b/services/T0123456789?token=abcdefghij")

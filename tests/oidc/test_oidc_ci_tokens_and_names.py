@@ -57,6 +57,7 @@ def test_a_token_file_is_ignored_in_a_task_and_yields_to_a_token(token_file, mon
     assert TokenSource("unix:x").token() == ""
 
 
+@pytest.mark.slow
 def test_a_stream_continues_with_a_rotated_token_file(issuer, address, home, token_file):
     token_file.write_text(issuer.token())
     (home / "w.yaml").write_text("tasks: {a: {run: x, approve: [user:sso:ana]}}")

@@ -12,7 +12,7 @@ from support.oidc.login import PROJECT, log_in
 
 from ffd import connect
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
+pytestmark = [pytest.mark.full, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")]
 
 
 def test_a_command_outlives_a_login_token_but_not_a_fixed_one(issuer, home):

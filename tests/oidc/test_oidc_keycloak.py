@@ -64,6 +64,7 @@ def test_browser_login_parallel_refresh_and_logout(address):
         saved.exchange({"grant_type": "refresh_token", "refresh_token": saved.refresh_token})
 
 
+@pytest.mark.full
 def test_device_login_and_a_session_that_the_provider_ends(address, monkeypatch):
     monkeypatch.setattr("ffd._cli.access.login._show_code", lambda url, code: keycloak_server.browse(url, "outsider"))
     result = ffd("login", "--device")
@@ -128,6 +129,7 @@ RENEW_WITH_LAG = """async () => {
 }"""
 
 
+@pytest.mark.full
 def test_the_web_interface_signs_in_through_a_proxy_with_a_path_prefix(keycloak, home, tmp_path, monkeypatch):
     monkeypatch.setattr(oauth, "TIMEOUT_S", 120.0)
     issuer = {"issuer": keycloak.issuer, "audience": "ffd", "client_id": "ffd-cli", "user_claim": "preferred_username"}
@@ -165,6 +167,7 @@ def test_the_web_interface_signs_in_through_a_proxy_with_a_path_prefix(keycloak,
         keycloak.tokens(grant_type="refresh_token", refresh_token=refresh_token, client_id="ffd-cli")
 
 
+@pytest.mark.full
 def test_new_keys_of_each_type_work_without_a_restart(keycloak, address):
     assert ffd("login", "--browser").exit_code == 0
     seen = {jwt.get_unverified_header(LoginFile(address).read().token)["kid"]}

@@ -232,6 +232,7 @@ tasks:
 """
 
 
+@pytest.mark.slow
 def test_streams_outlive_their_tokens_without_a_gap_or_duplicate(issuer, home):
     issuer.lifetime_s = 2
     with daemon_with(home, [issuer.entry()], runtime="local") as address, ThreadPoolExecutor(5) as pool:

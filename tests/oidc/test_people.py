@@ -53,6 +53,7 @@ async def pauses(client, **options):
 # --------------------------------------------------------------------------------------------- owners of schedules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_a_later_check_uses_the_identity_that_accepted_the_work(company, seed):
     """However a person's tokens are interleaved, schedules follow the newest one that the daemon has seen."""

@@ -10,7 +10,7 @@ from support.planted.planting import TIMEOUT_S, Bug, assert_detected, copy_proje
 
 BUGS = core_bugs.BUGS + placement_bugs.BUGS
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(TIMEOUT_S)]  # .ci/run runs these after the main suite
+pytestmark = [pytest.mark.full, pytest.mark.timeout(TIMEOUT_S)]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))

@@ -8,7 +8,7 @@ import pytest
 from support.planted.daemon_bugs import BUGS
 from support.planted.planting import TIMEOUT_S, Bug, assert_detected
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(TIMEOUT_S)]  # .ci/run runs these after the main suite
+pytestmark = [pytest.mark.full, pytest.mark.timeout(TIMEOUT_S)]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))

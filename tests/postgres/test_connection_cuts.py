@@ -16,6 +16,7 @@ from typing import Any
 import anyio
 import msgspec
 import pytest
+from support import effort
 from support.postgres.wire_proxy import ANSWERED, Action, Message, WireProxy
 
 from ffd._config import settings
@@ -32,9 +33,9 @@ from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins._store.postgres import retention, schema
 from ffd.plugins._store.postgres.settings import PostgresSettings
 from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs, server
+from ffd.testing._postgres import new_database, server
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = pytest.mark.postgres
 
 SETTINGS = """
 [daemon]
@@ -127,10 +128,7 @@ class SweepWatcher:
             await HastyClock().sleep_ms(1_000)
 
 
-@pytest.mark.parametrize(
-    "seed",
-    [pytest.param(0, marks=pytest.mark.long), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))],
-)
+@effort.each_seed([0], fresh=1)
 def test_every_task_runs_exactly_once_whichever_message_is_cut(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:

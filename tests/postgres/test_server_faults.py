@@ -28,7 +28,7 @@ from ffd.plugins._store.postgres import store as postgres
 from ffd.plugins._store.postgres.settings import PostgresSettings
 from ffd.plugins._store.postgres.store import PostgresStore
 from ffd.plugins.ports import Batch, Lease, LeaseInfo, ListQuery
-from ffd.testing._postgres import FAST, NO_POSTGRES, PostgresServer, new_database, programs, server
+from ffd.testing._postgres import FAST, PostgresServer, new_database, server
 from ffd.testing.conformance._store_setup import (
     AT_MS,
     TTL_MS,
@@ -43,7 +43,7 @@ from ffd.testing.conformance._store_setup import (
     raises,
 )
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = pytest.mark.postgres
 NAME = "server_faults"
 SESSIONS = "FROM pg_stat_activity WHERE application_name = 'ffd' AND datname = current_database()"
 HANG_UP = f"SELECT pg_terminate_backend(pid) {SESSIONS}"

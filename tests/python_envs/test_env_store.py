@@ -15,7 +15,11 @@ from ffd._runner.python_env.env_store import EnvStore
 FORK = multiprocessing.get_context("fork")
 ENV_BYTES = 1_000
 
-pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning"),
+    pytest.mark.slow,
+    pytest.mark.process,
+]
 
 
 def build(path: str, lock: int) -> None:

@@ -29,6 +29,8 @@ from ffd._runner.python_env.setup import CODE_ROOT
 from ffd._runner.python_env.uv_runner import Uv, is_usable
 from ffd.errors import Refusal
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 PROJECT = """[project]
 name = "mine"
 version = "1"
@@ -171,6 +173,7 @@ def test_system_packages_are_used_if_they_satisfy_the_requirements(machine: Mach
     assert pins(resolve(project=".")) == ["top==1.0"]
 
 
+@pytest.mark.safety
 def test_a_private_index_is_read_afresh_and_its_password_stays_out_of_the_lock(machine: Machine) -> None:
     publish(machine.home / "private", "low", "0.5")
     password = "pw-4f1c9a"
@@ -335,6 +338,7 @@ def test_a_local_package_whose_edits_would_go_unnoticed_is_refused(machine: Mach
         machine.resolve(requirements=["own @ ${WHEEL}"])
 
 
+@pytest.mark.safety
 def test_an_outage_of_the_index_is_waited_out_and_a_secret_in_its_path_stays_out_of_the_lock(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -362,6 +366,7 @@ def test_an_outage_of_the_index_is_waited_out_and_a_secret_in_its_path_stays_out
     assert waits == [2, 4] and "t0ken" not in lock and (venv / "bin/low").exists()
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize(
     ("variable", "secret", "line"),
     [

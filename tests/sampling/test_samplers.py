@@ -28,6 +28,8 @@ from ffd.plugins._runtime.local import process_use
 from ffd.plugins._runtime.local.process_use import Process, ProcessMeter, ProcessScanner
 from ffd.plugins._runtime.local.use_sampler import Target, UseSampler
 
+pytestmark = pytest.mark.process
+
 MIB = 1 << 20
 TOTAL = {"total_memory_bytes": 81920 * MIB}
 
@@ -139,6 +141,7 @@ def test_merging_weights_by_time_and_never_turns_a_missing_value_into_a_number()
     assert merging.merge([first, second]) == merged
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("seed", range(5))
 def test_the_sidecar_sends_each_sample_at_most_once_and_in_a_valid_form(seed: int, tmp_path: Path) -> None:
     assert merging.MAX_COVERED_MS == use_samples.MAX_COVERED_MS

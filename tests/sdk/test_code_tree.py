@@ -14,6 +14,8 @@ from ffd.sdk._code import archive, tree
 from ffd.sdk._code.tree import IGNORED, Pattern, Tree
 from ffd.sdk._code.upload import local_module_warnings, select_tree, take_snapshot, tree_warnings
 
+pytestmark = pytest.mark.process
+
 CODE = {"path": ".", "max_bytes": 1 << 20}
 
 

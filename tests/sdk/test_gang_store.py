@@ -15,6 +15,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from support import effort
 
 from ffd._runner.artifacts import gang_store, space_wait, store
 from ffd._runner.artifacts.gang_store import TEMPORARY
@@ -137,7 +138,7 @@ def run_randomly(root: Path, seed: int, merges_files: bool):
     return gang, gang.store()
 
 
-@pytest.mark.parametrize("seed", [*range(60), *(pytest.param(n, marks=pytest.mark.slow) for n in range(60, 600))])
+@effort.each_seed(range(60), fresh=300)
 def test_merging_lists_gives_the_digest_and_warnings_of_merging_files(tmp_path, seed, capfd):
     gang, lines = run_randomly(tmp_path / "lists", seed, merges_files=False)
     has_fallen_back = "cannot be merged" in capfd.readouterr().err

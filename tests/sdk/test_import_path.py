@@ -9,6 +9,8 @@ import pytest
 
 from ffd.sdk._code.import_path import snapshot_entries
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.parametrize(
     ("files", "program"),

@@ -22,6 +22,8 @@ from ffd.errors import Unavailable
 from ffd.sdk.target import Target
 from ffd.testing._ports import free_ports
 
+pytestmark = pytest.mark.process
+
 ROOT = Path(__file__).parents[2]
 
 

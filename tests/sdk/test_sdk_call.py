@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 from support.sdk.sdk_fakes import TIMEOUT_S
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 ROOT = Path(__file__).parents[2]
 
 MODULE = """

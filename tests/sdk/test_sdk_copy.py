@@ -13,6 +13,8 @@ from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, Task, in_background
 from ffd._cli.authoring.sdk import copy_to
 from ffd.errors import Refusal
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 INTERPRETERS = [sys.executable, *(f"python3.{minor}" for minor in range(9, 15))]  # skipped if not installed
 TRAIN = """
 import importlib.util, sys, ffd

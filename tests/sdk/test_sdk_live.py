@@ -16,6 +16,8 @@ from ffd.sdk.errors import Superseded
 from ffd.sdk.live import HEARTBEAT_S, PROGRESS_INTERVAL_S
 from ffd.sdk.values import Progress
 
+pytestmark = pytest.mark.process
+
 
 def test_set_output_returns_after_the_daemon_has_the_value(daemon: Daemon, task: Task) -> None:
     daemon.start()

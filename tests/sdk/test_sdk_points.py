@@ -15,6 +15,8 @@ from ffd._api.http import schemas, server
 from ffd.sdk.live import PROGRESS_INTERVAL_S
 from ffd.sdk.values import Progress
 
+pytestmark = pytest.mark.process
+
 
 def batches(daemon: Daemon) -> list[tuple[int, list[int]]]:
     return [(call.request.number, call.request.steps) for call in daemon.calls if call.method == "RecordPoints"]

@@ -11,6 +11,8 @@ import pytest
 from support.sdk.programs import ROOT, program, python, run_json
 from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, Task
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 HEAVY = (
     "asyncio", "concurrent.futures", "grpclib", "google.protobuf", "msgspec", "textual", "kubernetes_asyncio",
     "aiohttp", "ssl", "ffd.core", "ffd._daemon", "ffd._api", "ffd.plugins", "ffd.proto", "ffd._config.settings",

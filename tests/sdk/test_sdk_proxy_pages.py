@@ -20,6 +20,8 @@ from ffd.sdk.context import read_env
 from ffd.sdk.json_transport import JsonTransport
 from ffd.sdk.retry import SystemClock
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 
 def page(status, body="<html>Sorry</html>", headers="Content-Type: text/html\r\n"):
     return f"HTTP/1.1 {status} X\r\n{headers}Connection: close\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()

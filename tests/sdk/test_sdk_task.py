@@ -16,6 +16,8 @@ import ffd
 import ffd.sdk
 from ffd.errors import Refusal
 
+pytestmark = pytest.mark.process
+
 
 @pytest.fixture
 def inside(daemon: Daemon, task: Task, fresh_session: pytest.MonkeyPatch) -> Daemon:

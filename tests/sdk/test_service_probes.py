@@ -15,6 +15,8 @@ import ffd
 from ffd._runner.service_role import Service, probe
 from ffd._runner.setup import StagingError
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.parametrize(
     ("response", "problem"),

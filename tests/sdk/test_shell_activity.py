@@ -13,7 +13,7 @@ import pytest
 from ffd._runner.shell import activity
 from ffd._runner.shell.activity import Activity
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+pytestmark = [pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"), pytest.mark.process]
 JOB = """
 import fcntl, socket, termios, time, tty
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)

@@ -13,6 +13,8 @@ import pytest
 from ffd._simulate import heap as simulate_heap
 from ffd._simulate.heap import COLLAPSE, GROWN_BYTES, Heap
 
+pytestmark = pytest.mark.slow
+
 HUGE_PAGE_SIZE_FILE = Path("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from support import effort
 
 from ffd._simulate.inventory import read_nodes
 from ffd._simulate.scenario import Scenario, read_workload, start
@@ -65,6 +66,7 @@ def test_full_node_gang_does_not_starve_when_one_job_in_ten_is_long(tmp_path: Pa
     assert_wait_is_bounded(one_in_ten(5), 1, tmp_path)
 
 
-@pytest.mark.parametrize("seed", [3, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(4, 25))])
+@pytest.mark.slow
+@effort.each_seed([3], fresh=10)
 def test_half_cluster_gang_does_not_starve(seed: int, tmp_path: Path) -> None:
     assert_wait_is_bounded(lognormal(seed, 8, 1.5), 8, tmp_path)

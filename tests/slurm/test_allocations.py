@@ -15,6 +15,8 @@ from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins._runtime.slurm.workers import Worker
 from ffd.testing._polling import next_poll
 
+pytestmark = pytest.mark.process
+
 NODES = "".join(f"n{index}|n{index}|main*|up|1:00:00|1-infinite|32|64000|gpu:h100:8|x\n" for index in range(4))
 
 

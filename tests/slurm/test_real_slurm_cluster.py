@@ -22,6 +22,7 @@ def test_each_node_is_a_separate_host_with_gpus(cluster):
     assert sorted(output.splitlines()) == [f"{node} {ADDRESSES[node]} {UID} 0,1" for node in NODES]
 
 
+@pytest.mark.full
 def test_a_node_can_be_disconnected(cluster):
     connect = (sys.executable, "-c", f"import socket; socket.create_connection(('{LOGIN}', 6817), 1)")
     cluster.set_connected("n3", False)
@@ -30,6 +31,7 @@ def test_a_node_can_be_disconnected(cluster):
     until(lambda: cluster.run(*connect, host="n3", check=False).returncode == 0, "a connection")
 
 
+@pytest.mark.full
 def test_a_job_survives_restarts_and_can_then_be_preempted(cluster):
     def sleepers():
         return [process for process in cluster.processes() if process.command == ("/bin/sleep", "600")]
@@ -50,6 +52,7 @@ def test_a_job_survives_restarts_and_can_then_be_preempted(cluster):
     until(lambda: not sleepers(), "the preemption")
 
 
+@pytest.mark.full
 def test_a_second_cluster_ends_when_its_owner_is_killed(cluster):
     script = (
         "from support.servers.slurm import slurm_cluster\n"

@@ -29,6 +29,7 @@ SCENARIOS = {
     "every_task_ends_once_with_the_right_cause": partial(check_faults, SEED),
     "training_crosses_three_time_limits": check_training,
 }
+SAFETY = {"every_task_ends_once_with_the_right_cause", "training_crosses_three_time_limits"}
 
 
 @pytest.fixture(scope="module")
@@ -39,6 +40,8 @@ def outcomes(request):
         yield {name: pool.submit(SCENARIOS[name]) for name in names}
 
 
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.safety if name in SAFETY else ()) for name in SCENARIOS]
+)
 def test_scenario(outcomes, name):
     outcomes[name].result()

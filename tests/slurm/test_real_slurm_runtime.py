@@ -51,6 +51,8 @@ def test_mpi_replicas_can_share_a_host():
         assert user.causes("mpi") == {("t", item): [""] for item in range(6)}
 
 
+@pytest.mark.safety
+@pytest.mark.full
 def test_the_example_project_gives_the_same_model_as_on_the_local_runtime():
     packages, port = wheels(), 8000  # the cluster has its own network, so the port is free
     with slurm_user("") as user:

@@ -19,6 +19,8 @@ from ffd.protocol.shapes import Caller, LogLines
 from ffd.tui._screens.frame import Frame
 from ffd.tui._widgets.table import natural_key
 
+pytestmark = pytest.mark.slow
+
 Steps = Callable[[Driver], Awaitable[None]]
 
 

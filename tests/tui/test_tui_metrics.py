@@ -16,6 +16,7 @@ from ffd.errors import Refusal
 from ffd.protocol.series_shapes import Series, SeriesPage
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_the_chart_switches_metrics_and_overlays_tasks(
     client: FakeClient, dashboard: Open, monkeypatch: pytest.MonkeyPatch

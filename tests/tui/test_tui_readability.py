@@ -55,6 +55,7 @@ def test_the_pending_total_is_a_lower_bound_if_some_requests_are_unknown() -> No
     assert pending_total([own, PendingGroup(cause="hidden", task_count=4)]) == "5 tasks, 4+ GPUs"
 
 
+@pytest.mark.slow
 async def test_similar_long_names_can_be_told_apart(dashboard: Open, client: FakeClient) -> None:
     tenants = [f"a-long-department-name/a-long-group/team-{number}" for number in range(12)]
     text = "n-1: cordoned by ops: [bold]风扇[/x] " + "very " * 12 + "noisy"
@@ -73,6 +74,7 @@ async def test_similar_long_names_can_be_told_apart(dashboard: Open, client: Fak
         assert text in await driver.press("tab", "tab")
 
 
+@pytest.mark.slow
 async def test_the_map_shows_each_nodes_own_size_and_follows_new_labels(dashboard: Open, client: FakeClient) -> None:
     def rack(name: str, *sizes: int) -> RackPage:
         nodes = tuple(MapNode(name=f"n{size}", total_millis=size * 1_000) for size in sizes)
@@ -86,17 +88,19 @@ async def test_the_map_shows_each_nodes_own_size_and_follows_new_labels(dashboar
         await driver.until("r2 ")
 
 
+@pytest.mark.slow
 async def test_every_visible_workflow_gets_its_reason(
     dashboard: Open, client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waiting = replace(client.pages[WorkflowPage][0], state="running", counts={"ready": 1}, cause=None)
     client.pages[WorkflowPage] = [replace(waiting, id=number) for number in range(15, 0, -1)]
-    monkeypatch.setattr(workflows, "POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr(workflows, "POLL_INTERVAL_S", 0.1)  # above SOON_S, or the driver never finds the app idle
     monkeypatch.setattr(workflows, "_reason", lambda page, explain: f"reason {page.id}.")
     async with dashboard((160, 42), start="overview") as driver:
         await driver.until(*(f"reason {number}." for number in range(1, 16)))
 
 
+@pytest.mark.slow
 async def test_the_time_axis_starts_above_the_bars(dashboard: Open) -> None:
     async with dashboard((160, 42)) as driver:
         await driver.press("enter", "3")

@@ -28,6 +28,7 @@ def words(screen: str) -> str:
     return " ".join(screen.split())
 
 
+@pytest.mark.slow
 async def test_a_four_gpu_machine_has_no_empty_panel(dashboard: Open, client: FakeClient) -> None:
     node = MapNode(name="box", total_millis=4_000, used_millis={"default": 2_000})
     client.pages[RackPage] = [replace(racks()[0], rack="", nodes=(node,))]
@@ -54,6 +55,7 @@ async def test_own_runs_come_first_and_have_a_screen(dashboard: Open, client: Fa
         await driver.until("by all users", "bob")
 
 
+@pytest.mark.slow
 async def test_keys_for_a_shell_stacks_and_downloads(dashboard: Open, client: FakeClient) -> None:
     commands: list[tuple[str, ...]] = []
 

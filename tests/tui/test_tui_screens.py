@@ -11,6 +11,8 @@ from support.tui.tui_driver import Open
 
 from ffd.tui._widgets.question import Question
 
+pytestmark = pytest.mark.slow
+
 GOLDEN = Path(__file__).parent / "golden"
 SIZES = ((180, 48), (80, 24))
 SCREENS: dict[str, tuple[str, ...]] = {  # screen name -> keys that open it from the workflow list

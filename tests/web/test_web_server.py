@@ -24,6 +24,8 @@ from ffd.errors import Refusal
 from ffd.plugins._sinks.webhook import WebhookSink
 from ffd.plugins.event_sink import Message, PublicEvent, SinkContext, SinkSettings
 
+pytestmark = pytest.mark.process
+
 PUBLIC_URL = "https://ffd.test/ml"
 
 

@@ -21,7 +21,7 @@ from support.web.web_daemon import WAITS, request
 
 from ffd.testing._postgres import NO_POSTGRES, new_database, programs
 
-pytestmark = pytest.mark.server
+pytestmark = [pytest.mark.server, pytest.mark.safety]
 
 FFD = (sys.executable, "-m", "ffd._cli.main")
 CANCEL = """async (id) => {

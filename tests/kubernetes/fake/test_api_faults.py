@@ -7,6 +7,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+from support import effort
 from support.kubernetes.daemon_runs import until_succeeded
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, fake_world, in_cluster, with_settings
 from support.kubernetes.outages import (
@@ -20,8 +21,8 @@ from support.kubernetes.outages import (
     degraded,
     running_daemon,
     short_delays,
-    until,
 )
+from support.waiting import eventually_async
 
 from ffd.client._client import Client
 from ffd.core.reports import LaunchFailed
@@ -29,6 +30,8 @@ from ffd.errors import Fenced, PluginError, Unavailable, only_error
 from ffd.plugins._runtime.kubernetes.client import api, reflector
 from ffd.plugins._runtime.kubernetes.client.error_policy import action_for, request_kind
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
+
+pytestmark = pytest.mark.process
 
 __all__ = ["short_delays"]  # fixtures
 
@@ -43,18 +46,20 @@ async def run_through_outage(world: KubernetesWorld, client: Client, outage: Out
     if kind == "stop pod":
         workflow = str((await client.submit(ENDLESS)).workflow)
         names = [f"ffd-{workflow}-serve-0-1-0"]
-        await until(lambda: names[0] in world.nodes.started)
+        await eventually_async(lambda: names[0] in world.nodes.started)
         await client.cancel(workflow)
     else:
         workflow = str((await client.submit(GANG)).workflow)
         names = [f"ffd-{workflow}-train-0-1-{rank}" for rank in range(2)]
         await until_succeeded(client, workflow)
         assert [(await client.read_log(workflow, "train", rank=rank)).data for rank in range(2)] == [b"hi\n"] * 2
-    await until(lambda: outage.hit_count and not list(world.api.pods()))
+    await eventually_async(lambda: outage.hit_count and not list(world.api.pods()))
     return names
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+@pytest.mark.safety
+@pytest.mark.slow
+@effort.each_seed([0], fresh=2)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_every_task_runs_exactly_once(fault: str, seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ffd.plugins._runtime.kubernetes.pod_client.RECREATE_S", 0)
@@ -68,7 +73,7 @@ def test_every_task_runs_exactly_once(fault: str, seed: int, tmp_path: Path, mon
                 outage.start(REQUESTS[kind], fault, outage.random.randint(1, 2 if fault == "silence" else 10))
                 names += await run_through_outage(world, client, outage, kind)
             outage.remaining = 0
-            await until(lambda: not degraded(running))
+            await eventually_async(lambda: not degraded(running))
             assert world.nodes.started == dict.fromkeys(names, 1)
             assert (await client.status()).epoch == 1, "the daemon must not have stepped down"
 
@@ -81,7 +86,7 @@ async def test_outage_is_reported_until_it_ends(world: KubernetesWorld) -> None:
         outage = Outage(world)
         outage.start(".*", "403")
         world.api.end_watches("end")
-        await until(lambda: degraded(running))
+        await eventually_async(lambda: degraded(running))
         workflow = str((await client.submit(GANG)).workflow)
         assert (await client.status()).degraded.startswith("runtime: cannot watch ")
         assert "; the runtime is degraded: cannot watch " in (await client.why(workflow)).headline
@@ -91,11 +96,12 @@ async def test_outage_is_reported_until_it_ends(world: KubernetesWorld) -> None:
         assert "\nffd_degraded 1" in running.daemon.engine.metrics()
         outage.remaining = 0
         await until_succeeded(client, workflow)
-        await until(lambda: not degraded(running))
+        await eventually_async(lambda: not degraded(running))
         assert "\nffd_degraded 0" in running.daemon.engine.metrics()
         assert "/api/v1/namespaces/ffd/services/ffd" in world.api.objects
 
 
+@pytest.mark.safety
 @in_cluster
 async def test_revoking_an_optional_permission_does_not_leave_the_daemon_degraded(world: KubernetesWorld) -> None:
     outage = Outage(world)
@@ -103,7 +109,7 @@ async def test_revoking_an_optional_permission_does_not_leave_the_daemon_degrade
         await watched.runtime.list()
         outage.start(REQUESTS["watch foreign pods"], "403")
         world.api.end_watches("end")
-        await until(lambda: outage.hit_count >= reflector.REVOKED_COUNT and not watched.runtime.degraded())
+        await eventually_async(lambda: outage.hit_count >= reflector.REVOKED_COUNT and not watched.runtime.degraded())
 
 
 @in_cluster
@@ -113,7 +119,7 @@ async def test_unreadable_kubeconfig_does_not_stop_a_running_daemon(world: Kuber
         world.api.kubeconfig.unlink()
         outage.start(".*", "401")
         workflow = str((await client.submit(GANG)).workflow)
-        await until(lambda: "does not exist" in degraded(running))
+        await eventually_async(lambda: "does not exist" in degraded(running))
         world.api.kubeconfig.write_text(kubeconfig)
         outage.remaining = 0
         await until_succeeded(client, workflow)
@@ -125,10 +131,10 @@ async def test_denied_access_stops_the_daemon_only_at_startup(world: KubernetesW
     async with running_daemon(world) as (running, client):
         outage.start(".*", "403")
         running.daemon.engine.require_leader()._on_failure("test", Fenced("start a new leader term"))
-        await until(lambda: "denied ffd read access" in running.daemon.engine.obstacle)
+        await eventually_async(lambda: "denied ffd read access" in running.daemon.engine.obstacle)
         assert "denied ffd read access" in (await running.engine.status()).degraded
         outage.remaining = 0
-        await until(lambda: running.daemon.engine.term)
+        await eventually_async(lambda: running.daemon.engine.term)
         await until_succeeded(client, str((await client.submit(GANG)).workflow))
     outage.start(".*", "403")
     with pytest.raises((PluginError, ExceptionGroup)) as raised:
@@ -146,11 +152,11 @@ async def test_policy_that_keeps_one_pod_affects_no_other_pod(world: KubernetesW
             await watched.launch(world.order(attempt, Wish()))
             await watched.exits(attempt)
         await watched.runtime.forget([A, other])
-        await until(watched.runtime.degraded)
+        await eventually_async(watched.runtime.degraded)
         assert watched.runtime.degraded().startswith("cannot remove finished pods: ")
         assert [pod["metadata"]["name"] for pod in world.api.pods()] == [world.name(A)]
         outage.remaining = 0
-        await until(lambda: not list(world.api.pods()) and not watched.runtime.degraded())
+        await eventually_async(lambda: not list(world.api.pods()) and not watched.runtime.degraded())
 
 
 @in_cluster

@@ -10,7 +10,7 @@ from support.kubernetes.fake_api import error_response, merged
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster, with_settings
 from support.kubernetes.node_pool import POOL
 from support.kubernetes.pod_settings import request_of, settings_of
-from support.kubernetes.volumes import eventually
+from support.waiting import eventually_async
 
 from ffd.core.effects import Waiting
 from ffd.core.reports import NodePoolsReported
@@ -20,6 +20,8 @@ from ffd.plugins._interfaces import optional
 from ffd.plugins._runtime.kubernetes.capacity import autoscaling
 from ffd.plugins.ports import StoreIdentity
 from ffd.testing.conformance.runtime import Wish, opened
+
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +40,7 @@ def placeholders(world: KubernetesWorld) -> dict[str, dict[str, Any]]:
 
 async def until_on_nodes(world: KubernetesWorld, *nodes: str) -> None:
     """Wait until the placeholders are on these nodes, where "" stands for an unscheduled placeholder."""
-    await eventually(
+    await eventually_async(
         lambda: sorted(pod["spec"].get("nodeName", "") for pod in placeholders(world).values()) == [*nodes]
     )
 
@@ -114,7 +116,7 @@ async def test_daemons_with_the_same_name_keep_each_others_placeholders(world: K
         runtime.set_store(StoreIdentity(store, 1))
         try:
             await runtime.demand(wanting(count) if count else ())
-            await eventually(lambda expected=expected: stores() == list(expected))
+            await eventually_async(lambda expected=expected: stores() == list(expected))
         finally:
             await runtime.close()
 
@@ -129,9 +131,11 @@ async def test_a_refused_placeholder_is_reported_and_retried(world: KubernetesWo
         world.api.on_request("POST", "/ffd-autoscaling/", refuse)
     async with opened(world) as watched:
         await watched.runtime.demand(wanting(1))
-        await eventually(lambda: "cannot request nodes from the autoscaler: no Prio" in watched.runtime.degraded())
+        await eventually_async(
+            lambda: "cannot request nodes from the autoscaler: no Prio" in watched.runtime.degraded()
+        )
         await until_on_nodes(world, "")
-        await eventually(lambda: not watched.runtime.degraded())
+        await eventually_async(lambda: not watched.runtime.degraded())
 
 
 @pytest.mark.parametrize(

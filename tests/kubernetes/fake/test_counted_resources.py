@@ -6,6 +6,7 @@ import random
 from collections import Counter
 
 import numpy as np
+import pytest
 from msgspec.structs import replace
 from support.kubernetes.fake_nodes import MERGE
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster, with_settings
@@ -25,6 +26,8 @@ from ffd.plugins._runtime.kubernetes.manifest.task_resources import with_default
 from ffd.testing._builders import gpus, spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster
 from ffd.testing.conformance.runtime import opened
+
+pytestmark = pytest.mark.process
 
 CARD, PAGES = "example.com/card", "hugepages-2Mi"
 SETTINGS = settings_of(

@@ -18,6 +18,8 @@ from ffd.errors import Unavailable
 from ffd.plugins._runtime.kubernetes import runtime
 from ffd.testing.conformance.runtime import opened
 
+pytestmark = pytest.mark.process
+
 
 def limits_of(world: KubernetesWorld, task: str) -> Json:
     return pod_of(world, task)["spec"]["containers"][0]["resources"]["limits"]

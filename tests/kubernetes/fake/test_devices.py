@@ -40,6 +40,8 @@ from ffd.plugins._runtime.kubernetes.inventory.nodes import pool_node
 from ffd.plugins._runtime.kubernetes.settings import PodTemplate
 from ffd.testing.conformance.runtime import attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 
 @in_cluster
 async def test_inventory_follows_slices_and_claims(world: KubernetesWorld) -> None:

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from support.kubernetes.doctor_findings import findings_of
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster, with_settings
 from support.kubernetes.node_pool import POOL
 from support.kubernetes.pod_settings import settings_of
+
+pytestmark = pytest.mark.process
 
 
 @in_cluster

@@ -23,8 +23,8 @@ from support.kubernetes.fake_volcano import FakeVolcano
 from support.kubernetes.gang_checks import GPUS, Test, run
 from support.kubernetes.gang_role_checks import CREDENTIALS, gang_of, launch, reinforcement_learning
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, add_backend, in_cluster
-from support.kubernetes.kueue_checks import until
 from support.kubernetes.pod_failures import CRASHES, end_of, ends_of, script
+from support.waiting import eventually_async
 
 from ffd.core.effects import Launch, Stop, Waiting
 from ffd.core.spec import Gang, Resources, Task, _GangRole
@@ -44,6 +44,8 @@ from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemplate, PoolSettings
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.testing.conformance.runtime import attempt_of, exits_of, opened
+
+pytestmark = pytest.mark.process
 
 Json = dict[str, Any]
 SETTINGS = KubernetesSettings(image="any", secrets=("*",), templates={"host": PodTemplate(host_network=True)})
@@ -188,6 +190,7 @@ def test_kueues_message_includes_the_earlier_pod_sets() -> None:
     assert summarize_status(message) == "the task's gang roles request 12 + 8 cpu, but the queue allows at most 16"
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("backend", BACKENDS)
 def test_the_next_leader_completes_a_gang_with_the_same_addresses_and_each_roles_secrets(
     backend: str, tmp_path: Path
@@ -297,7 +300,7 @@ async def test_why_names_the_role_whose_pod_cannot_start(world: KubernetesWorld)
             is_known = all(each.outcome.message for each in watched.runtime._replicas())  # type: ignore[attr-defined]
             return is_known and reason.startswith("gang role server: the image cannot be pulled")
 
-        await until(world, is_explained)
+        await eventually_async(is_explained)
 
 
 # ------------------------------------------------------------------------------------------------------- ResourceQuota

@@ -26,12 +26,15 @@ from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.plugins._runtime.kubernetes.gangs.gang_kueue import summarize_status
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 A = attempt_of("a")
 PODS = "/api/v1/namespaces/ffd/pods"
 EXTERNAL_BACKENDS = [name for name in BACKENDS if name != "ffd"]
 SAME_SIZE.append(a_gang_with_sidecars_runs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", EXTERNAL_BACKENDS)
 @pytest.mark.parametrize("check", SAME_SIZE, ids=lambda check: check.__name__)
 def test_conformance(check: Test, backend: str, tmp_path: Path) -> None:
@@ -164,6 +167,7 @@ def test_kueue_status_messages_are_summarized(message: str, expected: str) -> No
     assert summarize_status(message) == expected
 
 
+@pytest.mark.slow
 def test_doctor_checks_kueue_queue_and_permissions(tmp_path: Path) -> None:
     async def doctor(world: KubernetesWorld) -> dict[str, tuple[str, str]]:
         command = ["doctor", "-o", "json", "--config", config_of(world)]

@@ -10,7 +10,6 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import anyio
-import anyio.lowlevel
 import pytest
 from redis.asyncio import Redis
 from support.e2e.harness import RealDaemon
@@ -21,10 +20,11 @@ from support.servers.clickhouse import clickhouse
 from support.servers.lifecycle import free_ports
 from support.servers.redis import redis_server
 from support.servers.s3 import s3_server
+from support.waiting import eventually_async
 
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 PATIENCE_S = 120
 SETTINGS = """
 [postgres]
@@ -109,8 +109,7 @@ async def scenario(world: KubernetesWorld, leader: RealDaemon, standby: RealDaem
             assert (await client.read_log(task.workflow, "talk")).data == task.output
         assert (await anyio.run_process(logs_command(leader, long))).stdout == long.output
         expected = [event.id async for batch in client.events(token="0.0", follow=False) for event in batch.events]
-        while (await client.sinks())[0].state != "idle":
-            await anyio.lowlevel.checkpoint()
+        await eventually_async(client.sinks, lambda sinks: sinks[0].state == "idle")
     received = [json.loads(fields[b"event"])["id"] for _, fields in await redis.xrange("ffd-events")]
     assert received[: len(expected)] == expected
     assert not list(world.directory.glob("**/*.diverged"))
@@ -131,8 +130,7 @@ async def run(directory: Path, settings: str, port: int) -> None:
                 print(*head.lines, sep="\n")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("store", ["blobs", "clickhouse"])
+@pytest.mark.parametrize("store", ["blobs", pytest.param("clickhouse", marks=pytest.mark.full)])
 def test_no_event_and_no_byte_of_a_log_is_lost(store: str, tmp_path: Path) -> None:
     with ExitStack() as stack:
         (port,) = free_ports(1)

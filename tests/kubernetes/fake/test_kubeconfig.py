@@ -11,7 +11,6 @@ import datetime
 import json
 import os
 import ssl
-import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -25,15 +24,23 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from support.kubernetes.control_plane import NotInstalled, installed
+from support.scripts import PYTHON
+from support.waiting import eventually_async
 
 from ffd.errors import PluginError, WrongSettings
 from ffd.plugins._runtime.kubernetes.client import credential_plugin, kubeconfig
 from ffd.plugins._runtime.kubernetes.client.api import Api
 from ffd.plugins._runtime.kubernetes.client.kubeconfig import find_access, token_expiry_s
 
+pytestmark = pytest.mark.process
+
 Json = dict[str, Any]
 SERVER_NAME = "kubernetes.test"
-PLUGIN = f"""#!{sys.executable} -S
+# A `#!` line cannot hold a path with a space, so the shell starts Python, which reads that command as a string.
+PLUGIN = f"""#!/bin/sh
+''':'
+exec {PYTHON} -S "$0" "$@"
+'''
 import json, os, pathlib, sys
 here = pathlib.Path(__file__).parent
 with open(here / "runs", "a") as runs:
@@ -117,8 +124,7 @@ def serve(directory: Path, test: Callable[[Server], Awaitable[None]]) -> None:
             await test(server)
         finally:
             await runner.cleanup()
-            with anyio.move_on_after(0.05):  # Let the TLS connections close.
-                await anyio.sleep_forever()
+            await anyio.sleep(0.05)  # Let the TLS connections close.
 
     asyncio.run(scenario())
 
@@ -312,6 +318,7 @@ def renews_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubeconfig, "MIN_RENEW_INTERVAL_S", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("renews_at_once")
 def test_one_plugin_run_serves_all_requests_and_a_failed_run_is_repeated(tmp_path: Path) -> None:
     async def test(server: Server) -> None:
@@ -337,9 +344,7 @@ def test_token_is_renewed_before_it_expires(tmp_path: Path) -> None:
         server.plugin_returns(token="two")
         access.renew_at_s = time.time()
         assert await access.authorization() == "Bearer one", "requests must not wait for an early renewal"
-        with anyio.fail_after(30):
-            while await access.authorization() != "Bearer two":
-                await anyio.lowlevel.checkpoint()
+        await eventually_async(access.authorization, lambda header: header == "Bearer two")
 
     serve(tmp_path, test)
 

@@ -10,6 +10,8 @@ from support.kubernetes.kubernetes_world import fake_world
 
 from ffd.testing.conformance.runtime import CHECKS, Check
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.parametrize("namespace", ["", "ml-{tenant}"])
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)

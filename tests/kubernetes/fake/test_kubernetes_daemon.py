@@ -26,6 +26,8 @@ from support.kubernetes.kubernetes_world import add_backend, fake_world
 
 from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 
 @pytest.mark.parametrize("namespace", ["", "ml-{tenant}"])
 def test_workflow_runs_on_fake_cluster(namespace: str, tmp_path: Path) -> None:
@@ -60,8 +62,8 @@ def test_pods_get_per_store_checkpoint_directory_and_grace_period(tmp_path: Path
     assert {"name": "TORCH_ELASTIC_SHUTDOWN_TIMEOUT", "value": "90"} in old["env"]
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("backend", BACKENDS)
-@pytest.mark.long
 def test_every_pod_runs_exactly_once_when_daemon_is_killed(backend: str, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path, gang_backend=backend) as world:

@@ -18,6 +18,8 @@ from ffd.plugins._runtime.kubernetes import pod_tokens
 from ffd.plugins._runtime.kubernetes.client.api import Api, Refused
 from ffd.plugins._runtime.kubernetes.pod_tokens import ISSUER, PodTokens
 
+pytestmark = pytest.mark.safety
+
 ISSUER_URL = "https://cluster.example"
 KEYS = {name: rsa.generate_private_key(public_exponent=65537, key_size=2048) for name in ("one", "two")}
 CLAIMS = {"iss": ISSUER_URL, "aud": ["ffd.task"], "kubernetes.io": {"pod": {"name": "p", "uid": "u-1"}}}

@@ -21,6 +21,8 @@ from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP, MIN_ROTATION
 from ffd.plugins._runtime.kubernetes.streams.logs import TAIL_COUNT, LogCollector
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
+pytestmark = [pytest.mark.slow, pytest.mark.process]
+
 
 @in_cluster
 async def test_log_is_complete_when_exit_is_reported(world: KubernetesWorld) -> None:
@@ -90,6 +92,7 @@ async def test_collector_waits_for_stalled_disk(world: KubernetesWorld) -> None:
     assert (await logs.read(A, 0, 0, 100)).data == b"one\n"
 
 
+@pytest.mark.safety
 @in_cluster
 async def test_two_daemons_following_same_log_do_not_duplicate_lines(world: KubernetesWorld) -> None:
     """This happens when a daemon has lost leadership but has not noticed yet."""
@@ -168,6 +171,7 @@ async def test_log_is_requested_again_after_large_response(world: KubernetesWorl
     assert await log_of(world) == f"{long}\nlast\n".encode()
 
 
+@pytest.mark.safety
 @in_cluster
 async def test_log_survives_rotation_during_every_full_read(world: KubernetesWorld) -> None:
     """A reader that has not reached the end of the file when the log rotates receives no further data."""
@@ -255,13 +259,13 @@ async def test_waiting_log_takes_over_a_free_connection(world: KubernetesWorld) 
             assert await log_of(world, b"live\n") == b"live\n"
 
 
+@pytest.mark.safety
 @in_cluster
 async def test_no_log_is_lost_when_many_replicas_exit_together(world: KubernetesWorld) -> None:
     """Reading all the logs in turn takes longer than the time for which one log may stay silent."""
 
     async def read_slowly(path: str, request: web.Request) -> web.StreamResponse:
-        with anyio.move_on_after(0.05):
-            await anyio.sleep_forever()
+        await anyio.sleep(0.05)
         return web.Response(text=f"{now()} done\n")
 
     world.api.read_log = read_slowly

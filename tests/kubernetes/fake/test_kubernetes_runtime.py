@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-import anyio.lowlevel
 import msgspec
 import pytest
 from aiohttp import web
 from support.kubernetes.fake_api import error_response, merged
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, fake_world, final_report, in_cluster, with_settings
+from support.waiting import eventually_async
 
 from ffd.core.reports import InventoryReported, LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.errors import PluginError, Unavailable, WrongSettings
@@ -19,6 +19,8 @@ from ffd.plugins._runtime.kubernetes.client import reflector
 from ffd.plugins._runtime.kubernetes.client.objects import Pod
 from ffd.plugins._runtime.kubernetes.pod_status import classify_pod
 from ffd.testing.conformance.runtime import Wish, attempt_of, exits_of, launched_waiting, opened
+
+pytestmark = pytest.mark.process
 
 PODS = "/api/v1/namespaces/ffd/pods"
 
@@ -131,8 +133,7 @@ async def test_pending_reason_is_reported(world: KubernetesWorld) -> None:
         launch = world.order(A, Wish())
         world.lives[A] = Life(fault="ImagePullBackOff")
         await watched.launch(launch)
-        while not (found := watched.runtime.obstacles(7)):  # type: ignore[attr-defined]
-            await anyio.lowlevel.checkpoint()
+        found = await eventually_async(lambda: watched.runtime.obstacles(7))
         assert found == {A: "the image cannot be pulled: ImagePullBackOff: details"}
 
 
@@ -268,6 +269,7 @@ async def drop_response(world: KubernetesWorld, request: web.Request) -> web.Str
     return response
 
 
+@pytest.mark.safety
 @in_cluster
 async def test_lost_create_response_does_not_start_pod_twice(world: KubernetesWorld) -> None:
     world.api.on_request("POST", "/pods", lambda request: drop_response(world, request))
@@ -375,8 +377,7 @@ async def test_a_node_change_is_reported_even_if_it_was_read_first(world: Kubern
     async with opened(world) as watched:
         before = await watched.runtime.inventory()
         await world.nodes.add(1, first=100)
-        while (nodes := await watched.runtime.inventory()) == before:
-            await anyio.lowlevel.checkpoint()
+        nodes = await eventually_async(watched.runtime.inventory, lambda nodes: nodes != before)
         await watched.until(lambda reports: InventoryReported(nodes) in reports)
         assert len(nodes) == len(before) + 1
 

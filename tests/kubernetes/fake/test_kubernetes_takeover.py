@@ -12,18 +12,18 @@ from pathlib import Path
 from typing import Any
 
 import anyio
-import anyio.lowlevel
 import pytest
 from support.e2e.harness import RealDaemon
 from support.kubernetes.daemon_runs import config_of, until_empty, until_succeeded
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import KubernetesWorld, fake_world
+from support.waiting import eventually_async
 
 from ffd.client._client import Client
 from ffd.testing._polling import next_poll
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)]
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 GANG = json.dumps({"name": "gang", "tasks": {"train": {"command": ["train"], "gang": 3}}}).encode()
 SINGLE_TASK = json.dumps({"name": "one", "tasks": {"first": {"command": ["true"]}}}).encode()
@@ -122,8 +122,8 @@ def test_logs_in_shared_directory_are_complete_after_failover(is_frozen: bool, t
         for pod in pods:
             await world.nodes.write(pod, "three")
         async with standby.client() as client:
-            while (await client.status()).role != "leader":  # A standby would redirect to the frozen leader.
-                await anyio.lowlevel.checkpoint()
+            # A standby would redirect to the frozen leader.
+            await eventually_async(client.status, lambda status: status.role == "leader")
             await until_logs_are(client, name, dict.fromkeys(range(3), b"one\ntwo\nthree\n"))
             if is_frozen:
                 leader.process.send_signal(signal.SIGCONT)

@@ -21,6 +21,8 @@ from ffd.plugins._interfaces import optional
 from ffd.plugins._runtime.kubernetes.lifecycle import previous_namespaces
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
+pytestmark = pytest.mark.process
+
 A, B = attempt_of("a"), attempt_of("b")
 OURS = "/api/v1/namespaces/ml-ours/pods"
 
@@ -123,6 +125,7 @@ def test_doctor_reports_missing_tenant_namespaces(tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
+@pytest.mark.slow
 def test_doctor_gets_tenant_list_from_daemon(tmp_path: Path) -> None:
     async def scenario() -> None:
         async with fake_world(tmp_path, namespace="ml-{tenant}") as world:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 from unittest import mock
 
+import pytest
 from support.kubernetes.kubernetes_world import KubernetesWorld, in_cluster, with_settings
 
 from ffd.testing.conformance.runtime import opened
+
+pytestmark = pytest.mark.process
 
 
 @in_cluster

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, in_cluster
 from support.kubernetes.log_hand_over import ColdStore, lead_from
 
 from ffd.plugins._blobs.memory import MemoryBlobStore
 from ffd.plugins._logs.tiered import TieredLogs
 from ffd.testing.conformance.runtime import launched_waiting, opened
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 
 async def until(logs: TieredLogs, end: bytes) -> None:

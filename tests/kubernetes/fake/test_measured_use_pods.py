@@ -24,6 +24,8 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
 from ffd.testing._ports import free_ports
 
+pytestmark = pytest.mark.process
+
 WORKFLOW = {"name": "w", "tasks": {"t": {"command": ["cat"], "resources": {"gpus": 1}, "gang": 2}}}
 WRAPPER = f"""import os, sys; sys.path.append('{SDK_DIR}/sdk.zip')
 from ffd._runner.use_reports import reporting_use
@@ -39,7 +41,7 @@ def test_the_wrapper_reports_only_if_there_is_no_sidecar(settings: str) -> None:
     assert json.loads(plan)["reports_use"] == (not settings)
 
 
-@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("cc"), reason="the stand-in for NVML needs a C compiler")
 @in_cluster
 async def test_the_sidecar_and_the_wrapper_report_the_gpus_of_their_pods(world: KubernetesWorld) -> None:
@@ -69,8 +71,7 @@ async def test_the_sidecar_and_the_wrapper_report_the_gpus_of_their_pods(world: 
             with anyio.fail_after(120):
                 percents: list[float | None] = []
                 while percents != [90, 10]:
-                    with anyio.move_on_after(0.5):  # Samples cause no event to wait for.
-                        await anyio.sleep_forever()
+                    await anyio.sleep(0.5)  # Samples cause no event to wait for.
                     use = (await client.items("w", "t", history=True))[0].use
                     percents = [each.gpu_percent for each in use.replicas] if use else []
         finally:

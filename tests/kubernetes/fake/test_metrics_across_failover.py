@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import anyio
-import anyio.lowlevel
 import pytest
 from support.e2e.harness import RealDaemon
 from support.kubernetes.daemon_runs import config_of, until_succeeded
@@ -22,11 +21,12 @@ from support.kubernetes.kubernetes_world import KubernetesWorld, fake_world
 from support.servers.lifecycle import free_ports
 from support.servers.python39 import python39
 from support.servers.s3 import s3_server
+from support.waiting import eventually_async
 
 from ffd._host.sdk_files import sdk_files
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 
-pytestmark = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 # Reports 100 steps for each line of input. A forked worker reports the last 100.
 PROGRAM = """
 import multiprocessing, sys, ffd
@@ -47,8 +47,7 @@ async def steps_of(daemon: RealDaemon) -> list[int]:
 
 
 async def until_reported(daemon: RealDaemon, step: int) -> None:
-    while step not in await steps_of(daemon):
-        await anyio.lowlevel.checkpoint()
+    await eventually_async(lambda: steps_of(daemon), lambda steps: step in steps)
 
 
 async def scenario(world: KubernetesWorld, first: RealDaemon, second: RealDaemon) -> None:
@@ -82,8 +81,8 @@ async def scenario(world: KubernetesWorld, first: RealDaemon, second: RealDaemon
     assert bool(series.gaps) == (len(series.steps) < 400)
     first.args = first.args[:2]  # the address for tasks is now the second daemon's
     await first.stand_by()
-    while await steps_of(second) != list(range(400)):  # the former leader ships what it had left
-        await anyio.lowlevel.checkpoint()
+    # The former leader ships what it had left.
+    await eventually_async(lambda: steps_of(second), lambda steps: steps == list(range(400)))
 
 
 async def run(directory: Path, settings: str) -> None:
@@ -108,7 +107,6 @@ async def run(directory: Path, settings: str) -> None:
                 print(*head.lines, sep="\n")
 
 
-@pytest.mark.slow
 def test_no_point_is_lost_or_repeated(tmp_path: Path) -> None:
     with s3_server(tmp_path) as s3, tempfile.TemporaryDirectory(prefix="ffd-") as directory:
         settings = f'[postgres]\ndsn = "{new_database("metrics")}"\n[cold_logs]\nstore = "blobs"\ninterval_ms = 1_000\n'

@@ -18,6 +18,8 @@ from ffd.plugins._runtime.kubernetes.capacity.namespace_quotas import free_amoun
 from ffd.plugins._runtime.kubernetes.capacity.resource_quota import QuotaStatus
 from ffd.testing.conformance.runtime import opened
 
+pytestmark = pytest.mark.process
+
 
 @pytest.mark.parametrize(
     ("hard", "used", "free"),

@@ -25,6 +25,8 @@ from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing._builders import from_yaml, gpus, spec, submit, task
 from ffd.testing._cluster import Cluster
 
+pytestmark = pytest.mark.process
+
 PRODUCT, MEMORY, GKE = "nvidia.com/gpu.product", "nvidia.com/gpu.memory", "cloud.google.com/gke-accelerator"
 ZONE, LAYER, EFA = "topology.kubernetes.io/zone", "topology.k8s.aws/network-node-layer-", "vpc.amazonaws.com/efa"
 DEFAULTS = KubernetesSettings()

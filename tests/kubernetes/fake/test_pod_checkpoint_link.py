@@ -6,7 +6,10 @@ import os
 import subprocess
 from pathlib import Path
 
+import pytest
 from support.kubernetes.containers import container_of
+
+pytestmark = pytest.mark.process
 
 SCRIPT = "cat out/a/step; echo saved >out/a/step"
 

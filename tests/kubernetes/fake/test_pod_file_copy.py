@@ -25,6 +25,8 @@ from ffd.plugins._runtime.kubernetes.streams import checkpoint_reader, file_copy
 from ffd.plugins.replica_access import Command, Output
 from ffd.testing.conformance.runtime import Wish
 
+pytestmark = pytest.mark.process
+
 LAUNCH = Launch(A, "w.1", "team", (), keeps_checkpoint=True, checkpoint_path="out", staging=Staging(code="0" * 64))
 SETTINGS = KubernetesSettings(image="any", checkpoint_claim="checkpoints")
 

@@ -18,6 +18,8 @@ from ffd.core.spec import Gang
 from ffd.plugins._runtime.exit_report import parse_outputs
 from ffd.plugins._runtime.kubernetes.manifest.pod_layout import CHECKPOINTS
 
+pytestmark = pytest.mark.process
+
 
 def run(volume: Path, cwd: Path, **fields: Any) -> subprocess.CompletedProcess[str]:
     command, env = container_of(volume, **fields)

@@ -10,14 +10,17 @@ from pathlib import Path
 import pytest
 from support.kubernetes.daemon_runs import until_succeeded
 from support.kubernetes.kubernetes_world import KubernetesWorld, fake_world, in_cluster
-from support.kubernetes.outages import ENDLESS, degraded, running_daemon, until
+from support.kubernetes.outages import ENDLESS, degraded, running_daemon
+from support.waiting import eventually_async
 
 from ffd._config.settings import build
 from ffd._daemon import bootstrap
 from ffd.errors import WrongSettings, only_error
 from ffd.plugins._runtime.kubernetes.lifecycle.ownership import STORE
 from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 NAME = "ffd-1-serve-0-1-0"
 PATH = f"/api/v1/namespaces/ffd/pods/{NAME}"
@@ -30,7 +33,7 @@ async def leave_pod_running(world: KubernetesWorld, is_labeled: bool = True) -> 
             patch.delattr(KubernetesRuntime, "set_store")
         async with running_daemon(world) as (_, client):
             await client.submit(ENDLESS)
-            await until(lambda: NAME in world.nodes.started)
+            await eventually_async(lambda: NAME in world.nodes.started)
     assert (STORE in world.api.objects[PATH]["metadata"]["labels"]) == is_labeled
 
 
@@ -75,7 +78,7 @@ async def test_pods_of_an_earlier_version_are_adopted_only_by_their_database(wor
 async def test_daemons_that_started_idle_leave_each_others_pods_alone(world: KubernetesWorld) -> None:
     async with running_daemon(world) as (_, first), running_daemon(world, "second") as (running, second):
         await first.submit(ENDLESS)
-        await until(lambda: NAME in world.nodes.started and "another database" in degraded(running))
+        await eventually_async(lambda: NAME in world.nodes.started and "another database" in degraded(running))
         await second.submit(ENDLESS)  # Its pod would have the same name.
         async for _ in second.watch("1", token="0.0"):
             pass
@@ -85,7 +88,7 @@ async def test_daemons_that_started_idle_leave_each_others_pods_alone(world: Kub
         async with running_daemon(world) as (_, first):
             await world.nodes.finish(NAME)
             await until_succeeded(first, "1")
-            await until(lambda: not degraded(running))
+            await eventually_async(lambda: not degraded(running))
 
 
 @in_cluster
@@ -94,11 +97,11 @@ async def test_accepting_the_loss_of_a_database_deletes_its_pods(world: Kubernet
     (world.directory / "second").mkdir(mode=0o700)
     (world.directory / "second/accepted-loss").touch()  # The marker that `--accept-loss` creates.
     async with running_daemon(world, "second"):
-        await until(lambda: PATH not in world.api.objects)
+        await eventually_async(lambda: PATH not in world.api.objects)
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+@pytest.mark.full
+@pytest.mark.postgres
 @pytest.mark.parametrize("is_labeled", [True, False])
 def test_pods_are_adopted_after_a_store_copy(is_labeled: bool, tmp_path: Path) -> None:
     postgres = {"dsn": new_database("ownership")}
@@ -121,19 +124,19 @@ def test_a_restored_state_directory_is_noticed(survives: bool, has_mark: bool, t
             shutil.copytree(tmp_path / "d", tmp_path / "backup")
             async with running_daemon(world) as (_, client):
                 await client.submit(ENDLESS)
-                await until(lambda: "ffd-2-serve-0-1-0" in world.nodes.started)
+                await eventually_async(lambda: "ffd-2-serve-0-1-0" in world.nodes.started)
                 if not survives:
                     for name in (NAME, "ffd-2-serve-0-1-0"):
                         await world.nodes.finish(name)
-                    await until(lambda: not any("/pods/" in path for path in world.api.objects))
+                    await eventually_async(lambda: not any("/pods/" in path for path in world.api.objects))
             mark = "/api/v1/namespaces/ffd/configmaps/ffd-mark"
             assert json.loads(world.api.objects[mark]["data"]["mark"])["next_workflow"] == 3
             if not has_mark:
                 del world.api.objects[mark]
             async with running_daemon(world, "backup") as (_, client):
-                await until(lambda: PATH.replace("-1-serve", "-2-serve") not in world.api.objects)
+                await eventually_async(lambda: PATH.replace("-1-serve", "-2-serve") not in world.api.objects)
                 name = NAME if survives else "ffd-1-serve-0-1001-0"
-                await until(lambda: name in world.nodes.started)
+                await eventually_async(lambda: name in world.nodes.started)
                 await world.nodes.finish(name)
                 await until_succeeded(client, "1")
                 assert (await client.submit(ENDLESS)).handle.endswith(".1001")

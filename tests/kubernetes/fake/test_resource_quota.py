@@ -9,17 +9,21 @@ from pathlib import Path
 
 import anyio
 import pytest
+from support import effort
 from support.kubernetes.control_plane import ControlPlane
-from support.kubernetes.daemon_runs import until_empty, until_succeeded
+from support.kubernetes.daemon_runs import PATIENCE_S, until_empty, until_succeeded
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, add_backend, fake_world, in_cluster, real_world
-from support.kubernetes.outages import PATIENCE_S, REQUESTS, Outage, running_daemon, short_delays, until
+from support.kubernetes.outages import REQUESTS, Outage, running_daemon, short_delays
 from support.kubernetes.plane_fixtures import kubeconfig, plane
+from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.kubernetes.gangs.gang import BACKENDS
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
+
+pytestmark = pytest.mark.process
 
 __all__ = ["kubeconfig", "plane", "short_delays"]  # fixtures
 BLOCKER, B = attempt_of("blocker"), attempt_of("b")
@@ -79,14 +83,14 @@ def test_queue_timeout_limits_the_wait(quota: int, gang: int, tmp_path: Path) ->
         async with fake_world(tmp_path) as world, running_daemon(world) as (_, client):
             world.api.quota = quota
             await client.submit(json.dumps({"tasks": {"t": {"command": ["serve"]}}}).encode())
-            await until(lambda: world.nodes.started)
+            await eventually_async(lambda: world.nodes.started)
             await client.submit(json.dumps({"tasks": {"t": {"command": ["true"], "gang": gang, **limited}}}).encode())
             with anyio.fail_after(PATIENCE_S):
                 async for _ in client.watch("2", token="0.0"):
                     pass
             page = await client.get("2")
             assert page.cause and "not scheduled within 500ms: the namespace's resource quota" in page.cause.message
-            await until(lambda: pod_names(world) == list(world.nodes.started) == ["ffd-1-t-0-1-0"])
+            await eventually_async(lambda: pod_names(world) == list(world.nodes.started) == ["ffd-1-t-0-1-0"])
 
     asyncio.run(scenario())
 
@@ -107,7 +111,8 @@ def test_gang_larger_than_the_quota_fails(backend: str, tmp_path: Path) -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(3, 30))])
+@pytest.mark.safety
+@effort.each_seed(range(3), fresh=15)
 def test_all_gangs_that_fit_alone_run_once(seed: int, tmp_path: Path) -> None:
     """Giving pods back fails at first, and every other seed may not read the quota."""
     rng = random.Random(seed)
@@ -121,7 +126,7 @@ def test_all_gangs_that_fit_alone_run_once(seed: int, tmp_path: Path) -> None:
             if seed % 2:
                 Outage(world).start(r"GET \S+/resourcequotas", "403")
             await until_succeeded(client, str((await client.submit(json.dumps({"tasks": tasks}).encode())).workflow))
-            await until(lambda: not pod_names(world))
+            await eventually_async(lambda: not pod_names(world))
             assert list(world.nodes.started.values()) == [1] * sum(task["gang"] for task in tasks.values())
             assert all(name.split("-")[-2] == "1" for name in world.nodes.started), "waiting must cost no attempt"
 

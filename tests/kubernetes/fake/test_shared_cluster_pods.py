@@ -22,6 +22,8 @@ from ffd.plugins._runtime.kubernetes.pod_status import PodOutcome, classify_pod,
 from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings
 from ffd.testing.conformance.runtime import opened
 
+pytestmark = pytest.mark.process
+
 RUNNING: dict[str, Any] = {"running": {}}
 INITIALIZING = {"waiting": {"reason": "PodInitializing"}}
 

@@ -8,6 +8,7 @@ import json
 import os
 from typing import Any
 
+import pytest
 from support.e2e.harness import RealDaemon
 from support.kubernetes.daemon_runs import until_succeeded
 from support.kubernetes.fake_nodes import Life
@@ -16,6 +17,8 @@ from support.kubernetes.local_container import run_container
 
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing._ports import free_ports
+
+pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 WORKFLOW = {"name": "w", "tasks": {"t": {"command": ["cat"]}}}
 

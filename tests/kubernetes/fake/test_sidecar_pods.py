@@ -38,6 +38,8 @@ from ffd.testing._builders import from_yaml, nodes, submit
 from ffd.testing._cluster import Cluster
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
+pytestmark = pytest.mark.process
+
 ASKS = [Resources(), Resources(shm_bytes=GIB), Resources(cpu_millis=8_000, memory_bytes=GIB, disk_bytes=GIB)]
 
 
@@ -87,6 +89,7 @@ def test_kubectl_chooses_the_container_of_the_task() -> None:
     assert pod["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"] == "task"
 
 
+@pytest.mark.safety
 def test_the_sidecar_gets_neither_secrets_nor_volumes() -> None:
     settings = f'{SETTINGS}secrets = ["*"]\nrun_claim = "runs"\npod_tokens = true\nuse_entrypoint = true'
     spec = spec_of(settings, Resources(), secrets={"KEY": "name/key"}, env={"OTHER": "1"})

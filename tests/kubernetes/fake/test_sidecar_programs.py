@@ -27,6 +27,8 @@ from ffd.plugins._runtime import log_receiver
 from ffd.plugins._runtime.log_receiver import GAP, LogReceiver
 from ffd.sdk.errors import Superseded
 
+pytestmark = pytest.mark.process
+
 KEY = (AttemptId(1, "train", 0, 1), 0)
 RELAY = "import sys; from ffd._runner.sidecar.relay import main; main(sys.argv[1:])"
 
@@ -84,6 +86,7 @@ def test_a_filter_can_pass_on_the_last_lines_after_the_program_has_exited(tmp_pa
         assert relay.wait() == 3 and spooled(tmp_path / "spool") == (0, b"a\nb\n")
 
 
+@pytest.mark.slow
 def test_a_background_process_that_keeps_printing_does_not_keep_the_relay_running(tmp_path: Path) -> None:
     with start_relay(tmp_path, "sh", "-c", "yes &") as relay:
         assert relay.stdout is not None
@@ -176,6 +179,7 @@ def ship_with_faults(directory: Path, seed: int, spool_bytes: int, loses_data: b
     return output, daemon.path.read_bytes()
 
 
+@pytest.mark.safety
 @pytest.mark.parametrize("seed", range(25))
 def test_no_byte_is_lost_or_repeated_while_the_spool_has_room(seed: int, tmp_path: Path) -> None:
     output, stored = ship_with_faults(tmp_path, seed, 80_000, loses_data=True)

@@ -16,6 +16,8 @@ from ffd.plugins._runtime.kubernetes.client.objects import timestamp_ms
 from ffd.plugins._runtime.kubernetes.streams.log_resume import GAP
 from ffd.testing.conformance.runtime import launched_waiting, opened
 
+pytestmark = pytest.mark.process
+
 STARTED, LATER = "2020-01-01T00:00:00Z", "2020-01-01T01:00:00Z"
 
 

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import anyio
-import anyio.lowlevel
 import msgspec
 import pytest
 from support.e2e.harness import RealDaemon
@@ -16,10 +15,13 @@ from support.kubernetes.daemon_runs import config_of, until_succeeded
 from support.kubernetes.fake_api import error_response
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, fake_world, in_cluster, with_settings
-from support.kubernetes.volumes import ZONE, eventually, zonal_volume
+from support.kubernetes.volumes import ZONE, zonal_volume
+from support.waiting import eventually_async
 
 from ffd.plugins._runtime.kubernetes.inventory.volume_topology import NodeSelector, selects
 from ffd.testing.conformance.runtime import Wish, opened
+
+pytestmark = pytest.mark.process
 
 
 @pytest.mark.parametrize(
@@ -46,6 +48,7 @@ def test_node_selectors(terms: list[list[tuple[str, ...]]], expected: bool) -> N
     assert selects(selector, "n1", {"zone": "a", "size": "4"}) == expected
 
 
+@pytest.mark.slow
 def test_each_project_runs_in_the_zone_of_its_own_volume(tmp_path: Path) -> None:
     task = {
         "command": ["x"],
@@ -105,7 +108,7 @@ async def test_warning_events_explain_a_pending_pod(world: KubernetesWorld) -> N
         launch = world.order(A, Wish())
         world.lives[A] = Life(fault="ContainerCreating")
         await watched.launch(launch)
-        await eventually(lambda: watched.runtime.obstacles(A.workflow))
+        await eventually_async(lambda: watched.runtime.obstacles(A.workflow))
         (pod,) = world.api.pods()
         for name, uid, kind, reason in (
             ("a", "earlier-pod", "Warning", "FailedMount"),
@@ -115,7 +118,7 @@ async def test_warning_events_explain_a_pending_pod(world: KubernetesWorld) -> N
         ):
             event = {"type": kind, "reason": reason, "message": "in use", "involvedObject": {"kind": "Pod", "uid": uid}}
             await world.nodes.call("POST", "/api/v1/namespaces/ffd/events", {"metadata": {"name": name}, **event})
-        await eventually(lambda: "reports" in watched.runtime.obstacles(A.workflow)[A])
+        await eventually_async(lambda: "reports" in watched.runtime.obstacles(A.workflow)[A])
         assert watched.runtime.obstacles(A.workflow) == {A: "Kubernetes reports FailedAttachVolume: in use"}
 
 
@@ -133,6 +136,6 @@ async def test_missing_rights_lose_only_the_detail(world: KubernetesWorld) -> No
     async with opened(world) as watched:
         await watched.launch(world.order(A, Wish(waits=True)))
         await watched.started(A)
-        await eventually(lambda: len(denied) == 2)
+        await eventually_async(lambda: len(denied) == 2)
         await world.nodes.finish(world.name(A))
         await watched.until(lambda reports: getattr(reports[-1], "exit_code", None) == 0)

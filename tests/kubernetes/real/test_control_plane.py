@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import anyio.lowlevel
+import anyio
 import msgspec
 import pytest
 from support.e2e.harness import RealDaemon
@@ -23,6 +23,8 @@ from support.kubernetes.dra_checks import DRA_CHECKS, dra_world
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import NODES_COUNT, real_world, with_settings
 from support.kubernetes.plane_fixtures import CONFIG, kill_while_gangs_start, kubeconfig, plane
+from support.tiers import full_except
+from support.waiting import eventually
 
 from ffd.core.effects import Launch
 from ffd.core.model import Place
@@ -35,7 +37,7 @@ from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemp
 from ffd.sdk._blobs.client import BlobClient
 from ffd.testing._polling import next_poll
 from ffd.testing._ports import free_ports
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 from ffd.testing.conformance.runtime import CHECKS, Check, Wish, attempt_of, launched_waiting, opened
 
 __all__ = ["kubeconfig", "plane"]  # fixtures
@@ -91,7 +93,9 @@ def test_workflow_runs_on_real_control_plane(
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("check", DRA_CHECKS, ids=lambda check: check.__name__)
+@pytest.mark.parametrize(
+    "check", full_except({"select_and_align_devices"}, DRA_CHECKS), ids=lambda check: check.__name__
+)
 def test_dra(check: Callable[..., Any], plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with dra_world(tmp_path, plane, kubeconfig) as world:
@@ -109,6 +113,7 @@ def make_namespace(plane: ControlPlane, name: str, directory: Path) -> None:
     plane.kubectl("wait", "--for=create", "--timeout=60s", "-n", name, "serviceaccount/default")
 
 
+@pytest.mark.safety
 def test_admission_policy_prevents_task_impersonation(plane: ControlPlane, tmp_path: Path) -> None:
     """The policy also applies to users who have full access to the pods in their team's namespace."""
     make_namespace(plane, "ml-ann", tmp_path)
@@ -116,8 +121,8 @@ def test_admission_policy_prevents_task_impersonation(plane: ControlPlane, tmp_p
     plane.kubectl("-n", "ml-ann", "create", "rolebinding", "ann", "--role=ann", "--user=ann")
     plane.kubectl("-n", "ml-ann", "label", "namespace/ml-ann", "pod-security.kubernetes.io/enforce-")
     run = ("-n", "ml-ann", "--as=ann", "run", "--image=any")
-    while plane.kubectl(*run, "forged", "--labels=ffd/owner=ffd", "--dry-run=server", check=False):
-        pass  # Wait for the policy to take effect.
+    forged = (*run, "forged", "--labels=ffd/owner=ffd", "--dry-run=server")
+    eventually(lambda: not plane.kubectl(*forged, check=False), what="the policy to take effect")
     plane.kubectl(*run, "plain")
     plane.kubectl("-n", "ml-ann", "--as=ann", "label", "pod/plain", "team=ann")
     for args in (
@@ -139,6 +144,7 @@ def token_of(plane: ControlPlane, pod: dict[str, Any], audience: str) -> str:
     return plane.kubectl("-n", metadata["namespace"], *args).strip()
 
 
+@pytest.mark.safety
 def test_pod_token_identifies_attempt(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with real_world(tmp_path, plane, kubeconfig) as world, opened(world) as watched:
@@ -152,6 +158,7 @@ def test_pod_token_identifies_attempt(plane: ControlPlane, kubeconfig: Path, tmp
     asyncio.run(scenario())
 
 
+@pytest.mark.safety
 def test_sdk_authenticates_with_pod_token(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     """The SDK runs locally, with the environment variables and token file that it would have in the pod."""
     (port,) = free_ports(1)
@@ -263,6 +270,7 @@ def test_external_disruptions_are_reported(
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_ffd_cannot_uncordon_nodes_cordoned_by_kubectl(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     """A task that needs the cordoned nodes is reported as having to wait, rather than as infeasible."""
     workflow_file = tmp_path / "train.yaml"
@@ -294,6 +302,7 @@ def test_ffd_cannot_uncordon_nodes_cordoned_by_kubectl(plane: ControlPlane, kube
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_running_pods_are_tracked_after_switch_to_shared_namespace(
     plane: ControlPlane, kubeconfig: Path, tmp_path: Path
 ) -> None:
@@ -313,6 +322,7 @@ def test_running_pods_are_tracked_after_switch_to_shared_namespace(
     asyncio.run(scenario())
 
 
+@pytest.mark.safety
 def test_no_pod_starts_twice_when_daemon_is_killed(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with real_world(tmp_path, plane, kubeconfig) as world:
@@ -355,6 +365,7 @@ async def is_ready(plane: ControlPlane, https: int, path: str = "/readyz") -> bo
         return response.status == 200
 
 
+@pytest.mark.full
 def test_in_cluster_daemon_config_works(
     plane: ControlPlane, kubeconfig: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -384,7 +395,8 @@ def test_in_cluster_daemon_config_works(
     assert (env["FFD_ADDRESS"], env["FFD_CA"]) == ("grpcs://ffd-daemon.ffd.svc:7443", plane.certificate.read_text())
 
 
-@pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+@pytest.mark.full
+@pytest.mark.postgres
 def test_in_cluster_high_availability_config_works(
     plane: ControlPlane, kubeconfig: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

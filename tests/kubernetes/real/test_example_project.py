@@ -27,10 +27,13 @@ from support.servers.package_index import PROJECT, package_index, wheels
 
 from ffd.plugins._auth.tokens import add_token
 
+pytestmark = [pytest.mark.full, pytest.mark.process]
+
 SHARED = {"name": "shared", "defaults": {"python": {"requirements": ["threadpoolctl"]}}}
 SHARED["tasks"] = {"one": {"run": "true"}, "two": {"needs": ["one"], "command": ["python", "-m", "threadpoolctl"]}}
 
 
+@pytest.mark.safety
 @pytest.mark.server
 @pytest.mark.timeout(900)
 def test_the_example_project_gives_the_same_model_with_and_without_a_daemon(

@@ -14,10 +14,12 @@ from support.kubernetes.kubelet_scripts import run_in_namespaces
 from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import real_cluster
 
+pytestmark = pytest.mark.server
+
 SETTINGS = f'image = "{BUSYBOX}"\nclaims = ["runs"]\ntemplates.host.host_network = true\n'
 
 
-@pytest.mark.slow
+@pytest.mark.full
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("scenario", ["twenty-copies", "host-network"])
 def test_the_example_finishes(scenario: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

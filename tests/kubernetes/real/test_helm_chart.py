@@ -31,6 +31,8 @@ from ffd.plugins._auth.tokens import TokenAuth, add_token
 from ffd.plugins._runtime.kubernetes.credentials import generate
 from ffd.plugins._support.tenant_policy import expand_tenant
 
+pytestmark = pytest.mark.server
+
 SETUPS = {"default": {}, "head nodes": HEAD_NODES, "shared volume": SHARED_VOLUME, "everything": EVERYTHING}
 
 

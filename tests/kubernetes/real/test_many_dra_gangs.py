@@ -13,7 +13,7 @@ from support.kubernetes.plane_fixtures import kubeconfig, plane
 __all__ = ["kubeconfig", "plane"]  # fixtures
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_200_random_gangs(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with dra_world(tmp_path, plane, kubeconfig) as world:

@@ -11,10 +11,11 @@ from support.kubernetes.control_plane import ControlPlane, NotInstalled
 from support.kubernetes.daemon_runs import until_succeeded
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import real_world
-from support.kubernetes.outages import GANG, degraded, running_daemon, until
+from support.kubernetes.outages import GANG, degraded, running_daemon
 from support.kubernetes.plane_fixtures import CONFIG
+from support.waiting import eventually_async
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.timeout(600), pytest.mark.safety]
 
 
 def kill_api_server(plane: ControlPlane) -> subprocess.Popen[bytes]:
@@ -32,12 +33,12 @@ def test_gang_submitted_during_a_restart_runs_once(tmp_path: Path) -> None:
             world.nodes._watching.cancel()  # The fake nodes do not survive an outage.
             process = kill_api_server(plane)
             workflow = str((await client.submit(GANG)).workflow)
-            await until(lambda: degraded(running))
+            await eventually_async(lambda: degraded(running))
             plane.run("kube-apiserver", process.args, plane.directory)
             await asyncio.to_thread(plane._until_ready)
             world.nodes._watching = asyncio.create_task(world.nodes._watch())
             await until_succeeded(client, workflow)
-            await until(lambda: not degraded(running))
+            await eventually_async(lambda: not degraded(running))
             assert list(world.nodes.started.values()) == [1, 1] and (await client.status()).epoch == 1
 
     (tmp_path / "plane").mkdir()

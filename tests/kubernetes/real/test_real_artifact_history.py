@@ -22,6 +22,8 @@ from support.kubernetes.shared_cluster import apply
 
 from ffd.client._client import Client
 
+pytestmark = [pytest.mark.full, pytest.mark.safety]
+
 
 def in_run_dir(script: str, path: str, **fields: object) -> dict[str, object]:
     return {"run": f'cd "$FFD_RUN_DIR"; {script}', "artifacts": {"out": {"path": f"$FFD_RUN_DIR/{path}"}}, **fields}

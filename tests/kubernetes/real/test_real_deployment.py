@@ -26,12 +26,13 @@ from support.kubernetes.control_plane import ControlPlane, NotInstalled
 from support.kubernetes.ffd_image import IMAGE, REPOSITORY
 from support.kubernetes.full_cluster import HOST, full_cluster, prepare
 from support.kubernetes.kubelet_scripts import run_in_namespaces
-from support.kubernetes.real_nodes import GATEWAY, until
+from support.kubernetes.real_nodes import GATEWAY
 from support.servers import helm, nginx, oidc_provider
 from support.servers.certificates import write_certificate
 from support.servers.lifecycle import accepts_connections
 from support.servers.package_index import PROJECT, package_index, wheels
 from support.servers.s3 import GARAGE_KEYS, garage_server
+from support.waiting import eventually
 
 from ffd.testing import _postgres
 from tools.binary.build import PYTHON
@@ -111,7 +112,7 @@ def check_guide(plane: ControlPlane, directory: Path, env: dict[str, str]) -> No
     credentials = plane.kubectl(*read_credentials)
 
     run("helm", "uninstall", "ffd", "--namespace", "ffd", "--wait")
-    until(lambda: not plane.kubectl("-n", "ffd", "get", "deployments,pods", "-o", "name"))
+    eventually(lambda: not plane.kubectl("-n", "ffd", "get", "deployments,pods", "-o", "name"))
     output = run_script(f"{commands}echo first run:\nffd logs hello.1\n", directory, env)
     second, first = output.split("first run:")
     assert "hello.2" in second and "hello from hi" in first, output
@@ -147,7 +148,7 @@ def check_team(plane: ControlPlane, directory: Path) -> None:
         release = ("team", CHART, "--namespace", NAMESPACE, "--values", directory / "values.json", "--wait")
         run("helm", "install", *release)
         service = plane.kubectl("-n", NAMESPACE, "get", "service/team-daemon", "-o", "jsonpath={.spec.clusterIP}")
-        until(lambda: accepts_connections(7443, service))  # kube-proxy may be a moment behind
+        eventually(lambda: accepts_connections(7443, service))  # kube-proxy may be a moment behind
         with nginx.Nginx(directory / "nginx", f"grpcs://{service}:7443", certificate=certificate) as proxy:
             os.environ |= {"FFD_ADDRESS": proxy.address, "FFD_PROJECT": TEAM, "SSL_CERT_FILE": str(certificate)}
             assert "logged in as sso:member" in provider.log_in(["ffd", "login"])
@@ -165,7 +166,7 @@ def check_upgrade(plane: ControlPlane, release: tuple[object, ...], directory: P
         run("helm", "upgrade", *release, "--set", "settings.retention.success_ms=30d")
         assert len(before | head_nodes(plane)) == 4, "the upgrade did not replace both head nodes"
         size = log.stat().st_size
-        until(lambda: log.stat().st_size > size)  # A command that starts during the takeover may fail.
+        eventually(lambda: log.stat().st_size > size)  # A command that starts during the takeover may fail.
     lines = log.read_text().splitlines()
     assert lines == [str(k + 1) for k in range(len(lines))], lines
     assert run("ffd", "logs", "digits/pick") == log.read_bytes()
@@ -232,7 +233,7 @@ def on_hold(task: str, path: Path) -> Iterator[None]:
     """Follow a task's log into a file. Enter once the task is on hold. On exit, release it and wait for its end."""
     with path.open("w") as log, subprocess.Popen(["ffd", "logs", "--follow", task], stdout=log) as follower:
         try:
-            until(lambda: "1" in path.read_text().splitlines() or follower.poll() is not None, WAIT_S)
+            eventually(lambda: "1" in path.read_text().splitlines() or follower.poll() is not None, timeout_s=WAIT_S)
             assert follower.poll() is None, run("ffd", "logs", "digits")
             yield
             release = subprocess.run(["ffd", "exec", task, "--", "touch", "go"], input=b"", timeout=WAIT_S)

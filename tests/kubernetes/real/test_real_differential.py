@@ -24,6 +24,8 @@ from support.kubernetes.shared_cluster import apply
 
 import ffd
 
+pytestmark = [pytest.mark.full, pytest.mark.safety]
+
 SEEDS = range(*map(int, os.environ.get("FFD_SEEDS", "1 5").split()))  # the first seed, and the one after the last
 # The default image has no Python.
 SETTINGS = f'image = "{BUSYBOX}"\ncheckpoint_claim = "runs"\nclaims = ["data"]\nsecrets = ["*"]\n'

@@ -13,8 +13,11 @@ from support.kubernetes import dra_objects as dra
 from support.kubernetes.daemon_runs import until_succeeded
 from support.kubernetes.images import BUSYBOX
 from support.kubernetes.kubelet_scripts import CONFIG, run_in_namespaces
-from support.kubernetes.real_nodes import real_cluster, until
+from support.kubernetes.real_nodes import real_cluster
 from support.kubernetes.shared_cluster import apply
+from support.waiting import eventually
+
+pytestmark = pytest.mark.full
 
 TASKS = {
     "train": {"run": 'test "$FFD_GPU_COUNT" = 2', "gang": 2, "resources": {"gpus": 2, "gpu_type": "A100"}},
@@ -33,7 +36,7 @@ def main(directory: Path) -> None:
         plane.kubectl("wait", "--for=create", "--timeout=60s", "-n", "ffd", "serviceaccount/default")
         script, log = Path(__file__).parents[2] / "support/kubernetes/dra_plugin.py", plane.directory / "dra.log"
         plane.run("dra", [sys.executable, str(script), dra.NVIDIA, str(directory / "node-1" / "kubelet")], directory)
-        until(lambda: "registered" in log.read_text())  # The kubelet deletes the slices of unregistered drivers.
+        eventually(lambda: "registered" in log.read_text())  # The kubelet deletes the slices of unregistered drivers.
         devices = dra.gpus(4, dra.A100, "40Gi") + dra.mig_devices(2)
         apply(plane, *dra.device_classes(), dra.resource_slice("127.0.0.1", dra.NVIDIA, devices))
         config, kubeconfig = directory / "ffd.toml", plane.write_daemon_kubeconfig(directory / "kubeconfig")
@@ -46,7 +49,7 @@ def main(directory: Path) -> None:
         def claims(action: str) -> set[str]:
             return {line.split()[1] for line in log.read_text().splitlines() if line.startswith(action)}
 
-        until(lambda: not plane.kubectl("get", "resourceclaims", "--all-namespaces", "-o", "name"))
+        eventually(lambda: not plane.kubectl("get", "resourceclaims", "--all-namespaces", "-o", "name"))
         assert len(claims("prepare")) == 3 and claims("unprepare") == claims("prepare"), log.read_text()
 
 

@@ -15,9 +15,11 @@ import pytest
 from support.kubernetes.control_plane import ControlPlane, NotInstalled
 from support.kubernetes.gang_role_checks import unequal_pods_start_together_and_leave_nothing
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, real_world, with_settings
-from support.kubernetes.kueue_checks import PODS, competing_pod_started, gang, names, until
+from support.kubernetes.kueue_checks import PODS, competing_pod_started, gang, names
 from support.kubernetes.occupied_node import take_second_node
 from support.kubernetes.plane_fixtures import CONFIG, kill_while_gangs_start
+from support.tiers import full_except
+from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
 from ffd.testing.conformance.runtime import Watched, Wish, opened
@@ -42,7 +44,7 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
 
 async def launch_without_capacity(world: KubernetesWorld, watched: Watched) -> None:
     await take_second_node(world)
-    await until(world, lambda: competing_pod_started(world))
+    await eventually_async(lambda: competing_pod_started(world))
     await watched.launch(gang(world, A, Wish(waits=True)))
 
 
@@ -50,7 +52,7 @@ async def until_unschedulable(world: KubernetesWorld, watched: Watched) -> None:
     async def has_reason() -> bool:
         return bool(DOES_NOT_FIT.search(watched.runtime.obstacles(7).get(A, "")))
 
-    await until(world, has_reason)
+    await eventually_async(has_reason)
     assert not world.starts(A, 1)
     assert world.settings_table.gang_backend == "ffd" or not world.starts(A, 0), "a PodGroup must bind all pods or none"
 
@@ -95,7 +97,7 @@ async def preemption_on_one_node_is_reported(world: KubernetesWorld) -> None:
         await take_second_node(world)
         exits = await watched.exits(A, len(ranks))
         assert {report.rank: report.kind for report in exits} == dict.fromkeys(ranks, "preempted")
-        await until(world, lambda: competing_pod_started(world))
+        await eventually_async(lambda: competing_pod_started(world))
 
 
 CHECKS = (
@@ -104,8 +106,11 @@ CHECKS = (
 )  # fmt: skip
 
 
+IN_CI = {"gang_starts_when_capacity_is_freed", "unschedulable_gang_times_out"}
+
+
 @pytest.mark.parametrize("backend", ["ffd", "podgroup"])
-@pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
+@pytest.mark.parametrize("check", full_except(IN_CI, CHECKS), ids=lambda check: check.__name__)
 def test_gangs(
     check: Callable[[KubernetesWorld], Awaitable[None]], backend: str, plane: ControlPlane, tmp_path: Path
 ) -> None:

@@ -28,7 +28,8 @@ from support.kubernetes.helm_chart import (
 
 from ffd.testing._ports import free_ports
 
-pytestmark = [pytest.mark.server, pytest.mark.long]
+pytestmark = pytest.mark.full
+
 
 CUSTOM_KINDS = ("HTTPRoute", "BackendTLSPolicy", "ServiceMonitor", "PrometheusRule")  # Their CRDs are not installed.
 

@@ -20,6 +20,8 @@ from support.kubernetes.shared_cluster import apply, container, injecting
 from ffd.client._client import Client
 from ffd.testing._polling import next_poll
 
+pytestmark = pytest.mark.full
+
 PATIENCE_S = 180
 SIDECAR = "trap exit TERM; sleep 99999 & wait"
 INJECTED = {  # The containers that the webhook adds, by the name of the task.

@@ -17,7 +17,6 @@ from collections import defaultdict
 from pathlib import Path
 
 import anyio
-import pytest
 from support.e2e.harness import RealDaemon
 from support.kubernetes.control_plane import ControlPlane
 from support.kubernetes.daemon_runs import until_succeeded
@@ -91,7 +90,6 @@ WORKFLOW = {
 }
 
 
-@pytest.mark.timeout(900)
 def test_gangs_artifacts_sdk_and_logs_work_on_real_nodes(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)
 

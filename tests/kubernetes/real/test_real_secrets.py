@@ -18,6 +18,8 @@ from ffd.core.reports import LaunchFailed
 from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
 
+pytestmark = pytest.mark.safety
+
 
 def set_up(plane: ControlPlane, directory: Path) -> Path:
     plane.kubectl("apply", "-k", str(CONFIG))

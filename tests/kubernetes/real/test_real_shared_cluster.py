@@ -25,6 +25,7 @@ from support.kubernetes.plane_fixtures import CONFIG
 from support.kubernetes.pod_settings import settings_of
 from support.kubernetes.shared_cluster import apply, shared_profile
 from support.kubernetes.volumes import ZONE, zonal_volume
+from support.tiers import full_except
 
 from ffd.client._client import Client
 from ffd.testing._polling import next_poll
@@ -33,13 +34,7 @@ from ffd.testing.conformance.runtime import CHECKS, Check
 LABELS = {"team": "{tenant}"}
 PLACEHOLDERS = "/api/v1/namespaces/ffd-autoscaling/pods"
 PATIENCE_S = 60
-# The profile changes how pods are admitted and how they end. It cannot affect these checks.
-UNAFFECTED = {
-    "report_only_launch_reports_unknown_replicas_as_lost", "an_attempt_that_never_started_can_be_stopped",
-    "the_inventory_is_sorted", "inventory_changes_are_reported_immediately", "capabilities_and_placements_are_reported",
-    "demand_is_accepted_at_any_time",
-}  # fmt: skip
-CASES = [pytest.param(check, marks=pytest.mark.slow if check.__name__ in UNAFFECTED else ()) for check in CHECKS]
+CASES = full_except({"a_gang_reports_each_rank", "a_failure_has_its_exit_code"}, CHECKS)
 
 
 @pytest.fixture(scope="module")
@@ -88,6 +83,7 @@ def test_conformance(check: Check, plane: ControlPlane, kubeconfig: Path, tmp_pa
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_doctor_reports_the_profile(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     async def scenario() -> None:
         async with real_world(tmp_path, plane, kubeconfig) as world:
@@ -100,6 +96,7 @@ def test_doctor_reports_the_profile(plane: ControlPlane, kubeconfig: Path, tmp_p
     asyncio.run(scenario())
 
 
+@pytest.mark.full
 def test_a_large_task_runs_in_the_zone_of_its_volume(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     """The task asks for more CPUs than the LimitRange's default limit."""
     volume, common = zonal_volume("ffd", "zonal", "b"), {"accessModes": ["ReadWriteOnce"], "storageClassName": ""}
@@ -150,6 +147,7 @@ def is_unschedulable(pod: dict[str, Any]) -> bool:
     )
 
 
+@pytest.mark.full
 def test_a_pool_grows_from_zero_for_a_whole_gang(plane: ControlPlane, kubeconfig: Path, tmp_path: Path) -> None:
     """The pool may have four nodes, so only one of the two gangs of three gets nodes, and both run there in turn."""
     started: list[dict[str, Any]] = []

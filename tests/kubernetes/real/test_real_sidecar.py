@@ -25,11 +25,14 @@ from support.kubernetes.gang_role_scenario import check_without_python
 from support.kubernetes.images import BUSYBOX, PYTHON, _pack
 from support.kubernetes.kubelet_scripts import CONFIG, VOLUMES, run_in_namespaces
 from support.kubernetes.real_daemon import configure_daemon
-from support.kubernetes.real_nodes import programs, real_cluster, until
+from support.kubernetes.real_nodes import programs, real_cluster
 from support.kubernetes.shared_cluster import RULES, apply
 from support.kubernetes.unchanged_programs import check_unchanged_programs
+from support.waiting import eventually
 
 import ffd
+
+pytestmark = pytest.mark.full
 
 WAIT_S = 120
 BARE = "docker.io/test/bare:1"  # One static program, and no shell, libc or Python.
@@ -117,7 +120,7 @@ def check_outage(plane: ControlPlane, daemon: RealDaemon, directory: Path) -> No
     reasons = {row["task"]: row["reason"] for row in staged.wait(WAIT_S).tasks}
     assert "exit code 3" in reasons["show"], (reasons, staged.logs())
     assert staged["show"].logs().endswith("content\n/ffd/sidecar/python/bin/busybox\n"), staged["show"].logs()
-    until(lambda: run["outlasts"].logs() and run["ends"].logs() and "got the signal" in run["hung"].logs())
+    eventually(lambda: run["outlasts"].logs() and run["ends"].logs() and "got the signal" in run["hung"].logs())
     pods = plane.kubectl("-n", "ffd", "get", "pods", "-o", "jsonpath={.items[*].metadata.name}").split()
     outlasts, ends = (next(name for name in pods if task in name) for task in ("outlasts", "ends"))
     assert plane.kubectl("-n", "ffd", "logs", outlasts).strip() == "0"
@@ -132,7 +135,7 @@ def check_outage(plane: ControlPlane, daemon: RealDaemon, directory: Path) -> No
     )
     assert list(directory.glob("node-*/logs/*outlasts*/task/0.log.*")), "the kubelet has not rotated the log"
     anyio.run(daemon.start)
-    until(lambda: run["outlasts"].logs().endswith(f"{LINES_COUNT}\n"))
+    eventually(lambda: run["outlasts"].logs().endswith(f"{LINES_COUNT}\n"))
     (directory / "runs/up").touch()
 
     states = {row["task"]: row["state"] for row in run.wait(WAIT_S).tasks}
@@ -147,7 +150,7 @@ def check_dead_sidecar(plane: ControlPlane, daemon: RealDaemon, directory: Path)
     """End a task while the kubelet delays the second restart of its sidecar."""
     task = {"run": f"echo first; {AWAIT % 'dead'}; echo last", "resources": SMALL, "volumes": VOLUMES}
     run = submit(daemon, directory / "dead", tasks={"task": task})
-    until(run["task"].logs)
+    eventually(run["task"].logs)
     kill_sidecars()
     for field in ("restartCount}=1", "started}=true"):
         condition = f"--for=jsonpath={{.status.initContainerStatuses[0].{field}"

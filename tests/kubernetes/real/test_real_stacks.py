@@ -14,13 +14,16 @@ from support.kubernetes.control_plane import ControlPlane
 from support.kubernetes.daemon_runs import until_succeeded
 from support.kubernetes.images import BUSYBOX, PYTHON
 from support.kubernetes.kubelet_scripts import CONFIG, run_in_namespaces
-from support.kubernetes.real_nodes import real_cluster, until
+from support.kubernetes.real_nodes import real_cluster
 from support.kubernetes.secret_objects import VALUE, objects
+from support.waiting import eventually
 
 import ffd
 from ffd.errors import Refusal
 from ffd.protocol._stack_text import format_report
 from ffd.testing._polling import next_poll
+
+pytestmark = pytest.mark.full
 
 WAIT_S = 180
 TRAIN = """import os, signal
@@ -38,6 +41,7 @@ HUNG = {
 }
 
 
+@pytest.mark.safety
 @pytest.mark.timeout(900)
 def test_pods_receive_secrets_and_their_stacks_are_read(tmp_path: Path) -> None:
     run_in_namespaces(__file__, tmp_path)
@@ -58,7 +62,7 @@ def main(directory: Path) -> None:
         anyio.run(daemon.start)
         try:
             anyio.run(check_secret, daemon)
-            until(lambda: not objects(plane, "secrets"))
+            eventually(lambda: not objects(plane, "secrets"))
             anyio.run(check_stacks, plane, daemon)
         finally:
             daemon.stop()

@@ -22,6 +22,8 @@ from support.kubernetes.real_nodes import GATEWAY, real_cluster
 
 import ffd
 
+pytestmark = pytest.mark.full
+
 WAIT_S = 240
 SOURCE = """
 import os, signal, sys, time

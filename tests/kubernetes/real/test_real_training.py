@@ -22,6 +22,8 @@ from support.kubernetes.kubelet_scripts import run_in_namespaces
 from support.kubernetes.real_daemon import configure_daemon
 from support.kubernetes.real_nodes import GATEWAY, kubelet_pid, real_cluster
 
+pytestmark = pytest.mark.safety
+
 FAULTS = {"each-once": list(CAUSES), "all": KINDS}
 NODES = ("127.0.0.1", "127.0.0.2")
 SETTINGS = f'image = "{PYTHON}"\nclaims = ["runs"]\ncheckpoint_claim = "runs"\nlost_ms = "4s"\n{SCHEDULING}'
@@ -57,7 +59,7 @@ class Kubelets(LocalMachine):
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("faults", ["each-once", pytest.param("all", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("faults", ["each-once", pytest.param("all", marks=pytest.mark.full)])
 def test_a_disturbed_run_ends_with_the_same_weights(
     faults: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

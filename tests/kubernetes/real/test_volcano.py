@@ -18,19 +18,23 @@ from support.kubernetes import kueue_checks
 from support.kubernetes.control_plane import ControlPlane, NotInstalled
 from support.kubernetes.fake_api import error_response
 from support.kubernetes.fake_volcano import FakeVolcano
-from support.kubernetes.gang_checks import BACKEND_NEUTRAL, GPUS, SAME_SIZE, Test, run
+from support.kubernetes.gang_checks import GPUS, IN_CI, SAME_SIZE, Test, run
 from support.kubernetes.gang_role_checks import QUEUE_CHECKS, launch, reinforcement_learning
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, real_world, with_settings
-from support.kubernetes.kueue_checks import PODS, competing_pod_started, gang, names, until
+from support.kubernetes.kueue_checks import PODS, competing_pod_started, gang, names
 from support.kubernetes.occupied_node import take_second_node
 from support.kubernetes.plane_fixtures import CONFIG, kill_while_gangs_start
 from support.kubernetes.real_volcano import open_queue, start_volcano
+from support.tiers import full_except
+from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources
 from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import ROOT
 from ffd.plugins._runtime.kubernetes.runtime import KubernetesRuntime
 from ffd.testing.conformance.runtime import Watched, Wish, attempt_of, opened
+
+pytestmark = pytest.mark.process
 
 NUMBERS = itertools.count()
 GROUPS = f"{ROOT}/namespaces/ffd/podgroups"
@@ -42,7 +46,7 @@ async def until_reason(world: KubernetesWorld, watched: Watched, reason: str) ->
     async def is_reported() -> bool:
         return bool(watched.runtime.obstacles(7).get(A) == reason)  # type: ignore[attr-defined]
 
-    await until(world, is_reported)
+    await eventually_async(is_reported)
 
 
 async def queue_behind_another_task(world: KubernetesWorld, watched: Watched) -> None:
@@ -104,7 +108,7 @@ async def missing_queue_is_reported(world: KubernetesWorld) -> None:
 
 async def no_pod_starts_while_one_node_is_taken(world: KubernetesWorld) -> None:
     await take_second_node(world)
-    await until(world, lambda: competing_pod_started(world))
+    await eventually_async(lambda: competing_pod_started(world))
     async with opened(world) as watched:
         await watched.launch(gang(world, A, Wish(waits=True)))
         reason = "the pod cannot be scheduled on its assigned node: the node does not have enough free nvidia.com/gpu"
@@ -117,14 +121,14 @@ async def no_pod_starts_while_one_node_is_taken(world: KubernetesWorld) -> None:
 async def no_role_starts_while_one_node_is_taken(world: KubernetesWorld) -> None:
     """Volcano binds a pod without requests in a separate step, which must also wait for the rest of the gang."""
     await take_second_node(world)
-    await until(world, lambda: competing_pod_started(world))
+    await eventually_async(lambda: competing_pod_started(world))
     async with opened(world) as watched:
         await launch(watched, reinforcement_learning())
 
         async def is_unschedulable() -> bool:
             return "cannot be scheduled" in watched.runtime.obstacles(7).get(A, "")  # type: ignore[attr-defined]
 
-        await until(world, is_unschedulable)
+        await eventually_async(is_unschedulable)
         assert list(world.nodes.started) == ["other"]
         await world.nodes.finish("other")
         await watched.started(A, 5)
@@ -133,7 +137,7 @@ async def no_role_starts_while_one_node_is_taken(world: KubernetesWorld) -> None
 async def unschedulable_gang_times_out(world: KubernetesWorld) -> None:
     with_settings(world, patience_ms=100)
     await take_second_node(world)
-    await until(world, lambda: competing_pod_started(world))
+    await eventually_async(lambda: competing_pod_started(world))
     async with opened(world) as watched:
         await watched.launch(gang(world, A, Wish(waits=True)))
         await watched.until(lambda reports: any(isinstance(report, LaunchFailed) for report in reports))
@@ -159,10 +163,7 @@ REAL_CHECKS = (
     *SAME_SIZE, *CHECKS, no_pod_starts_while_one_node_is_taken, unschedulable_gang_times_out, preemption_is_reported,
     kill_while_gangs_start, *QUEUE_CHECKS, no_role_starts_while_one_node_is_taken,
 )  # fmt: skip
-REAL_CASES = [
-    pytest.param(check, marks=pytest.mark.slow if check.__name__ in BACKEND_NEUTRAL else pytest.mark.server)
-    for check in REAL_CHECKS
-]
+REAL_CASES = full_except(IN_CI, REAL_CHECKS)
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)

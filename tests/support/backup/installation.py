@@ -7,8 +7,6 @@ import os
 import shutil
 import subprocess
 import sys
-import threading
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -17,17 +15,10 @@ from click.testing import CliRunner
 
 import ffd
 from ffd._cli.main import main
+from support.waiting import eventually
 
-WAIT_S, POLL_S = 120.0, 0.02
+WAIT_S = 120.0
 ROOT = str(Path(ffd.__file__).parent.parent)
-
-
-def until(condition, what: str = "the condition"):
-    deadline_s = time.monotonic() + WAIT_S
-    while not (result := condition()):
-        assert time.monotonic() < deadline_s, f"timed out waiting for {what}"
-        threading.Event().wait(POLL_S)
-    return result
 
 
 @contextmanager
@@ -92,7 +83,7 @@ class Installation:
 
         with (self.home / "daemon.log").open("ab") as log:
             self.daemon = self.spawn("daemon", "run", *flags, source=self.source, stdout=log, stderr=log)
-        until(leads, "the daemon")
+        eventually(leads, what="the daemon")
 
     def stop(self) -> None:
         self.daemon.terminate()

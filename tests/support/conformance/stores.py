@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from ffd.plugins._store.postgres.settings import PostgresSettings
 from ffd.plugins._store.postgres.store import PostgresStore
 from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import Store
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import new_database
 from ffd.testing.conformance._store_setup import Opener
 
 
@@ -28,6 +26,3 @@ def postgres(directory: Path) -> Opener:
         return await PostgresStore(PostgresSettings(dsn=dsn), directory).__aenter__()
 
     return open_store
-
-
-NEEDS_POSTGRES = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)

@@ -10,10 +10,10 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import anyio
-import anyio.lowlevel
 
 from ffd.client._client import Client
 from ffd.errors import Unavailable
+from support.waiting import eventually_async
 
 START_S = 120.0
 
@@ -38,10 +38,8 @@ class RealDaemon:
     async def start(self) -> None:
         """Start the daemon and wait until it is the leader."""
         self.spawn()
-        with anyio.fail_after(START_S):
-            await self.says('"loaded"')
-            while not await self._is_leader():
-                await anyio.lowlevel.checkpoint()
+        await self.says('"loaded"')
+        await eventually_async(self._is_leader, what="the daemon to lead")
 
     async def stand_by(self) -> None:
         """Start the daemon and wait until it is a standby for the current leader."""

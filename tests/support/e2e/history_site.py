@@ -12,7 +12,6 @@ import anyio.lowlevel
 from click.testing import CliRunner
 
 from ffd._cli.main import main
-from ffd.testing._polling import next_poll
 from support.e2e.harness import RealDaemon
 from support.servers.lifecycle import free_ports
 
@@ -63,9 +62,3 @@ class Site:
 def token_entry(user: str) -> str:
     digest = hashlib.sha256(f"token-of-{user}".encode()).hexdigest()
     return f'[[token]]\nname = "{user}"\nsha256 = "{digest}"\nprojects = ["{user}"]\n'
-
-
-async def until(condition) -> None:
-    with anyio.fail_after(120):
-        while not condition():
-            await next_poll()

@@ -6,14 +6,10 @@ import os
 from pathlib import Path
 
 import anyio
-import pytest
 
 import ffd
-from ffd.testing._postgres import NO_POSTGRES, programs
 from support.e2e.harness import RealDaemon
 from support.forked_cli import run_ffd
-
-needs_postgres = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
 
 def command(directory: Path, *args: str) -> tuple[int, str]:

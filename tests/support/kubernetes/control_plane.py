@@ -16,12 +16,12 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
-from threading import Event
 
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from ffd.testing._ports import free_ports
+from support.tiers import refuse_in_quick_tier
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ffd-tests"
 PACKAGES = ("etcd=3.4.16", "kubernetes-client=1.34", "kubernetes-server=1.34")
@@ -48,6 +48,7 @@ class NotInstalled(Exception):
 
 def installed() -> Path:
     """Install the binaries if necessary and return their directory. Concurrent callers wait for the install."""
+    refuse_in_quick_tier("Kubernetes")
     directory = CACHE / "-".join(PACKAGES).replace("=", "-")
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(f"{directory}.lock", "w") as lock:
@@ -236,4 +237,4 @@ class ControlPlane:
                 assert not ended and time.monotonic() < deadline_s, (
                     f"{error}; exited processes: {ended}; logs: {self.directory}"
                 )
-            Event().wait(0.5)  # Each kubectl takes a tenth of a second of CPU time from the server.
+            time.sleep(0.5)  # Each kubectl takes a tenth of a second of CPU time from the server.

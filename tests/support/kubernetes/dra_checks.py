@@ -7,18 +7,15 @@ import itertools
 import json
 import random
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any
 
-import anyio
 import pytest
 
 from ffd.core.spec import Gang
 from ffd.errors import Unavailable
 from ffd.plugins._runtime.kubernetes import runtime
-from ffd.testing._polling import next_poll
 from ffd.testing.conformance.runtime import attempt_of, opened
 from support.e2e.harness import RealDaemon
 from support.kubernetes import dra_objects as dra
@@ -30,6 +27,7 @@ from support.kubernetes.dra_objects import AMD, DOMAINS, DRANET, NVIDIA, ROOT, J
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import KubernetesWorld, real_world
 from support.kubernetes.shared_cluster import apply
+from support.waiting import eventually_async
 
 PATIENCE_S = 200.0
 NVIDIA_GROUP = "resource.nvidia.com"
@@ -55,17 +53,11 @@ async def dra_world(directory: Path, plane: ControlPlane, kubeconfig: Path) -> A
                 await world.nodes.call("DELETE", f"{ROOT}/{kind}")
 
 
-async def eventually(condition: Callable[[], Awaitable[Any]]) -> None:
-    with anyio.fail_after(PATIENCE_S):
-        while not await condition():
-            await next_poll()
-
-
 async def until_none(world: KubernetesWorld, path: str) -> None:
     async def is_empty() -> bool:
         return not (await world.nodes.call("GET", path))["items"]
 
-    await eventually(is_empty)
+    await eventually_async(is_empty)
 
 
 async def allocated(world: KubernetesWorld, task: str) -> list[str]:
@@ -113,7 +105,7 @@ async def finish_some_gangs(world: KubernetesWorld, rng: random.Random, sizes: d
         return bool(gangs) and running.items() <= sizes.items()
 
     try:
-        await eventually(all_run)
+        await eventually_async(all_run)
     except TimeoutError:
         pods = [pod for pods in gangs.values() for pod in pods if pod["status"]["phase"] != "Running"]
         pytest.fail(f"pods did not start: {[(pod['metadata']['name'], pod['status']) for pod in pods]}")
@@ -201,7 +193,7 @@ async def select_and_align_devices(world: KubernetesWorld, plane: ControlPlane) 
         async def is_explained() -> bool:
             return watched.runtime.obstacles(7).get(late.attempt, "").endswith("free devices for the pod's claims")
 
-        await eventually(is_explained)
+        await eventually_async(is_explained)
         await world.nodes.finish(world.name(attempt_of("plain")))
         await watched.started(late.attempt)
 
@@ -232,7 +224,7 @@ async def share_a_node_and_a_quota(world: KubernetesWorld, plane: ControlPlane) 
         await until_none(world, f"{NAMESPACED}/resourceclaims")
         await world.nodes.call("POST", quotas, quota)
         try:
-            await eventually(has_status)
+            await eventually_async(has_status)
             first, second = (order_on(world, task, node, node, node, gpu_count=1) for task in ("first", "second"))
             await watched.launch(first)
 
@@ -249,7 +241,7 @@ async def share_a_node_and_a_quota(world: KubernetesWorld, plane: ControlPlane) 
             assert not await is_launched()
             for rank in range(3):
                 await world.nodes.finish(world.name(first.attempt, rank))
-            await eventually(is_launched)
+            await eventually_async(is_launched)
             await watched.started(second.attempt, 3)
         finally:
             await world.nodes.call("DELETE", f"{quotas}/gpus")
@@ -276,7 +268,7 @@ async def join_a_compute_domain(world: KubernetesWorld, plane: ControlPlane) -> 
         async def is_explained() -> bool:
             return "ffd-7-a-0-1-channel" in watched.runtime.obstacles(7).get(order.attempt, "")
 
-        await eventually(is_explained)
+        await eventually_async(is_explained)
         (domain,) = (await world.nodes.call("GET", DOMAINS_PATH))["items"]
         request = {"name": "channel", "exactly": {"deviceClassName": "compute-domain-default-channel.nvidia.com"}}
         name, spec = domain["spec"]["channel"]["resourceClaimTemplate"]["name"], {"devices": {"requests": [request]}}

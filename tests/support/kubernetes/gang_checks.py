@@ -13,15 +13,8 @@ from support.kubernetes.kubernetes_world import KubernetesWorld, fake_world
 GPUS = 16
 # Only the `ffd` backend supports adding replicas to a gang after launch.
 SAME_SIZE = [check for check in CHECKS if check.__name__ != "a_late_launch_completes_a_gang"]
-# These checks do not depend on who admits a gang. CI runs them on the fakes and on the plain real control plane.
-BACKEND_NEUTRAL = {
-    "outputs_come_with_the_exit", "concurrent_exits_are_all_reported",
-    "report_only_launch_reports_unknown_replicas_as_lost", "report_only_launch_resends_status_after_a_restart",
-    "ignoring_sigterm_leads_to_sigkill_after_the_grace_period", "a_shorter_grace_wins",
-    "an_attempt_that_never_started_can_be_stopped", "an_exited_replica_can_be_stopped",
-    "running_replicas_are_not_forgotten", "the_inventory_is_sorted", "inventory_changes_are_reported_immediately",
-    "capabilities_and_placements_are_reported", "demand_is_accepted_at_any_time",
-}  # fmt: skip
+# The checks that CI runs on the real Kueue and Volcano.
+IN_CI = {"a_gang_reports_each_rank", "gang_larger_than_quota_fails", "kill_while_gangs_start"}
 Test = Callable[[KubernetesWorld], Awaitable[None]]
 
 

@@ -18,7 +18,8 @@ from ffd.plugins._runtime.kubernetes.gangs.gang_volcano import ROOT as VOLCANO
 from ffd.plugins._runtime.kubernetes.settings import PodTemplate
 from ffd.testing.conformance.runtime import Watched, attempt_of, opened
 from support.kubernetes.kubernetes_world import TEAM, A, KubernetesWorld, with_settings
-from support.kubernetes.kueue_checks import PODS, WORKLOADS, names, until
+from support.kubernetes.kueue_checks import PODS, WORKLOADS, names
+from support.waiting import eventually_async
 
 CREDENTIALS = {"FFD_ADDRESS": "grpcs://127.0.0.1:1", "FFD_TOKEN": "t"}
 VOLCANO_GROUPS = f"{VOLCANO}/namespaces/ffd/podgroups"
@@ -88,7 +89,7 @@ async def unequal_pods_start_together_and_leave_nothing(world: KubernetesWorld) 
             paths = [PODS, *{"kueue": [WORKLOADS], "volcano": [VOLCANO_GROUPS]}.get(backend, [])]
             return not [name for path in paths for name in await names(world, path) if name.startswith(group)]
 
-        await until(world, is_gone)
+        await eventually_async(is_gone)
 
 
 async def roles_wait_for_the_queue_together(world: KubernetesWorld) -> None:
@@ -102,7 +103,7 @@ async def roles_wait_for_the_queue_together(world: KubernetesWorld) -> None:
         async def is_waiting() -> bool:
             return "waiting for quota" in watched.runtime.obstacles(7).get(A, "")  # type: ignore[attr-defined]
 
-        await until(world, is_waiting)
+        await eventually_async(is_waiting)
         assert list(world.nodes.started) == [world.name(first.attempt)]
         await world.nodes.finish(world.name(first.attempt))
         await watched.started(A, 5)

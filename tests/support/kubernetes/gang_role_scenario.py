@@ -18,7 +18,7 @@ from ffd._source import parse_source
 from support.e2e.harness import RealDaemon
 from support.kubernetes.control_plane import ControlPlane
 from support.kubernetes.images import BUSYBOX, PYTHON
-from support.kubernetes.real_nodes import until
+from support.waiting import eventually
 
 EXAMPLE = Path(__file__).parents[3] / "config/examples/gang-roles.yaml"
 WAIT_S = 180
@@ -56,9 +56,9 @@ def pod_names(plane: ControlPlane) -> list[str]:
 def check_example(plane: ControlPlane, daemon: RealDaemon, directory: Path, copies_count: int, **fields: Any) -> None:
     """Submit copies to a cluster of two nodes, which fits one at a time, and kill a server of the first."""
     started, go = directory / "runs/started", directory / "runs/go"
-    until(lambda: not pod_names(plane))  # Earlier workflows may still have pods.
+    eventually(lambda: not pod_names(plane))  # Earlier workflows may still have pods.
     first, *others = (submit(daemon, directory, example(**fields)) for _ in range(copies_count))
-    until(lambda: started.exists() or first.state == "failed", WAIT_S)
+    eventually(lambda: started.exists() or first.state == "failed", timeout_s=WAIT_S)
     assert started.exists(), (first.tasks, first.logs())
     labels = plane.kubectl("-n", "ffd", "get", "pods", "-l", "ffd/gang-role", "-o", "jsonpath={..ffd/gang-role}")
     assert sorted(labels.split()) == ["reward", "rollout", "rollout", "trainer"]
@@ -70,7 +70,7 @@ def check_example(plane: ControlPlane, daemon: RealDaemon, directory: Path, copi
     log = first["learn"].logs()
     ports = re.findall(r"listens on port (\d+)", log)
     assert (len(ports), len(set(ports))) == (4, 3) and "restart 1 of 3" in log and "restart 2" not in log, log
-    until(lambda: not pod_names(plane))
+    eventually(lambda: not pod_names(plane))
     started.unlink()
     go.unlink()
 

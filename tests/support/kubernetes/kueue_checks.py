@@ -6,19 +6,16 @@ namespace. A pod that ffd does not manage competes for the quota.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Awaitable, Callable
-
 import msgspec
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
 from ffd.core.reports import LaunchFailed
 from ffd.core.spec import Resources
-from ffd.testing._polling import next_poll
-from ffd.testing.conformance.runtime import PATIENCE_S, Wish, attempt_of, opened
+from ffd.testing.conformance.runtime import Wish, attempt_of, opened
 from support.kubernetes.fake_kueue import GROUP, ROOT
 from support.kubernetes.kubernetes_world import KubernetesWorld
+from support.waiting import eventually_async
 
 A = attempt_of("a")
 PODS = "/api/v1/namespaces/ffd/pods"
@@ -43,13 +40,6 @@ async def create_competing_pod(world: KubernetesWorld, gpus: int, priority: str 
     await world.nodes.call("POST", PODS, pod)
 
 
-async def until(world: KubernetesWorld, condition: Callable[[], Awaitable[bool]]) -> None:
-    """Poll `condition` until it is true."""
-    async with asyncio.timeout(PATIENCE_S):
-        while not await condition():
-            await next_poll()
-
-
 async def names(world: KubernetesWorld, path: str) -> list[str]:
     return [item["metadata"]["name"] for item in (await world.nodes.call("GET", path))["items"]]
 
@@ -61,7 +51,7 @@ async def competing_pod_started(world: KubernetesWorld) -> bool:
 async def gang_waits_for_quota(world: KubernetesWorld) -> None:
     """Check that each pod starts on the node that ffd chose once the competing pod has finished."""
     await create_competing_pod(world, 8)
-    await until(world, lambda: competing_pod_started(world))
+    await eventually_async(lambda: competing_pod_started(world))
     async with opened(world) as watched:
         await watched.launch(gang(world, A, Wish(waits=True)))
         expected = {A: "waiting for quota in the Kueue queue default: 8 more nvidia.com/gpu needed"}
@@ -69,7 +59,7 @@ async def gang_waits_for_quota(world: KubernetesWorld) -> None:
         async def is_reported() -> bool:
             return bool(watched.runtime.obstacles(7) == expected)  # type: ignore[attr-defined]
 
-        await until(world, is_reported)
+        await eventually_async(is_reported)
         assert list(world.nodes.started) == ["other"]
         await world.nodes.finish("other")
         await watched.started(A, 2)
@@ -82,7 +72,7 @@ async def gang_waits_for_quota(world: KubernetesWorld) -> None:
 async def pending_gang_can_be_cancelled(world: KubernetesWorld) -> None:
     """Check that no pod or Workload remains, even though Kueue adds finalizers to grouped pods."""
     await create_competing_pod(world, 8)
-    await until(world, lambda: competing_pod_started(world))
+    await eventually_async(lambda: competing_pod_started(world))
     async with opened(world) as watched:
         await watched.launch(gang(world, A, Wish()))
         await watched.runtime.stop(A, 2, 0, "cancelled")
@@ -90,7 +80,7 @@ async def pending_gang_can_be_cancelled(world: KubernetesWorld) -> None:
             "the replica was stopped before it started"
         ] * 2
         await watched.runtime.forget([A])
-        await until(world, lambda: only_competing_pod_remains(world))
+        await eventually_async(lambda: only_competing_pod_remains(world))
         assert list(world.nodes.started) == ["other"]
 
 
@@ -113,7 +103,7 @@ async def preemption_stops_entire_gang(world: KubernetesWorld) -> None:
         )
         await watched.runtime.forget([A])
         await watched.launch(gang(world, retry, Wish()))
-        await until(world, lambda: competing_pod_started(world))
+        await eventually_async(lambda: competing_pod_started(world))
         await world.nodes.finish("other")
         await watched.exits(retry, 2)
         assert world.starts(retry, 0) == world.starts(retry, 1) == 1

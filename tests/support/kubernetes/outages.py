@@ -6,10 +6,9 @@ import asyncio
 import json
 import random
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-import anyio
 import pytest
 from aiohttp import web
 
@@ -18,7 +17,6 @@ from ffd._daemon import bootstrap
 from ffd._daemon.execution import launcher
 from ffd.client._client import Client
 from ffd.plugins._runtime.kubernetes.client import health, optional_watch, reflector
-from support.kubernetes.daemon_runs import PATIENCE_S
 from support.kubernetes.fake_api import TOKEN, error_response
 from support.kubernetes.fake_nodes import Life
 from support.kubernetes.kubernetes_world import KubernetesWorld
@@ -115,13 +113,6 @@ async def running_daemon(
     world.nodes.behave = lambda pod: Life(waits=pod["spec"]["containers"][0]["command"] == ["serve"], log=("hi",))
     async with bootstrap.running(build(tables, "test")) as running, await Client.connect(running.address) as client:
         yield running, client
-
-
-async def until(condition: Callable[[], object]) -> None:
-    with anyio.fail_after(PATIENCE_S):
-        while not condition():
-            with anyio.move_on_after(0.01):
-                await anyio.sleep_forever()
 
 
 def degraded(running: bootstrap.Running) -> str:

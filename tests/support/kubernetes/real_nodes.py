@@ -19,10 +19,10 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from threading import Event
 
 from support.kubernetes.control_plane import GO_SETTINGS, INSTALL_S, ControlPlane, NotInstalled, installed
 from support.kubernetes.images import BUSYBOX, make_images
+from support.waiting import eventually
 
 PACKAGES = ("busybox-static", "containerd", "containernetworking-plugins", "runc")
 COREDNS = "coredns=1.8.4"
@@ -121,15 +121,6 @@ def real_cluster(
                 process.wait()
 
 
-def until(condition: Callable[[], object], wait_s: int = 120) -> None:
-    """Poll a condition for which the cluster has no event."""
-    for _ in range(wait_s * 4):
-        if condition():
-            return
-        Event().wait(0.25)
-    raise AssertionError("timed out")
-
-
 def remove_cgroups(directory: Path) -> None:
     """Remove the cgroups of a stopped cluster's containers, which outlive their processes."""
     kinds = [f"node-*/containerd/io.containerd.grpc.v1.cri/{kind}/*" for kind in ("containers", "sandboxes")]
@@ -143,7 +134,7 @@ def remove_cgroups(directory: Path) -> None:
                 group.rmdir()
         return not groups
 
-    until(remove_all)
+    eventually(remove_all)
 
 
 def kubelet_pid(node: str) -> int:

@@ -14,6 +14,7 @@ from typing import Any
 import yaml
 
 from support.kubernetes.control_plane import ControlPlane
+from support.waiting import eventually
 
 Json = dict[str, Any]
 RESTRICTED = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}
@@ -105,6 +106,5 @@ def shared_profile(plane: ControlPlane) -> Iterator[None]:
         apply(plane, *yaml.safe_load_all(RULES))
         plane.kubectl("-n", "ffd", "wait", "--for=jsonpath={.status.used.pods}", "--timeout=60s", "quota/shared")
         probe = ("-n", "default", "run", "probe", "--image=any", "--labels=a=b", "--dry-run=server")
-        while plane.kubectl(*probe, check=False):
-            pass  # Wait for the policy to take effect.
+        eventually(lambda: not plane.kubectl(*probe, check=False), what="the policy to take effect")
         yield

@@ -17,11 +17,8 @@ from support.e2e.harness import RealDaemon
 from support.e2e.shell_scenario import Terminal, stop_shells
 from support.kubernetes.images import BUSYBOX
 from support.kubernetes.kubelet_scripts import VOLUMES
-from support.kubernetes.real_nodes import until
-
-TESTS = Path(__file__).parents[2]
-
-from support.sampling import nvml_stand_in  # noqa: E402
+from support.sampling import nvml_stand_in
+from support.waiting import eventually
 
 LINK = "https://wandb.ai/lab/llm/runs/abc"
 HELD_BYTES = 64 << 20
@@ -64,17 +61,19 @@ def check_unchanged_programs(daemon: RealDaemon, directory: Path) -> None:
     nvml_stand_in.set_devices(nvml_stand_in.build(directory / "runs"), "GPU-a -1 55 -1 1024 ok")
     project = directory / "unchanged"
     project.mkdir()
-    shutil.copy(TESTS / "support/curves/event_writer.py", project)
+    shutil.copy(Path(__file__).parents[1] / "curves/event_writer.py", project)
     document = {"name": "same", "code": ".", "fail_fast": False, "defaults": {"resources": SMALL}, "tasks": TASKS}
     for name, text in (("train.py", TRAIN), ("model", "initial"), ("same.json", json.dumps(document))):
         (project / name).write_text(text)
     run, cli = ffd.connect(daemon.address).submit(project / "same.json"), Cli(daemon.address)
-    until(lambda: run["crashes"].state == "failed")
+    eventually(lambda: run["crashes"].state == "failed")
     with ExitStack() as stack:
         stack.callback(stop_shells, daemon.address)
         terminal = Terminal(stack, daemon.address, "same/crashes", "--image", BUSYBOX)
         check_running(run, cli, project)
-        until(lambda: [row["task"] for row in run.tasks if row["state"] not in ("succeeded", "failed")] == ["hangs"])
+        eventually(
+            lambda: [row["task"] for row in run.tasks if row["state"] not in ("succeeded", "failed")] == ["hangs"]
+        )
         run.cancel()
         check_shell(terminal, stack, daemon.address)
     check_ended(run.wait(WAIT_S), cli, project)
@@ -94,13 +93,13 @@ def check_running(run: ffd.Run, cli: Cli, project: Path) -> None:
         use = (page()["task"]["use"] or {}).get("overall", {})
         return use.get("gpu_percent") == 55 and HELD_BYTES < use["memory_bytes"] < 4 * HELD_BYTES
 
-    until(lambda: "step 1" in run["hangs"].logs())
+    eventually(lambda: "step 1" in run["hangs"].logs())
     assert "\n  train.py:9 in <module>" in succeed(cli, "stack", "same/hangs")
     # The GPU sampler and the metrics reader are older than the program, and have another directory or other variables.
     assert succeed(cli, "exec", "same/hangs", "--", "sh", "-c", 'cat model "$FFD_ARTIFACT_model"') == "firstfirst"
     succeed(cli, "cp", "same/hangs:model", project / "copied")
     assert (project / "copied").read_text() == "first"
-    until(is_measured)
+    eventually(is_measured)
     assert LINK in str(page()["trackers"]["links"])
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 
 import pytest
+from hypothesis import Phase, settings
 
 gc.set_threshold(100_000)
 
@@ -12,8 +13,5 @@ gc.set_threshold(100_000)
 @pytest.hookimpl(trylast=True)  # after the settings for all tests
 def pytest_configure(config):
     """Keep Hypothesis from shrinking a failing example, which can take minutes, and from saving it."""
-    if any("test_semantics.py" not in test for test in config.args):
-        from hypothesis import Phase, settings
-
-        settings.register_profile("planted", settings.default, phases=[Phase.explicit, Phase.generate], database=None)
-        settings.load_profile("planted")
+    settings.register_profile("planted", settings.default, phases=[Phase.explicit, Phase.generate], database=None)
+    settings.load_profile("planted")

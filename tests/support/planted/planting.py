@@ -77,6 +77,7 @@ def run_tests(directory: Path, tests: str, *options: str) -> subprocess.Complete
         "hypothesispytest",
         *options,
     ]
+    command += ["-p", "support.effort", "--effort=ci"]
     overrides = {
         "PYTHONPATH": os.pathsep.join([str(directory), str(directory / "tests")]),
         "PYTHONDONTWRITEBYTECODE": "1",

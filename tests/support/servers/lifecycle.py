@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from ffd.testing._ports import free_ports as free_ports
+from support.tiers import refuse_in_quick_tier
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ffd-tests"
 INSTALL_S = 900
@@ -26,6 +27,7 @@ def installed(name, proof, install):
 
     Skip the test, with the reason, if the installation fails. Concurrent callers wait for each other.
     """
+    refuse_in_quick_tier(name)
     directory = CACHE / name
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(CACHE / f"{name}.lock", "w") as lock:

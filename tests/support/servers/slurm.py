@@ -366,7 +366,7 @@ def until(condition, what):
     while not (value := condition()):
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"timed out waiting for {what}")
-        threading.Event().wait(0.05)
+        time.sleep(0.05)
     return value
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import threading
 import time
 from collections import defaultdict
 from contextlib import contextmanager
@@ -112,5 +111,5 @@ def until(condition, what):
     deadline_s = time.monotonic() + WAIT_S
     while not (value := condition()):
         assert time.monotonic() < deadline_s, f"timed out waiting for {what}"
-        threading.Event().wait(POLL_S)
+        time.sleep(POLL_S)
     return value
