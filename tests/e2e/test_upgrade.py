@@ -19,6 +19,8 @@ from support.e2e.releases import PREVIOUS_RELEASE, ROOT, install
 
 import ffd
 
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
+
 TIMEOUT_S = 60
 TASKS = ("script", "installed", "standalone")
 
