@@ -60,6 +60,8 @@ async def test_eventually_async_also_ends_a_call_that_hangs():
 
 
 def test_shared_code_is_imported_only_from_support():
-    pattern = re.compile(r"^(from|import) (\w+\.)*(test_|conftest)", re.MULTILINE)
-    importers = [path.name for path in Path(__file__).parent.rglob("*.py") if pattern.search(path.read_text())]
+    files = list(Path(__file__).parent.rglob("*.py"))
+    forbidden = {path.stem for path in files if path.stem.startswith(("test_", "conftest"))}
+    imports = re.compile(r"^(?:from|import) (?:\w+\.)*(\w+)", re.MULTILINE)
+    importers = [path.name for path in files if set(imports.findall(path.read_text())) & (forbidden - {path.stem})]
     assert importers == ["test_real_nginx_api.py"]  # repeats other files' tests through a proxy

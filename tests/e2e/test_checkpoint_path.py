@@ -32,12 +32,14 @@ def test_gang_resumes_from_its_own_files_and_stores_them(daemon: RealDaemon, tmp
     check_checkpoint_paths(ffd.connect(daemon.address), tmp_path / "project", cases)
 
 
+@pytest.mark.safety
 @pytest.mark.full
 @pytest.mark.timeout(400)
 def test_every_pair_of_equal_and_nested_paths(daemon: RealDaemon, tmp_path: Path) -> None:
     check_checkpoint_paths(ffd.connect(daemon.address), tmp_path / "project", pairwise_cases())
 
 
+@pytest.mark.safety
 def test_program_may_replace_or_move_the_directory_itself(daemon: RealDaemon, tmp_path: Path) -> None:
     swap = """
         step=$(cat out/step); mkdir new; echo $((step + 10)) >new/step; touch new/$FFD_ATTEMPT

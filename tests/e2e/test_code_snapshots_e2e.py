@@ -85,6 +85,7 @@ def tasks(ref: str = "w") -> dict[str, tuple[int | None, bool]]:
     return {page["name"]: (page["outputs"].get("n"), bool(page["reused_count"])) for page in pages}
 
 
+@pytest.mark.safety
 def test_cache_and_retry_follow_the_snapshot(project: Path) -> None:
     run = ("run", "project/w.yaml", "-p", "scale=10")
     assert "3 files" in cli(*run).stderr

@@ -150,6 +150,7 @@ class Board:
         return [self.answer]
 
 
+@pytest.mark.safety
 @pytest.mark.anyio
 async def test_only_workers_with_the_key_join(monkeypatch: pytest.MonkeyPatch) -> None:
     board: Any = Board()
@@ -174,6 +175,7 @@ async def test_only_workers_with_the_key_join(monkeypatch: pytest.MonkeyPatch) -
         assert await near.receive() == {"done": True}
 
 
+@pytest.mark.safety
 @pytest.mark.anyio
 async def test_a_worker_refuses_a_leader_without_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
     async def pose(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -89,6 +89,7 @@ def test_exec_and_port_forward(site, tmp_path):
     check_exec_and_port_forward(site.daemon, tmp_path / "project", proxy=site.proxy.address)
 
 
+@pytest.mark.safety
 def test_code_outputs_and_artifacts(site, tmp_path):
     project, cli = tmp_path / "project", Cli(site.proxy.address)
     project.mkdir()
@@ -123,6 +124,7 @@ def test_quiet_streams_survive_the_idle_timeout_and_a_reload(site, tmp_path):
     assert code == 0 and "proxy" not in stderr and "connection" not in stderr, stderr
 
 
+@pytest.mark.safety
 def test_the_audit_log_has_the_address_of_the_client(site):
     headers = {"Authorization": f"Bearer {TOKEN}", "X-Forwarded-For": "192.0.2.1", "Content-Type": "application/json"}
     with connect(site, "127.0.0.9") as connection:

@@ -29,6 +29,7 @@ def blob_file(daemon: RealDaemon, content: bytes) -> Path:
     return daemon.state / "blobs/projects/default/_sha256" / hashlib.sha256(content).hexdigest()
 
 
+@pytest.mark.safety
 def test_stored_files_and_directories_reach_a_private_directory(daemon: RealDaemon) -> None:
     tasks = {
         "one": {
@@ -56,6 +57,7 @@ def test_stored_files_and_directories_reach_a_private_directory(daemon: RealDaem
     assert os.listdir(private) == ["new"]
 
 
+@pytest.mark.safety
 def test_code_is_a_private_copy_and_only_new_files_remain(daemon: RealDaemon, tmp_path: Path) -> None:
     files = {
         "src/pkg/m.py": "def f(): return {'got': open('conf').read()}",
@@ -80,6 +82,7 @@ def test_code_is_a_private_copy_and_only_new_files_remain(daemon: RealDaemon, tm
     assert sorted(str(path.relative_to(private)) for path in private.rglob("*")) == ["conf", "sub", "sub/made"]
 
 
+@pytest.mark.safety
 def test_a_gang_stores_the_files_of_all_ranks(daemon: RealDaemon, tmp_path: Path) -> None:
     script = "mkdir d; echo $FFD_RANK >d/$FFD_RANK; echo $FFD_RANK >d/both"
     done = succeed(daemon, {"g": {"gang": 3, "run": script, "artifacts": stored("d")}}, code=".")

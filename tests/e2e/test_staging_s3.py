@@ -22,6 +22,7 @@ test "${sum%% *}" = ${{ tasks.write.artifacts.tree.sha256 }}
 """
 
 
+@pytest.mark.safety
 def test_tasks_copy_from_and_to_s3_with_their_own_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}

@@ -19,6 +19,8 @@ from ffd._backup.blob_check import check_references
 from ffd._cli.main import main
 from ffd._config.settings import load
 
+pytestmark = pytest.mark.safety
+
 WAIT_S = 120
 MODEL = {"model": {"path": "out", "store_on_failure": True}}
 SAVE = "mkdir -p out; echo $FFD_TASK $FFD_ATTEMPT > out/rank$FFD_RANK"

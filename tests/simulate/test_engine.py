@@ -182,7 +182,7 @@ def test_simulation_resumes_from_a_snapshot() -> None:
 
 
 SCRIPT = """
-from tests.simulate.test_engine import digest
+from simulate.test_engine import digest
 print(digest())
 """
 
@@ -208,7 +208,7 @@ def test_events_do_not_depend_on_the_hash_seed() -> None:
     digests = {
         subprocess.run(
             [sys.executable, "-c", SCRIPT], cwd=ROOT, capture_output=True, text=True, check=True, timeout=60,
-            env={"PYTHONPATH": str(ROOT), "PYTHONHASHSEED": seed},
+            env={"PYTHONPATH": f"{ROOT}:{ROOT}/tests", "PYTHONHASHSEED": seed},
         ).stdout.strip()
         for seed in ("0", "1", "77")
     }  # fmt: skip

@@ -1,10 +1,10 @@
 """A pytest plugin for `--effort`, which sets how many examples and seeds the randomized tests try.
 
-| Effort  | `examples(100)`   | `seeds(range(8), fresh=50)`       |
-|---------|-------------------|-----------------------------------|
-| `quick` | 10, always alike  | 0                                 |
-| `ci`    | 100, always alike | 0 to 7                            |
-| `full`  | 300 new ones      | 0 to 7, and 50 from a random base |
+| Effort  | `examples(100)` | `seeds(range(8), fresh=50)`       |
+|---------|-----------------|-----------------------------------|
+| `quick` | 10 fixed ones   | 0                                 |
+| `ci`    | 100 fixed ones  | 0 to 7                            |
+| `full`  | 300 new ones    | 0 to 7, and 50 from a random base |
 
 A test that depends on the effort needs the marker `scaled`, or CI would only run its quick form. Tests that use
 `@given` or `@each_seed` get it automatically. To repeat the seeds of a full run, set FFD_TEST_SEED to the base that it

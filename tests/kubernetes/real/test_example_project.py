@@ -52,9 +52,7 @@ def test_the_example_project_gives_the_same_model_with_and_without_a_daemon(
 
 @pytest.mark.server
 @pytest.mark.timeout(900)
-def test_pods_share_an_environment_in_an_image_without_uv(
-    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pods_share_an_environment_in_an_image_without_uv(tmp_path_factory: pytest.TempPathFactory) -> None:
     wheels()  # The namespaces have no network.
     run_in_namespaces(__file__, tmp_path_factory.mktemp("k8s"))
 

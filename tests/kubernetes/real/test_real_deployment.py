@@ -55,10 +55,9 @@ sys.stdout.buffer.write(max(models, key=lambda model: model[0])[1])
 """
 
 
+@pytest.mark.postgres
 @pytest.mark.timeout(1500)
-def test_the_chart_installs_upgrades_and_uninstalls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    if _postgres.programs() is None:
-        pytest.skip(_postgres.NO_POSTGRES)
+def test_the_chart_installs_upgrades_and_uninstalls(tmp_path: Path) -> None:
     # Download everything now, because the namespaces have no network.
     helm.program(), nginx.program(), oidc_provider.node_modules(), garage_server(tmp_path), wheels(PYTHON)
     try:

@@ -10,8 +10,7 @@ Pods reach the servers that listen on 127.0.0.1, such as those of `support.serve
 Services resolve only in pods, as on a real cluster.
 
 To try something by hand, run `PYTHONPATH=tests python -m support.kubernetes.full_cluster DIRECTORY` as root.
-It prints how to run commands
-in the cluster's network, and stops the cluster on SIGINT or SIGTERM.
+It prints how to run commands in the cluster's network, and stops the cluster on SIGINT or SIGTERM.
 """
 
 from __future__ import annotations
