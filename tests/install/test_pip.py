@@ -40,3 +40,7 @@ def test_a_new_environment_runs_the_example(tmp_path: Path, source: str) -> None
     assert ffd("version").endswith(f", {core}\n")
     ffd("run", ROOT / "config/examples/pipeline.yaml")
     assert "succeeded" in ffd("get", "pipeline")
+    example = (ROOT / "README.md").read_text().split("```yaml file=train.yaml\n")[1].split("```")[0]
+    (tmp_path / "train.yaml").write_text(example)
+    ffd("run", "train.yaml", "--pretend", "2x8:H100")
+    assert "rank 1 of 2, 1000 rows" in ffd("logs", "llm.1")

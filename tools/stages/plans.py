@@ -21,22 +21,29 @@ def pytest(name: str, command: str, tests: Sequence[str] = (), **options: Any) -
     return Stage(name, split(command), tests, **options)
 
 
+def without(*paths: str) -> list[str]:
+    return [f"--ignore={path}" for path in paths]
+
+
 # CI runs the slow tests of these directories only on the compiled core.
 CORE = ("tests/compat", "tests/core", "tests/daemon", "tests/golden", "tests/sim", "tests/simulate")
-# The exceptions, which patch or inspect modules that would be compiled.
-UNCOMPILED = ("tests/compat", "tests/core/test_search_rate.py", "tests/daemon/test_batching.py")
+# The exceptions, which patch modules that would be compiled.
+UNCOMPILED = ("tests/core/test_search_rate.py", "tests/daemon/test_batching.py")
+# These wait for long builds, so CI runs them last.
+SCHEDULERS = ("tests/kubernetes/real/test_real_kueue.py", "tests/kubernetes/real/test_volcano.py")
 
 BIN = quote(str(Path(sys.executable).parent))
 SLOW = "./dev pytest --effort ci -m '(slow or scaled) and not full and not server'"
 # A file's tests share their servers. They mostly wait, and their data is too large for /dev/shm.
 SERVERS = "./dev test -q -n 3 --dist loadfile --no-loadscope-reorder"
-INSTALL = f"env PYTHONPATH=tests nice {BIN}/python -m support.install"
+CI_SERVERS = f"{SERVERS} --effort ci -m 'server and not full'"
+INSTALL = f"env PYTHONPATH=tests {BIN}/python -m support.install"
 
 WHEEL = background("wheel", "./dev wheel")
 IMAGE = background("image", "./dev image", provides={"FFD_IMAGE": str(REPOSITORY / "dist/ffd-image.tar")})
 BINARY = background("binary", "./dev binary", provides={"FFD_BINARY": str(REPOSITORY / "dist/ffd")})
 KUEUE = background("kueue", f"{INSTALL} kueue")
-VOLCANO = background("volcano", f"{INSTALL} volcano", after=["kueue"])  # They share most of Go's build cache.
+VOLCANO = background("volcano", f"{INSTALL} volcano")
 
 TEST = [
     background("ruff", f"{BIN}/ruff check ."),
@@ -53,7 +60,7 @@ CI = [
     WHEEL,
     replace(IMAGE, after=["packages"]),
     Stage("test", ["./dev", "test"]),
-    pytest("slow", SLOW, [f"--ignore={path}" for path in CORE], after=["packages"]),
+    pytest("slow", SLOW, without(*CORE), after=["packages"]),
     pytest("uncompiled", SLOW, UNCOMPILED, may_be_empty=True),
     pytest("compiled", "./dev test-compiled --effort ci -m 'not full and not server'", CORE, after=["wheel"]),
     # These use the CPU while the server tests wait.
@@ -62,27 +69,23 @@ CI = [
     background("web", "nice ./dev lint-web"),
     background("floors", "nice ./dev floors ffd run config/examples/pipeline.yaml"),
     pytest("newest", "nice ./dev newest quick", in_background=True),
-    pytest(
-        "servers",
-        f"{SERVERS} --effort ci -m 'server and not full'",
-        ["--ignore=tests/install"],
-        after=["downloads", "image"],
-    ),
-    pytest("executable", f"{SERVERS} -m 'server and not full'", ["tests/install"], after=["binary"]),
+    *(replace(stage, command=["nice", "-n", "19", *stage.command]) for stage in (KUEUE, VOLCANO)),
+    pytest("servers", CI_SERVERS, without("tests/install", *SCHEDULERS), after=["downloads", "image"]),
+    pytest("executable", CI_SERVERS, ["tests/install"], after=["binary"]),
+    pytest("schedulers", CI_SERVERS, SCHEDULERS, after=["kueue", "volcano"]),
 ]
 
-# The builds that the tests in each directory need.
-BUILDS = {"tests/kubernetes/real": [KUEUE, VOLCANO, IMAGE], "tests/install": [BINARY]}
+# The build that the tests in each file or directory need.
+BUILDS = {SCHEDULERS[0]: KUEUE, SCHEDULERS[1]: VOLCANO, "tests/kubernetes/real": IMAGE, "tests/install": BINARY}
 
 
 def full(paths: Sequence[str]) -> list[Stage]:
     """Return the stages of `./dev test-full`. With `paths`, return only the `full` and `scaled` tests in them."""
-    selected = [Path(path).resolve() for path in paths] or [REPOSITORY]
+    selected = [Path(path.partition("::")[0]).resolve() for path in paths] or [REPOSITORY]
     builds = [
         stage
-        for area, stages in BUILDS.items()
+        for area, stage in BUILDS.items()
         if any(path.is_relative_to(REPOSITORY / area) or path in (REPOSITORY / area).parents for path in selected)
-        for stage in stages
     ]
     options = {"tests": paths, "may_be_empty": bool(paths)}
     tests = pytest("full", "./dev pytest --effort full -m '(full or scaled) and not server'", **options)
