@@ -62,7 +62,7 @@ async def compare(directory: str, wheel: Path) -> None:
 
 def main() -> None:
     tag = f"cp{sys.version_info.major}{sys.version_info.minor}"
-    wheels = [*ROOT.glob(f"build/binary/wheel/*-{tag}-*.whl"), *ROOT.glob(f".compiled/*-{tag}-*.whl")]
+    wheels = list(ROOT.glob(f".compiled/*-{tag}-*.whl"))
     if not EXECUTABLE.exists() or not wheels:
         print("skipped: run `./dev binary`, and then `./dev bench executable`")
         return

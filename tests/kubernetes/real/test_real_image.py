@@ -13,6 +13,7 @@ import zipfile
 import pytest
 from support.kubernetes import ffd_image
 from support.kubernetes.control_plane import NotInstalled
+from support.web.installed_pages import FETCH, page_digests
 
 from ffd import __version__
 
@@ -63,6 +64,18 @@ def test_the_image_has_all_extras_and_runs_a_workflow_as_any_user(image):
     run_in(root, settings["User"], settings["Env"], "python", "-c", EXTRAS)
     (root / "tmp/hello.yaml").write_text("tasks: {hello: {run: 'echo sum $(python3 -c \"print(40 + 2)\")'}}")
     assert "sum 42" in run_in(root, "1234:1234", settings["Env"], "ffd", "run", "/tmp/hello.yaml")
+
+
+@pytest.mark.skipif("FFD_IMAGE" not in os.environ, reason="FFD_IMAGE does not name the compiled image")
+def test_the_core_is_compiled(image):
+    root, settings = image
+    assert "compiled core" in run_in(root, settings["User"], settings["Env"], "ffd", "version")
+
+
+def test_the_daemon_serves_the_web_interface(image):
+    root, settings = image
+    served = run_in(root, settings["User"], settings["Env"], "python", "-c", FETCH, "ffd", *page_digests())
+    assert json.loads(served) == page_digests()
 
 
 def test_uv_installs_a_plugin_in_the_image(image):

@@ -87,4 +87,5 @@ class RealDaemon:
         code = self.process.wait(60)
         self.lines += self.process.stderr.read().decode(errors="replace").splitlines()
         self.process.stderr.close()
+        print(f"log of the daemon in {self.state}:", *map(str.rstrip, self.lines[-200:]), sep="\n")  # shown on failure
         return code

@@ -19,7 +19,7 @@ from ffd.testing._ports import free_ports as free_ports
 from support.tiers import refuse_in_quick_tier
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ffd-tests"
-INSTALL_S = 900
+INSTALL_S = 450  # less than a test's timeout, so that a stalled download skips the test instead of failing it
 
 
 def installed(name, proof, install):
