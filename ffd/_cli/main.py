@@ -206,6 +206,13 @@ class LazyGroup(click.Group):
             sys.stdout.flush()
         except BrokenPipeError:
             code = _handle_broken_pipe()
+        except OSError as error:  # e.g. stdout is redirected to a full disk, or a directory is not writable
+            try:
+                sys.stdout.flush()
+            except OSError:
+                _handle_broken_pipe()  # Discard the buffered output, which would fail again at exit.
+            terminal.say(f"error: {error}")
+            code = exit_codes.REFUSED
         sys.exit(code)
 
     def _run(self, *arguments: Any, **kwargs: Any) -> int:
@@ -227,15 +234,10 @@ class LazyGroup(click.Group):
             if isinstance(cause, KeyboardInterrupt):
                 return exit_codes.INTERRUPTED
             raise cause from None
-        except BrokenPipeError:
-            raise
         except UnicodeEncodeError as error:  # an argument or path contains bytes that are not valid UTF-8
             text = error.object[:200].encode(errors="backslashreplace").decode()
             terminal.say(f"error: {text} is not valid UTF-8")
             return exit_codes.USAGE
-        except OSError as error:  # e.g. stdout is redirected to a full disk, or a directory is not writable
-            terminal.say(f"error: {error}")
-            return exit_codes.REFUSED
         return result if isinstance(result, int) else exit_codes.OK
 
 

@@ -194,10 +194,12 @@ def test_broken_pipe_is_not_an_error(environment: dict[str, str]) -> None:
     assert process.returncode == 0
 
 
-def test_full_disk_on_stdout_is_reported(environment: dict[str, str]) -> None:
+@pytest.mark.parametrize("command", ["schema", "version"])  # Short output stays in the buffer until the end.
+def test_full_disk_on_stdout_is_reported(environment: dict[str, str], command: str) -> None:
+    environment.pop("PYTHONUNBUFFERED", None)
     with open("/dev/full", "w") as full:
         result = subprocess.run(
-            [*COMMAND, "schema"], stdout=full, stderr=subprocess.PIPE, env=environment, text=True, check=False
+            [*COMMAND, command], stdout=full, stderr=subprocess.PIPE, env=environment, text=True, check=False
         )
     assert result.returncode == 7
     assert "No space left on device" in result.stderr and "Traceback" not in result.stderr
