@@ -10,7 +10,8 @@ import pytest
 pytestmark = pytest.mark.process
 
 LEAKING_TEST = """
-import subprocess, leftover_processes
+import subprocess
+from support import leftover_processes
 leftover_processes.EXIT_S = 0.1
 def test_leak():
     subprocess.Popen(["sleep", "600"], start_new_session=True)

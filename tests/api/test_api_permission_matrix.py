@@ -176,6 +176,7 @@ async def test_every_operation_has_a_case_and_a_route(tmp_path: Path) -> None:
     assert not [verb for verb, case in CASES.items() if case.fails and is_audited(verb)], "see `Case.fails`"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", CASES)
 async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, verb: str) -> None:
     async with (

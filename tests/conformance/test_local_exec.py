@@ -20,7 +20,12 @@ from ffd.errors import Refusal
 from ffd.plugins._runtime.local.runtime import LocalRuntime
 from ffd.plugins.replica_access import Command, Output, Process, TerminalSize
 
-pytestmark = [pytest.mark.anyio, pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"), pytest.mark.process]
+pytestmark = [
+    pytest.mark.anyio,
+    pytest.mark.skipif(sys.platform != "linux", reason="needs /proc"),
+    pytest.mark.process,
+    pytest.mark.slow,
+]
 
 # Prints the PIDs of a plain child, and of one that has left its session, its parent and its variables.
 DETACH = "sleep 600 & echo $! $(env -i setsid sleep 600 >/dev/null 2>&1 & echo $!)"

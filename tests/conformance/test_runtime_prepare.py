@@ -597,7 +597,7 @@ def test_the_single_executable_offers_the_sdk_to_every_task(
     argv = (sys.executable, "-P" if is_installed else "-PS", "-c", program)
     [log] = run_successfully(tmp_path, launch_of(A, argv=argv, env={"PYTHONPATH": "/mine"}))
     [copy] = tmp_path.glob("state/runs/sdk-*")
-    assert log.split() == [PACKAGE if is_installed else f"{copy}/ffd", f"/mine:{copy}/loader"]
+    assert log.rstrip().rsplit(" ", 1) == [PACKAGE if is_installed else f"{copy}/ffd", f"/mine:{copy}/loader"]
 
 
 def test_the_legacy_sdk_link_changes_only_when_its_target_is_uninstalled(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ from ffd.sdk._masking import hide_secrets, restore_secrets
 from ffd.sdk.values import check_progress, encode_object, encode_output
 from ffd.testing.conformance.runtime import Wish, opened
 
-pytestmark = [pytest.mark.process, pytest.mark.safety]
+pytestmark = [pytest.mark.process, pytest.mark.safety, pytest.mark.slow]
 
 VALUE = 'it\'s/a "töken"\\42'
 SECRETS = {"KEY": "api/key"}

@@ -35,7 +35,7 @@ from ffd.testing.conformance._store_setup import (
     raises,
 )
 
-pytestmark = [pytest.mark.process, pytest.mark.safety]
+pytestmark = [pytest.mark.process, pytest.mark.safety, pytest.mark.slow]
 
 ROOT = Path(ffd.__file__).parent.parent
 CHILD = Path(__file__).with_name("store_child.py")

@@ -94,12 +94,12 @@ def check_no_starvation(seed: int, has_faults: bool, has_roles: bool) -> None:
 @pytest.mark.parametrize(
     ("seeds", "has_faults"),
     [
-        pytest.param(effort.seeds(range(10), fresh=80, quick=2), False, id="no faults"),
-        pytest.param(effort.seeds(range(4), fresh=50, quick=2), True, id="faults"),
+        pytest.param(effort.seeds(range(10), fresh=80), False, id="no faults"),
+        pytest.param(effort.seeds(range(4), fresh=50), True, id="faults"),
     ],
 )
 def test_every_gang_starts_within_the_bound(seeds: list[int], has_faults: bool, has_roles: bool) -> None:
-    for seed in seeds[: len(seeds) // 2] if has_roles else seeds:
+    for seed in seeds[: (len(seeds) + 1) // 2] if has_roles else seeds:
         check_no_starvation(seed, has_faults, has_roles)
 
 

@@ -30,14 +30,14 @@ from ffd.core._policy import Policy
 @pytest.mark.parametrize(
     ("seeds", "has_faults"),
     [
-        pytest.param(effort.seeds(range(20), fresh=120, quick=2), False, id="no faults"),
-        pytest.param(effort.seeds(range(8), fresh=50, quick=2), True, id="faults"),
+        pytest.param(effort.seeds(range(20), fresh=120), False, id="no faults"),
+        pytest.param(effort.seeds(range(8), fresh=50), True, id="faults"),
     ],
 )
 def test_gang_starts_whenever_the_reference_finds_victims(
     seeds: Sequence[int], has_faults: bool, has_roles: bool
 ) -> None:
-    seeds = seeds[: len(seeds) // 2] if has_roles else seeds  # These take longer.
+    seeds = seeds[: (len(seeds) + 1) // 2] if has_roles else seeds  # These take longer.
     assert sum(check_reclaim(seed, has_faults, has_roles) for seed in seeds) >= len(seeds) // (8 if has_faults else 5)
 
 

@@ -115,9 +115,10 @@ def test_clock_that_is_set_back_does_not_suspend_preemption() -> None:
     assert len(cluster.of(ev.AttemptStopping)) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_faults", [False, True])
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds(range(8), fresh=100, quick=3)], ids=["seeds"])
+@pytest.mark.parametrize("seeds", [effort.seeds(range(8), fresh=100, quick=8)], ids=["seeds"])
 def test_quota_is_reclaimed_without_any_burst(
     seeds: list[int], has_faults: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

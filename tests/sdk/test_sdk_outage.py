@@ -17,7 +17,7 @@ from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
 from ffd.sdk.retry import FIRST_DELAY_S, MAX_DELAY_S, delays_s
 from ffd.sdk.values import Progress
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 BUSY = Reject(Status.UNAVAILABLE, "unavailable", "no leader")
 

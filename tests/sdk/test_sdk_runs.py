@@ -24,7 +24,7 @@ import ffd
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.retry import within
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 ROOT = Path(__file__).parents[2]
 SWEEP = """\
@@ -104,7 +104,6 @@ def workdir(real_daemon: Daemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     return tmp_path
 
 
-@pytest.mark.slow
 def test_submit_wait_and_read_results(workdir: Path) -> None:
     run = ffd.submit("sweep.yaml", lr=3e-4)
     assert run.wait(check=True) is run
@@ -229,7 +228,6 @@ def test_submit_keywords_are_workflow_params(workdir: Path) -> None:
     assert run.params == dict.fromkeys(names, 1)
 
 
-@pytest.mark.slow
 def test_wait_times_out_and_survives_a_daemon_restart(workdir: Path, real_daemon: Daemon) -> None:
     run = ffd.submit(WAITING)
     with pytest.raises(TimeoutError, match=r"did not end within 0\.01 s"):
@@ -403,7 +401,6 @@ def test_printed_results_contain_no_escape_sequences(workdir: Path) -> None:
     assert "bad" in text and r"\x1b[31m" in text and "\x1b" not in text
 
 
-@pytest.mark.slow
 def test_a_diverged_metric_replaces_the_last_finite_value(workdir: Path) -> None:
     program = "import ffd, time; ffd.progress(1, 2, loss=0.05); time.sleep(0.5); ffd.progress(2, 2, loss=float('nan'))"
     run = ffd.submit({"tasks": {"t": {"command": [sys.executable, "-c", program]}}}).wait(check=True)

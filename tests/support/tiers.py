@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from fnmatch import fnmatch
-from functools import cache
+from functools import cache, wraps
 
 import pytest
 from hypothesis import is_hypothesis_test
@@ -99,6 +99,7 @@ def _no_postgres_in_quick_tier() -> Iterator[None]:
     """Apply `refuse_in_quick_tier` to the Postgres server, which ships with ffd and so cannot call it."""
     create = _postgres.PostgresServer.__init__
 
+    @wraps(create)
     def checked(*args: object, **kwargs: object) -> None:
         refuse_in_quick_tier("Postgres")
         create(*args, **kwargs)

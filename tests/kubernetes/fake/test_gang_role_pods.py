@@ -45,7 +45,7 @@ from ffd.plugins._runtime.kubernetes.settings import KubernetesSettings, PodTemp
 from ffd.plugins._runtime.launch import Unstartable
 from ffd.testing.conformance.runtime import attempt_of, exits_of, opened
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 Json = dict[str, Any]
 SETTINGS = KubernetesSettings(image="any", secrets=("*",), templates={"host": PodTemplate(host_network=True)})

@@ -23,7 +23,7 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_spec import pod_of
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import sdk_map
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 MAPS = "/api/v1/namespaces/ffd/configmaps"
 PROGRAM = "from ffd.errors import Refusal; import ffd, of_image; ffd.submit; print(ffd.current().run)"
