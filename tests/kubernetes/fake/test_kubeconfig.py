@@ -231,7 +231,7 @@ async def get_version(program: str, path: str, directory: Path) -> None:
 
 @pytest.mark.filterwarnings(
     "ignore:datetime.datetime.utc:DeprecationWarning"
-)  # in kubernetes_asyncio, from Python 3.12
+)  # raised in kubernetes_asyncio
 @pytest.mark.parametrize("program", PROGRAMS)
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 def test_request_matches_the_kubeconfig(case: Case, program: str, tmp_path: Path) -> None:
