@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import pytest
+from support import effort
 from support.core.guarantee_worlds import (
     DAY,
     HOUR,
@@ -24,20 +25,19 @@ from support.core.reclaim_check import (
 from ffd.core._policy import Policy
 
 
+@pytest.mark.scaled
 @pytest.mark.parametrize("has_roles", [False, True], ids=["equal", "roles"])
 @pytest.mark.parametrize(
     ("seeds", "has_faults"),
     [
-        pytest.param(range(20), False, id="quick"),
-        pytest.param(range(8), True, id="quick with faults"),
-        pytest.param(range(20, 1_500), False, id="many", marks=pytest.mark.slow),
-        pytest.param(range(8, 600), True, id="many with faults", marks=pytest.mark.slow),
+        pytest.param(effort.seeds(range(20), fresh=120), False, id="no faults"),
+        pytest.param(effort.seeds(range(8), fresh=50), True, id="faults"),
     ],
 )
 def test_gang_starts_whenever_the_reference_finds_victims(
     seeds: Sequence[int], has_faults: bool, has_roles: bool
 ) -> None:
-    seeds = seeds[: len(seeds) // 2] if has_roles else seeds  # These take longer.
+    seeds = seeds[: (len(seeds) + 1) // 2] if has_roles else seeds  # These take longer.
     assert sum(check_reclaim(seed, has_faults, has_roles) for seed in seeds) >= len(seeds) // (8 if has_faults else 5)
 
 

@@ -27,6 +27,8 @@ from ffd.sdk._blobs.client import BlobClient
 from ffd.sdk._code.archive import pack
 from ffd.testing._ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 WORKFLOW = """\
 name: NAME
 code: .
@@ -83,6 +85,7 @@ def tasks(ref: str = "w") -> dict[str, tuple[int | None, bool]]:
     return {page["name"]: (page["outputs"].get("n"), bool(page["reused_count"])) for page in pages}
 
 
+@pytest.mark.safety
 def test_cache_and_retry_follow_the_snapshot(project: Path) -> None:
     run = ("run", "project/w.yaml", "-p", "scale=10")
     assert "3 files" in cli(*run).stderr
@@ -195,7 +198,7 @@ def test_without_a_daemon(project: Path, tmp_path: Path) -> None:
     assert "keeps results or checkpoints of features" in preview.stdout, preview.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.full
 def test_from_init_to_the_restored_lock_file(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (project / "requirements.txt").write_text("# no packages, so that no index is needed\n")
     (project / "train.py").write_text("import sys; print(sys.prefix != sys.base_prefix)")

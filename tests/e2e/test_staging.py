@@ -29,6 +29,7 @@ def blob_file(daemon: RealDaemon, content: bytes) -> Path:
     return daemon.state / "blobs/projects/default/_sha256" / hashlib.sha256(content).hexdigest()
 
 
+@pytest.mark.safety
 def test_stored_files_and_directories_reach_a_private_directory(daemon: RealDaemon) -> None:
     tasks = {
         "one": {
@@ -56,6 +57,7 @@ def test_stored_files_and_directories_reach_a_private_directory(daemon: RealDaem
     assert os.listdir(private) == ["new"]
 
 
+@pytest.mark.safety
 def test_code_is_a_private_copy_and_only_new_files_remain(daemon: RealDaemon, tmp_path: Path) -> None:
     files = {
         "src/pkg/m.py": "def f(): return {'got': open('conf').read()}",
@@ -80,6 +82,7 @@ def test_code_is_a_private_copy_and_only_new_files_remain(daemon: RealDaemon, tm
     assert sorted(str(path.relative_to(private)) for path in private.rglob("*")) == ["conf", "sub", "sub/made"]
 
 
+@pytest.mark.safety
 def test_a_gang_stores_the_files_of_all_ranks(daemon: RealDaemon, tmp_path: Path) -> None:
     script = "mkdir d; echo $FFD_RANK >d/$FFD_RANK; echo $FFD_RANK >d/both"
     done = succeed(daemon, {"g": {"gang": 3, "run": script, "artifacts": stored("d")}}, code=".")
@@ -116,6 +119,7 @@ def test_failures_keep_their_status_or_say_what_went_wrong(daemon: RealDaemon) -
     assert {name: (kind, text[: len(expected[name][1])]) for name, (kind, text) in found.items()} == expected
 
 
+@pytest.mark.safety
 def test_the_cache_and_a_retry_notice_a_lost_blob(daemon: RealDaemon) -> None:
     tasks = {"t": {"run": "echo >>runs; mkdir -p d; printf chunk >d/f", "artifacts": stored("d"), "cache": True}}
     first = succeed(daemon, tasks)
@@ -135,6 +139,7 @@ def test_the_cache_and_a_retry_notice_a_lost_blob(daemon: RealDaemon) -> None:
     run.wait(WAIT_S, check=True)
 
 
+@pytest.mark.safety
 def test_a_param_passes_an_artifact_within_its_project_only(daemon: RealDaemon) -> None:
     uri = succeed(daemon, {"t": {"run": "echo model >m", "artifacts": stored("m")}})["t"].outputs["out"]["uri"]
     tasks = {"t": {"run": "grep model m", "inputs": {"m": "${{ params.model }}"}}}
@@ -159,6 +164,7 @@ def test_a_stopped_program_gets_its_grace_period_and_stores_nothing(daemon: Real
     assert not blob_file(daemon, b"saved\n").exists()
 
 
+@pytest.mark.safety
 def test_an_upload_waits_for_the_next_daemon_without_a_rerun(daemon: RealDaemon) -> None:
     os.mkfifo("started")
     os.mkfifo("go")

@@ -24,6 +24,8 @@ import ffd
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.retry import within
 
+pytestmark = [pytest.mark.process, pytest.mark.slow]
+
 ROOT = Path(__file__).parents[2]
 SWEEP = """\
 name: sweep
@@ -209,6 +211,7 @@ def test_existing_runs_can_be_looked_up(workdir: Path) -> None:
         _ = run.wait()["trial"][9].state
 
 
+@pytest.mark.safety
 def test_no_cache_ignores_cached_results(workdir: Path) -> None:
     document = {"tasks": {"a": {"run": "true", "cache": True}}}
     is_reused = []

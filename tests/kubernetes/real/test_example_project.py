@@ -27,10 +27,13 @@ from support.servers.package_index import PROJECT, package_index, wheels
 
 from ffd.plugins._auth.tokens import add_token
 
+pytestmark = [pytest.mark.full, pytest.mark.process]
+
 SHARED = {"name": "shared", "defaults": {"python": {"requirements": ["threadpoolctl"]}}}
 SHARED["tasks"] = {"one": {"run": "true"}, "two": {"needs": ["one"], "command": ["python", "-m", "threadpoolctl"]}}
 
 
+@pytest.mark.safety
 @pytest.mark.server
 @pytest.mark.timeout(900)
 def test_the_example_project_gives_the_same_model_with_and_without_a_daemon(
@@ -49,9 +52,7 @@ def test_the_example_project_gives_the_same_model_with_and_without_a_daemon(
 
 @pytest.mark.server
 @pytest.mark.timeout(900)
-def test_pods_share_an_environment_in_an_image_without_uv(
-    tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_pods_share_an_environment_in_an_image_without_uv(tmp_path_factory: pytest.TempPathFactory) -> None:
     wheels()  # The namespaces have no network.
     run_in_namespaces(__file__, tmp_path_factory.mktemp("k8s"))
 
