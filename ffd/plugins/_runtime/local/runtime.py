@@ -7,9 +7,7 @@ status of the others. Each replica goes through these stages:
     prepared -> started by the supervisor -> exited -> leftover processes killed -> reported -> record archived
 
 A replica waits before the first stage while a running one needs other content in one of its `files` (`inline_files`).
-
-An exit is reported only after all of the replica's processes have exited. The supervisor normally kills leftover
-processes, including detached ones. After a stop or an unobserved exit, `orphan_killer` also scans the whole machine.
+`exits` handles the last four stages.
 
 This code runs in the event loop, and each operation takes a few hundred microseconds. Slower work runs in the
 supervisor or in threads.
@@ -20,11 +18,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import logging
 import os
-import signal
 import tempfile
-import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
@@ -33,7 +28,6 @@ from typing import TYPE_CHECKING
 
 import anyio.lowlevel
 import anyio.to_thread
-import msgspec
 
 from ffd.core.effects import Artifact, Launch
 from ffd.core.model import AttemptId, Node
@@ -49,12 +43,12 @@ from ffd.plugins._runtime.local import processes
 from ffd.plugins._runtime.local.cleanup import remove_large_inputs
 from ffd.plugins._runtime.local.directory_pool import DirectoryPool
 from ffd.plugins._runtime.local.exec_process import run_in_replica
+from ffd.plugins._runtime.local.exits import RETRY_S, Exits, now_ms
 from ffd.plugins._runtime.local.file_copy import LocalFiles
 from ffd.plugins._runtime.local.gpu_positions import GpuGone, GpuPositions
+from ffd.plugins._runtime.local.hardware import Hardware
 from ffd.plugins._runtime.local.inline_files import WRITTEN_DIR, FileInUse
-from ffd.plugins._runtime.local.machine import this_machine
 from ffd.plugins._runtime.local.mark_file import MarkFile
-from ffd.plugins._runtime.local.orphan_killer import OrphanKiller
 from ffd.plugins._runtime.local.port_forward import connect_to_replica
 from ffd.plugins._runtime.local.prepare import (
     CHECKSUMS_DIR,
@@ -65,7 +59,7 @@ from ffd.plugins._runtime.local.prepare import (
     prepare,
     replica_path,
 )
-from ffd.plugins._runtime.local.records import Key, RecordContents, Records, exit_of, name_of
+from ffd.plugins._runtime.local.records import Key, Records, name_of
 from ffd.plugins._runtime.local.replica import Replica
 from ffd.plugins._runtime.local.secret_files import secret_warning
 from ffd.plugins._runtime.local.supervisor_client import SupervisorClient, SupervisorMessage
@@ -84,14 +78,10 @@ if TYPE_CHECKING:
 
 GPU_RETRY_INTERVAL_S = 60.0  # Interval between attempts to detect GPUs while nvidia-smi is failing.
 PRUNE_INTERVAL_S = 3_600.0
-RETRY_S = 0.25  # Delay before retrying after a temporary system error.
 SUPERVISOR_TIMEOUT_S = 60.0  # Time limit for the supervisor to list the running replicas.
 BATCH_SIZE = 64  # Number of entries to process before yielding to the event loop.
 FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 SPACE_BYTES = 1 << 16  # Slightly more than the disk space needed to start a replica.
-
-
-_log = logging.getLogger(__name__)
 
 
 class LocalRuntime:
@@ -154,21 +144,24 @@ class LocalRuntime:
             secrets=secrets,
         )
         self._gpus = GpuVisibility(hide_unrequested_gpus, is_pretend=bool(pretend))
-        self._slot_count = slot_count
-        self._output_bytes = output_bytes
-        self._tail_bytes = tail_bytes
         self._boot_id = processes.boot_id()
-        self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
         self._replicas: dict[str, Replica] = {}  # Keyed by record name.
         self._positions = GpuPositions(self._host, self._replicas)
+        self._hardware = Hardware(Path(self._root), slot_count, self._positions, self._report, GPU_RETRY_INTERVAL_S)
+        self._exits = Exits(
+            self._records,
+            self._replicas,
+            self._clean_up,
+            self._report,
+            boot_id=self._boot_id,
+            output_bytes=output_bytes,
+            tail_bytes=tail_bytes,
+        )
         self._waiting: dict[Key, tuple[FileInUse, Launch, Credentials]] = {}  # In launch order.
-        self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
         self._supervisor = SupervisorClient(self._root, self._on_message, self._on_disconnect)
         self._recovery_task: asyncio.Task[None] | None = None
-        self._gpu_retry_task: asyncio.Task[None] | None = None  # Retries GPU detection while nvidia-smi is failing.
         self._prune_task: asyncio.Task[None] | None = None
         self._is_disk_full = False  # Whether the last launch failed because the disk was full.
-        self._orphan_killer = OrphanKiller()
         self._truncator = LogTruncator(log_bytes)
         self._reports: list[AnyReport] = []  # This list is bounded because each replica produces only a few reports.
         self._has_reports = asyncio.Event()
@@ -214,7 +207,7 @@ class LocalRuntime:
         elif launch.report_only:
             self._prevent_start(key)
             message = "this machine has no record of the replica"
-            self._report_exit(ReplicaExited(*key, kind="node-lost", message=message, at_ms=_now_ms()))
+            self._exits.report(ReplicaExited(*key, kind="node-lost", message=message, at_ms=now_ms()))
         else:
             self._start(launch, rank, credentials)
 
@@ -236,14 +229,14 @@ class LocalRuntime:
             self._waiting[replica.key] = (in_use.with_traceback(None), launch, credentials)
             return
         except GpuGone as gone:
-            self._report(LaunchFailed(*replica.key, "evicted", str(gone), _now_ms()))
+            self._report(LaunchFailed(*replica.key, "evicted", str(gone), now_ms()))
         except Unstartable as invalid:
-            self._report(LaunchFailed(*replica.key, "error", str(invalid), _now_ms()))
+            self._report(LaunchFailed(*replica.key, "error", str(invalid), now_ms()))
         except OSError as error:
             if error.errno in FULL_ERRNOS:
                 self._is_disk_full = True
                 raise
-            self._report(exit_report.launch_failed(replica.key, error.errno or 0, _now_ms()))
+            self._report(exit_report.launch_failed(replica.key, error.errno or 0, now_ms()))
         else:
             self._replicas[replica.name], replica.launch = replica, launch
             self._gpus.hold(replica.name, launch)
@@ -305,7 +298,7 @@ class LocalRuntime:
         Do nothing if the replica is still starting or already exiting. The daemon is notified when that step completes.
         """
         if not replica.request and not replica.is_over:
-            self._report(ReplicaStarted(*replica.key, _now_ms(), precedes_setup=True))
+            self._report(ReplicaStarted(*replica.key, now_ms(), precedes_setup=True))
 
     # ---------------------------------------------------------------------------------------------- supervisor messages
 
@@ -318,13 +311,13 @@ class LocalRuntime:
             self._report_started(replica)
         elif message.told == "ended":
             self._host.shared_files.record_exit(replica.key[0].workflow)
-            self._call_with_retry(partial(self._on_exit, message), replica)
+            self._exits.call_with_retry(partial(self._exits.on_exit, message), replica)
         elif message.told == "known":
-            self._call_with_retry(self._retry_start, replica)
+            self._exits.call_with_retry(self._retry_start, replica)
         else:
             self._drop(replica)
             self._is_disk_full = message.errno in FULL_ERRNOS
-            self._report(exit_report.launch_failed(replica.key, message.errno, _now_ms()))
+            self._report(exit_report.launch_failed(replica.key, message.errno, now_ms()))
 
     def _track(self, replica: Replica, pid: int) -> None:
         replica.pid, replica.request = pid, b""
@@ -364,7 +357,7 @@ class LocalRuntime:
                     self._track(replica, pids[name])
                     on_running(replica)
                 elif not replica.is_over:
-                    self._call_with_retry(self._finalize_from_record, replica)
+                    self._exits.call_with_retry(self._exits.finalize_from_record, replica)
             self._reports[first:] = sorted(self._reports[first:], key=_exit_time_ms)
             if not done.done():
                 done.set_result(None)
@@ -390,63 +383,16 @@ class LocalRuntime:
         replicas = list(self._replicas.values())
         for replica in replicas:
             if replica.request:
-                self._call_with_retry(self._retry_start, replica)
+                self._exits.call_with_retry(self._retry_start, replica)
         self._reconcile([replica.key for replica in replicas if not replica.request], lambda replica: None)
 
     # ------------------------------------------------------------------------------------------------------------ exits
 
-    def _call_with_retry(self, step: Callable[[Replica], None], replica: Replica) -> None:
-        """Call `step(replica)`, and retry later on OSError so that no status change is lost.
-
-        A typical error is running out of file descriptors.
-        """
-        self._replicas.setdefault(replica.name, replica)
-        try:
-            step(replica)
-        except OSError:
-            loop = asyncio.get_running_loop()
-            replica.retry_timer = loop.call_later(RETRY_S, self._call_with_retry, step, replica)
-
-    def _on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
-        """Handle the supervisor's message that a replica has exited: kill leftover processes and report the exit."""
-        if replica.kill_at_s or replica.has_run_commands:
-            self._kill_orphans(replica)
-        elif message.is_free:
-            facts = RecordContents(exit_code=message.exit, signal=message.signal, is_interrupted=message.is_interrupted)
-            self._finalize(replica, facts)
-        else:
-            self._finalize_from_record(replica)
-
-    def _finalize_from_record(self, replica: Replica) -> None:
-        """Report a replica's exit, using the exit status saved in its record file.
-
-        If that file is still locked or has no final status, some of the replica's processes may be alive. In that case,
-        kill them first.
-        """
-        snapshot = self._records.read_record(replica.key)
-        if snapshot is not None and not snapshot.is_held and (snapshot.facts.has_ended or snapshot.facts.is_barred):
-            self._finalize(replica, snapshot.facts)
-        else:
-            self._kill_orphans(replica)
-
-    def _kill_orphans(self, replica: Replica) -> None:
-        """Kill all of a replica's remaining processes, and then report its exit."""
-        replica.is_over = True
-        self._orphan_killer.kill_marked(
-            f"{replica.own}{STOP}", lambda: self._call_with_retry(self._on_orphans_killed, replica)
-        )
-
-    def _on_orphans_killed(self, replica: Replica) -> None:
-        snapshot = self._records.read_record(replica.key)
-        self._finalize(replica, snapshot.facts if snapshot else RecordContents())
-
-    def _finalize(self, replica: Replica, record: RecordContents) -> None:
-        is_killed = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
-        exited = self._exit_report(replica.key, replica.own, record, is_killed)
+    def _clean_up(self, replica: Replica) -> None:
+        """Release what a replica has used, just before its exit is reported."""
         self._drop(replica)
         self._truncator.unwatch(f"{replica.own}.log")
         remove_large_inputs(replica.own)
-        self._report_exit(exited)
 
     def _drop(self, replica: Replica) -> None:
         replica.close()
@@ -455,32 +401,6 @@ class LocalRuntime:
         if node := self._positions.after_exit(replica):
             self._report(InventoryReported((node,)))
         self._release_files(replica)
-
-    def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_killed: bool = False) -> ReplicaExited:
-        """Build a replica's exit report. `is_killed` means that its grace period is over, which explains a SIGKILL."""
-        status = exit_of(record, self._boot_id)
-        is_unexplained = not (status.kind or is_killed)
-        if signal.SIGKILL in (status.signal, status.code - 128) and is_unexplained and self._claim_oom_kill():
-            status = msgspec.structs.replace(status, kind="oom")
-        at_ms = min(record.changed_by_ms, _now_ms()) if record.has_ended and record.changed_by_ms else _now_ms()
-        exited = exit_report.exit_report(
-            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, at_ms
-        )
-        return msgspec.structs.replace(exited, masks_secrets=True)
-
-    def _claim_oom_kill(self) -> bool:
-        """Return whether a replica's exit could be due to a new out-of-memory kill, and mark that kill as counted.
-
-        The kernel only counts these kills and does not identify the processes. Each kill is therefore attributed to the
-        first replica for which this method is called.
-        """
-        has_new_kill = processes.oom_kill_count() > self._oom_kill_count
-        self._oom_kill_count += has_new_kill
-        return has_new_kill
-
-    def _report_exit(self, exited: ReplicaExited) -> None:
-        self._ended.setdefault(exited.attempt, set()).add(exited.rank)
-        self._report(exited)
 
     # -------------------------------------------------------------------------------------------------- stopping
 
@@ -508,7 +428,7 @@ class LocalRuntime:
             self._reconcile([key], lambda replica: replica.stop(self._supervisor, grace_ms, reason))
         else:  # The replica never started, so prevent it from starting later.
             self._prevent_start(key)
-            self._report_exit(self._exit_report(key, replica_path(self._root, *key), RecordContents(is_barred=True)))
+            self._exits.report_unstarted(key, replica_path(self._root, *key))
 
     def _prevent_start(self, key: Key) -> None:
         with contextlib.suppress(OSError):  # If the disk is full, the replica cannot start either.
@@ -550,7 +470,7 @@ class LocalRuntime:
             raise _unavailable(error) from None
         started = [key for key, snapshot in entries if snapshot.facts.is_spent]
         for key, snapshot in entries:  # Once a replica has ended, any change to its files may be the user's.
-            is_known = name_of(key) in self._replicas or key[1] in self._ended.get(key[0], ())
+            is_known = name_of(key) in self._replicas or self._exits.is_reported(key)
             if snapshot.facts.has_started and not snapshot.facts.has_ended and not is_known:
                 self._host.shared_files.restore(replica_path(self._root, *key))
         known = (*started, *self._waiting, *(replica.key for replica in self._replicas.values()))
@@ -589,28 +509,7 @@ class LocalRuntime:
         return watch_use(self._replicas, self._host)
 
     async def inventory(self) -> tuple[Node, ...]:
-        if self._pretend:
-            return self._pretend
-        node = await self._detect_hardware()
-        if self._host.devices.fault and self._gpu_retry_task is None:
-            _log.warning(
-                "GPU detection failed; GPUs are unavailable until a retry succeeds: %s", self._host.devices.fault
-            )
-            self._gpu_retry_task = asyncio.get_running_loop().create_task(self._retry_gpu_detection())
-        return (node,)
-
-    async def _detect_hardware(self) -> Node:
-        node, devices = await anyio.to_thread.run_sync(this_machine, Path(self._root), self._slot_count)
-        return self._positions.arrange(node, devices)
-
-    async def _retry_gpu_detection(self) -> None:
-        """Retry GPU detection until nvidia-smi succeeds. The driver can take minutes to load after a reboot."""
-        node = None
-        while node is None or self._host.devices.fault:
-            await asyncio.sleep(GPU_RETRY_INTERVAL_S)
-            node = await self._detect_hardware()
-        _log.warning("nvidia-smi is working now and reports %d GPUs", node.gpu_count)
-        self._report(InventoryReported((node,)))
+        return self._pretend or (await self._hardware.detect(),)
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         """Stop reporting the exits of these attempts' replicas, by archiving their record (status) files.
@@ -619,10 +518,7 @@ class LocalRuntime:
         """
         for number, attempt in enumerate(attempts):
             self._host.ports.release(attempt)
-            for rank in self._ended.pop(attempt, ()):
-                # The disk may be full, or the workflow may have been deleted. At worst the exit is reported again.
-                with contextlib.suppress(OSError):
-                    self._records.archive((attempt, rank))
+            self._exits.archive(attempt)
             if number % BATCH_SIZE == BATCH_SIZE - 1:
                 await anyio.lowlevel.checkpoint()
 
@@ -632,14 +528,15 @@ class LocalRuntime:
         Replicas that have received SIGTERM but not yet SIGKILL also keep running. The next leader stops them again.
         """
         self._waiting.clear()
-        for task in filter(None, (self._recovery_task, self._gpu_retry_task, self._prune_task)):
+        for task in filter(None, (self._recovery_task, self._prune_task)):
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
+        await self._hardware.close()
         for replica in self._replicas.values():
             replica.close()
         self._replicas.clear()
         await self._supervisor.close()
-        await self._orphan_killer.close()
+        await self._exits.close()
         await self._truncator.close()
         await self._directories.close()
 
@@ -652,10 +549,6 @@ def _unavailable(error: OSError) -> Unavailable:
 
 def _exit_time_ms(report: AnyReport) -> int:
     return report.at_ms if isinstance(report, ReplicaExited) else 0
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces

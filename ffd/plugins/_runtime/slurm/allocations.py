@@ -3,8 +3,6 @@
 One loop runs all of Slurm's commands, one at a time, so a listing never overtakes a submission. It calls squeue and
 sinfo once for all jobs, and sbatch at most once a second. A job's request is saved before it is submitted, so that a
 restarted daemon finds the job by its name.
-
-A pool pauses if sbatch refuses its options, or if three jobs in a row run nothing, e.g. because their workers fail.
 """
 
 from __future__ import annotations
@@ -13,115 +11,43 @@ import asyncio
 import logging
 import math
 import os
-import shlex
 import shutil
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
 from ffd._host.atomic_file import replace_file
-from ffd._host.installation import module_command
 from ffd.core._cluster.batch_pools import usable_ms
-from ffd.core._text import counted, duration_text, some
+from ffd.core._text import some
 from ffd.core.effects import Waiting, _BatchWaiting
-from ffd.plugins._runtime.exit_report import read_tail
-from ffd.plugins._runtime.slurm import commands, layout, planner, protocol
+from ffd.plugins._runtime.slurm import commands, layout, planner, protocol, sbatch
 from ffd.plugins._runtime.slurm.commands import JobStatus, SlurmError
-from ffd.plugins._runtime.slurm.planner import MINUTE_MS, WORKER_BYTES, Holding
-from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, Pool
+from ffd.plugins._runtime.slurm.job import Job
+from ffd.plugins._runtime.slurm.planner import Holding
+from ffd.plugins._runtime.slurm.pool_health import PoolHealth
+from ffd.plugins._runtime.slurm.pools import Pool
 from ffd.plugins._runtime.slurm.protocol import Size
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
-from ffd.plugins._runtime.slurm.workers import Worker, ended_hosts, load_workers, on_shared_disk
+from ffd.plugins._runtime.slurm.workers import Worker, load_workers, on_shared_disk
 
 TICK_S = 0.25
 SUBMIT_INTERVAL_S = 1.0
 MIN_POLL_INTERVAL_S = 1.0
 FIRST_POLL_S = 3.0  # after a submission, to learn why the job is pending
 RETRY_S = 15.0  # after an outage
-SITE_LIMIT_S = 60.0  # after the site's limit on jobs was reached, unless one of ffd's jobs ends sooner
-SETTLE_S = 1.0  # the scheduler may not have used a new node for this long
 BLOCKING_IDLE_S = 3.0  # for an idle node that keeps ffd from requesting what is needed
 UNCLAIMED_S = 5.0  # a pending job is cancelled when the demand has not needed it for this long
-WORKER_START_S = 600.0
-MAX_FAILURES_COUNT = 3
-FIRST_PAUSE_S, MAX_PAUSE_S = 600.0, 6 * 3_600.0
 HOLD_FACTOR = 10  # idle nodes wait this many times `idle_ms` for the rest of a gang's nodes
 MAX_LEAD_S = 3_600.0  # how early the next allocation of a checkpointing task is queued, at most
 KEEP_QUEUED_S = 300.0  # a needed job that has waited this long keeps its place when the daemon stops
 DRIFT_S = 5.0
-OUTPUT_BYTES = 8_192
-EXCLUDE_S = 3_600.0  # for a host on which a worker has failed to start
 
 _log = logging.getLogger(__name__)
 _log.setLevel(logging.INFO)  # `telemetry.log_level` still applies
-
-
-@dataclass(eq=False)
-class Job:
-    """One allocation. The times are on the monotonic clock.
-
-    Attributes:
-        ends_at_s: The time limit, or 0 until the job is known to be running.
-        ends_at_ms: The Unix time by which its tasks must have ended.
-        is_over: Whether Slurm no longer has the job.
-        is_judged: Whether the job has been counted as a success or a failure of its pool, or never will be.
-        dropped: The hosts that were released.
-        waiting: The group for which this daemon has submitted the job, if any.
-    """
-
-    token: str
-    directory: str
-    request: protocol.Request
-    workers: dict[str, Worker] = field(default_factory=dict)
-    status: JobStatus | None = None
-    submitted_at_s: float = field(default_factory=time.monotonic)
-    claimed_at_s: float = field(default_factory=time.monotonic)
-    running_at_s: float = math.inf
-    ends_at_s: float = 0.0
-    ends_at_ms: int = 0
-    is_over: bool = False
-    is_cancelled: bool = False
-    is_judged: bool = False
-    is_followed: bool = False
-    dropped: set[str] = field(default_factory=set)
-    waiting: _BatchWaiting | None = None
-
-    @property
-    def is_active(self) -> bool:
-        return not (self.is_over or self.is_cancelled)
-
-    def is_starting(self, now_s: float) -> bool:
-        """Return whether more workers are expected."""
-        is_late = now_s - self.running_at_s > WORKER_START_S
-        return self.is_active and len(self.workers) < self.request.size.nodes_count and not is_late
-
-    def is_coming(self, now_s: float) -> bool:
-        """Return whether the demand does not reflect the job's nodes yet."""
-        alive = [each for each in self.workers.values() if each.is_alive and not each.is_revoked]
-        is_new = any(not each.ready_at_s or now_s - each.ready_at_s < SETTLE_S for each in alive)
-        return self.is_starting(now_s) or (self.is_active and is_new)
-
-    def label(self) -> str:
-        size = self.request.size
-        gpus = f" with {counted(size.node.gpu_count, 'GPU')}" if size.node.gpu_count else ""
-        place = f"{counted(size.nodes_count, 'node')}{gpus} in {size.node.name.partition('/')[0]}"
-        return f"Slurm job {self.status.id} ({place})" if self.status else f"a Slurm job ({place})"
-
-
-@dataclass
-class Health:
-    """The recent failures of one pool."""
-
-    failures_count: int = 0
-    pauses_count: int = 0
-    paused_until_s: float = 0.0
-    reason: str = ""
-    is_refused: bool = False
 
 
 class Allocations:
@@ -132,15 +58,12 @@ class Allocations:
     ) -> None:
         self._settings, self._directory, self._prefix, self._on_change = settings, directory, prefix, on_change
         self._pools = {pool.kind: pool for pool in pools}
-        self._health = {pool.offer.name: Health() for pool in pools}
+        self.health = PoolHealth(pools)
         self.jobs: dict[str, Job] = {}
         self.demand: Sequence[_BatchWaiting] | None = None  # None until the core has sent it
         self.problem = ""  # why the latest command failed
         self.current_demand: Callable[[], Sequence[Waiting]] | None = None
-        self._limit = self._refusal = ""
-        self._refusals = planner.Refusals()
-        self._refused_until_s = self._at_site_limit_until_s = 0.0
-        self._failed_hosts: dict[str, float] = {}  # the time until which each is excluded
+        self._limit = ""
         self._polled_at_s = self._hosts_polled_at_s = -math.inf
         self._poll_at_s = self._submit_at_s = 0.0
         self._wakeup = asyncio.Event()
@@ -172,7 +95,7 @@ class Allocations:
         job = self.jobs[token]
         if not job.is_judged and not job.is_starting(time.monotonic()):
             job.is_judged = True
-            self._health[_pool_name(job)] = Health()
+            self.health.on_success(job)
 
     async def run(self) -> None:
         while True:
@@ -199,8 +122,7 @@ class Allocations:
             await self._poll()
         if self.demand is None or self.problem:
             return
-        if time.monotonic() > self._refused_until_s:
-            self._refusals, self._refusal = planner.Refusals(), ""
+        self.health.expire_refusals()
         plan = self._plan(self.demand)
         self._limit = plan.limit
         for job in self._active_jobs():
@@ -208,7 +130,7 @@ class Allocations:
             await self._release(job, plan)
         if time.monotonic() < self._submit_at_s or self._free_jobs_count() <= 0:
             return
-        pools = self._usable_pools()
+        pools = self.health.usable_pools()
         for job in self._active_jobs():
             if _needs_successor(job) and job.request.size.node.name in pools:
                 count = sum(any(each.replicas.values()) for each in job.workers.values())
@@ -222,16 +144,13 @@ class Allocations:
     def _plan(self, demand: Sequence[Waiting]) -> planner.Plan:
         held = [_holding(job, time.monotonic()) for job in self._active_jobs()]
         groups = [each for each in demand if isinstance(each, _BatchWaiting)]
-        return planner.plan(groups, self._usable_pools(), held, self._free_jobs_count(), self._refusals)
+        return planner.plan(groups, self.health.usable_pools(), held, self._free_jobs_count(), self.health.refusals)
 
     def _active_jobs(self) -> list[Job]:
         return [job for job in self.jobs.values() if job.is_active]
 
-    def _usable_pools(self) -> dict[str, Pool]:
-        return {kind: pool for kind, pool in self._pools.items() if not self._is_paused(pool.offer.name)}
-
     def _free_jobs_count(self) -> int:
-        if time.monotonic() < self._at_site_limit_until_s:
+        if self.health.is_at_site_limit():
             return 0
         return self._settings.max_jobs_count - sum(not job.is_over for job in self.jobs.values())
 
@@ -246,12 +165,13 @@ class Allocations:
             if status := statuses.pop(job.token, None):
                 if job.is_active and _is_stuck(job.status) and _is_stuck(status):
                     job.is_cancelled = job.is_judged = True
-                    self._on_refusal(job, f"it stayed pending with the reason {status.reason}")
+                    self.health.on_refusal(job, f"it stayed pending with the reason {status.reason}")
                 self._update(job, status, began_at_s)
                 if job.is_cancelled and status.state != "COMPLETING":
                     await self._cancel(job.token)
             elif not job.is_over:
-                job.is_over, self._at_site_limit_until_s = True, 0.0
+                job.is_over = True
+                self.health.on_job_end()
                 _log.info("%s has ended", job.label())
                 await self._judge(job)
         for token, status in statuses.items():  # its submission seemed to have failed
@@ -298,32 +218,8 @@ class Allocations:
         if job.is_judged:
             return
         job.is_judged = True
-        if not any(waiting.node_kind == job.request.size.node.name for waiting in self.demand or ()):
-            return
-        for host in await on_shared_disk(ended_hosts, job.directory):
-            if host not in job.workers or not job.workers[host].ready_at_s:
-                self._failed_hosts[host] = time.monotonic() + EXCLUDE_S
-        tail = await on_shared_disk(read_tail, f"{job.directory}/{layout.OUTPUT}", OUTPUT_BYTES)
-        lines = [line for line in tail.splitlines() if not line.startswith((" ", "Traceback", "srun: cluster conf"))]
-        output = "; ".join(dict.fromkeys(lines))[: commands.MAX_MESSAGE_CHARS]
-        if all(each.ready_at_s for each in job.workers.values()) and len(job.workers) == job.request.size.nodes_count:
-            reason = "the pending tasks did not fit its nodes"
-        elif output:
-            reason = f"its workers did not start: {output}"
-        else:
-            reason = f"it ended without output; it was cancelled, or its node cannot write to {self._directory}"
-        health = self._health[_pool_name(job)]
-        health.failures_count, health.reason = health.failures_count + 1, f"{job.label()} failed: {reason}"
-        _log.warning("%s", health.reason)
-        if health.failures_count >= MAX_FAILURES_COUNT:
-            self._pause(health)
-
-    def _pause(self, health: Health) -> None:
-        health.paused_until_s = time.monotonic() + min(FIRST_PAUSE_S * 2**health.pauses_count, MAX_PAUSE_S)
-        health.pauses_count = min(health.pauses_count + 1, 16)
-
-    def _is_paused(self, name: str) -> bool:
-        return self._health[name].paused_until_s > time.monotonic()
+        if any(waiting.node_kind == job.request.size.node.name for waiting in self.demand or ()):
+            await self.health.on_failure(job)
 
     # ------------------------------------------------------------------------------------------------------ submitting
 
@@ -334,66 +230,22 @@ class Allocations:
         job = Job(token, f"{self._directory}/{token}", request, waiting=waiting)
         await on_shared_disk(_save_request, job)
         self.jobs[token] = job
+        # A node's name is new in every job, so its host is excluded to honor a cordon or quarantine.
+        closed = {name.rpartition(".")[0] for waiting in self.demand or () for name in waiting.closed_nodes}
+        options = sbatch.options(job, pool, f"{self._prefix}{token}", closed | self.health.failed_hosts())
         try:
-            await commands.run("sbatch", *self._sbatch_options(job, pool), stdin=_script(job))
+            await commands.run("sbatch", *options, stdin=sbatch.script(job))
         except SlurmError as error:
             job.is_judged = True
             if error.is_temporary:  # the next listing shows whether the job exists
                 raise
             job.is_over = True
-            self._on_refusal(job, str(error))
+            self.health.on_refusal(job, str(error))
         else:
             _log.info("submitted %s as %s%s", job.label(), self._prefix, token)
         self._submit_at_s = time.monotonic() + SUBMIT_INTERVAL_S
         self._poll_at_s = min(self._poll_at_s, time.monotonic() + FIRST_POLL_S)
         return not job.is_over
-
-    def _on_refusal(self, job: Job, error: str) -> None:
-        """Wait if the user has too many jobs, avoid the size if the job is too large, or else pause the pool."""
-        size, reason, now_s = job.request.size, f"{job.label()} was refused: {error}", time.monotonic()
-        if is_too_long := commands.TOO_LONG.search(error):
-            reason += "; set the pool's max_time_ms to the time limit of your account or QOS"
-        if reason != self._refusal:
-            _log.warning("%s", reason)
-        if commands.JOB_LIMIT.search(error):
-            self._at_site_limit_until_s = now_s + SITE_LIMIT_S
-            self._refusal, self._refused_until_s = reason, max(self._refused_until_s, now_s + 2 * SITE_LIMIT_S)
-        elif commands.TOO_LARGE.search(error) and job.waiting is not None and not is_too_long:
-            memory = "" if size.node.memory_bytes == UNKNOWN_BYTES else f" and {size.node.memory_bytes >> 20:,} MiB"
-            reason += f"; it asked for {counted(size.node.slot_count, 'CPU')}{memory} on each node"
-            self._refusals.add(job.waiting, size, self._pools[size.node.name])
-            self._refusal, self._refused_until_s = reason, now_s + FIRST_PAUSE_S
-        else:
-            health = self._health[_pool_name(job)]
-            health.reason, health.is_refused = reason, True
-            self._pause(health)
-
-    def _sbatch_options(self, job: Job, pool: Pool) -> list[str]:
-        size, node = job.request.size, job.request.size.node
-        # A node's name is new in every job, so its host is excluded to honor a cordon or quarantine.
-        closed = {name.rpartition(".")[0] for waiting in self.demand or () for name in waiting.closed_nodes}
-        closed.update(host for host, until_s in self._failed_hosts.items() if until_s > time.monotonic())
-        excluded = sorted(closed & pool.hosts) if len(pool.hosts - closed) >= size.nodes_count else []
-        excluded += [each.partition("=")[2] for each in pool.options if each.startswith("--exclude=")]
-        memory_mib = min(node.memory_bytes + WORKER_BYTES, pool.offer.node.memory_bytes) >> 20
-        return [
-            "--parsable",
-            f"--job-name={self._prefix}{job.token}",
-            f"--output={job.directory}/{layout.OUTPUT}",
-            "--chdir=/",
-            "--export=ALL",
-            "--no-requeue",
-            "--no-kill",  # keep the other nodes if one fails
-            f"--nodes={size.nodes_count}",
-            "--ntasks-per-node=1",
-            f"--cpus-per-task={node.slot_count}",
-            f"--time={size.time_ms // MINUTE_MS}",
-            *([f"--time-min={size.min_time_ms // MINUTE_MS}"] if size.min_time_ms else ()),
-            *([f"--mem={memory_mib}M"] if node.memory_bytes != UNKNOWN_BYTES else ()),
-            *([f"--gres={pool.gres}:{node.gpu_count}"] if node.gpu_count else ()),
-            *pool.options,
-            *([f"--exclude={','.join(excluded)}"] if excluded else ()),
-        ]
 
     def _hand_over(self, job: Job) -> None:
         """Move the checkpointing tasks of the job that this one follows, as soon as all of its nodes are ready."""
@@ -498,21 +350,6 @@ class Allocations:
 
     # ---------------------------------------------------------------------------------------------------- explanations
 
-    def pools(self) -> list[Pool]:
-        """Return the pools in order of preference. One that sbatch has refused comes last while it is paused."""
-        refused = {name for name, health in self._health.items() if health.is_refused and self._is_paused(name)}
-        return sorted(self._pools.values(), key=lambda pool: pool.offer.name in refused)
-
-    def failures(self, *, only_paused: bool) -> list[str]:
-        found = []
-        for name, health in self._health.items():
-            if self._is_paused(name):
-                pause = duration_text(int(1000 * min(FIRST_PAUSE_S * 2 ** (health.pauses_count - 1), MAX_PAUSE_S)))
-                found.append(f"the pool {name} is paused for {pause} or until a restart, because {health.reason}")
-            elif health.failures_count and not only_paused:
-                found.append(health.reason)
-        return [*found, self._refusal] if self._refusal and not only_paused else found
-
     def note(self) -> str:
         """Describe the requests that are not fulfilled, for `ffd why`."""
         now_s, waiting = time.monotonic(), []
@@ -523,12 +360,13 @@ class Allocations:
                 waiting.append(f"{job.label()} is pending{reason}{start}")
             elif job.is_starting(now_s):
                 waiting.append(f"{job.label()} is starting" if job.status else f"ffd has submitted {job.label()}")
-        parts = [self.problem, *self.failures(only_paused=False)[:2], some(waiting) if waiting else "", self._limit]
+        parts = [
+            self.problem,
+            *self.health.failures(only_paused=False)[:2],
+            some(waiting) if waiting else "",
+            self._limit,
+        ]
         return "; ".join(filter(None, parts))
-
-
-def _pool_name(job: Job) -> str:
-    return job.request.size.node.name.partition("/")[0]
 
 
 def _is_stuck(status: JobStatus | None) -> bool:
@@ -562,21 +400,3 @@ def _needs_successor(job: Job) -> bool:
 def _save_request(job: Job) -> None:
     os.mkdir(job.directory, 0o700)
     replace_file(f"{job.directory}/{layout.REQUEST}", msgspec.json.encode(job.request), durable=True, mode=0o600)
-
-
-def _script(job: Job) -> str:
-    """Return the batch script. Slurm announces a preemption only to steps, so even one worker runs under srun."""
-    guard = (*module_command(f"{__package__}.guard"), job.directory, str(job.request.lost_after_ms))
-    cpus = f"--cpus-per-task={job.request.size.node.slot_count}"
-    srun = (
-        "srun",
-        cpus,
-        "--export=ALL",
-        "--cpu-bind=none",
-        "--mpi=none",
-        "--no-kill",
-        "--kill-on-bad-exit=0",
-        "--wait=0",
-    )
-    # One task that runs out of memory must not end the other tasks' workers. Old versions have no option for that.
-    return f'#!/bin/sh\nexport FFD_BATCH_HOST="$SLURMD_NODENAME" SLURM_OOM_KILL_STEP=0\n{shlex.join((*srun, *guard))}'

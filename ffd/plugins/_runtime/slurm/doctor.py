@@ -51,7 +51,7 @@ async def check_cluster(settings: SlurmSettings, runtime_type: type[SlurmRuntime
         runtime.set_store(identity)
         try:
             await runtime.list()
-            pools = runtime._open_parts.allocations.pools()
+            pools = runtime._open_parts.allocations.health.pools()
             described = some(map(_describe, pools), MAX_POOLS_SHOWN)
             return [Finding("slurm pools", "ok", described), await _try_worker(runtime, pools[0])]
         except FfdError as error:
@@ -85,7 +85,7 @@ async def _try_worker(runtime: SlurmRuntime, pool: Pool) -> Finding:
     await runtime.demand((_BatchWaiting(ask, Gang(), 1, 60_000, pool.offer.name, node_kind=pool.kind),))
     with anyio.move_on_after(WAIT_S):
         while not (nodes := await runtime.inventory()):
-            if failures := allocations.failures(only_paused=False):
+            if failures := allocations.health.failures(only_paused=False):
                 hint = next(hint for part, hint in HINTS.items() if part in failures[0])
                 return Finding(WORKER, "fail", failures[0].rpartition(", because ")[2], hint)
             await asyncio.sleep(0.1)

@@ -18,7 +18,8 @@ from ffd._host.atomic_file import replace_file
 from ffd.errors import Unavailable, WrongSettings
 from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime.slurm import layout, protocol, tls
-from ffd.plugins._runtime.slurm.allocations import Allocations, Job
+from ffd.plugins._runtime.slurm.allocations import Allocations
+from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.protocol import Key, Link
 from ffd.plugins._runtime.slurm.replicas import Replicas
 from ffd.plugins._runtime.slurm.settings import SlurmSettings

@@ -208,14 +208,14 @@ class SlurmRuntime:
 
     def batch_pools(self) -> _BatchPoolsReported:
         allocations = self._open_parts.allocations
-        self._pools = _BatchPoolsReported(tuple(pool.offer for pool in allocations.pools()), allocations.note())
+        self._pools = _BatchPoolsReported(tuple(pool.offer for pool in allocations.health.pools()), allocations.note())
         return self._pools
 
     def degraded(self) -> str:
         if self._parts is None:
             return ""
         allocations = self._parts.allocations
-        return "; ".join(filter(None, (allocations.problem, *allocations.failures(only_paused=True))))
+        return "; ".join(filter(None, (allocations.problem, *allocations.health.failures(only_paused=True))))
 
     async def inventory(self) -> tuple[Node, ...]:
         """Return the nodes. Those of a new job appear together, so that an elastic gang starts on all of them."""

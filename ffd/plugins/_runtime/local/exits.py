@@ -1,0 +1,155 @@
+"""Turn the end of a local replica into an exit report.
+
+An exit is reported only after all of the replica's processes have exited. The supervisor normally kills leftover
+processes, including detached ones. After a stop or an unobserved exit, `orphan_killer` also scans the whole machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import time
+from collections.abc import Callable
+
+import msgspec
+
+from ffd.core.model import AttemptId
+from ffd.core.reports import AnyReport, ReplicaExited
+from ffd.plugins._runtime import exit_report
+from ffd.plugins._runtime.local import processes
+from ffd.plugins._runtime.local.orphan_killer import OrphanKiller
+from ffd.plugins._runtime.local.prepare import (
+    STOP,
+)
+from ffd.plugins._runtime.local.records import Key, RecordContents, Records, exit_of
+from ffd.plugins._runtime.local.replica import Replica
+from ffd.plugins._runtime.local.supervisor_client import SupervisorMessage
+
+RETRY_S = 0.25  # Delay before retrying after a temporary system error.
+
+
+class Exits:
+    """Reports the exits of the runtime's `replicas`, and remembers them until their records are archived.
+
+    Args:
+        clean_up: Called once a replica has no processes left. It must remove the replica from `replicas`.
+        output_bytes: The maximum size of each replica's output file.
+        tail_bytes: The maximum size of the log excerpt in an exit report.
+    """
+
+    def __init__(
+        self,
+        records: Records,
+        replicas: dict[str, Replica],
+        clean_up: Callable[[Replica], None],
+        report: Callable[[AnyReport], None],
+        *,
+        boot_id: str,
+        output_bytes: int,
+        tail_bytes: int,
+    ) -> None:
+        self._records, self._replicas = records, replicas
+        self._clean_up, self._report = clean_up, report
+        self._boot_id, self._output_bytes, self._tail_bytes = boot_id, output_bytes, tail_bytes
+        self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
+        self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
+        self._orphan_killer = OrphanKiller()
+
+    def call_with_retry(self, step: Callable[[Replica], None], replica: Replica) -> None:
+        """Call `step(replica)`, and retry later on OSError so that no status change is lost.
+
+        A typical error is running out of file descriptors.
+        """
+        self._replicas.setdefault(replica.name, replica)
+        try:
+            step(replica)
+        except OSError:
+            loop = asyncio.get_running_loop()
+            replica.retry_timer = loop.call_later(RETRY_S, self.call_with_retry, step, replica)
+
+    def on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
+        """Handle the supervisor's message that a replica has exited: kill leftover processes and report the exit."""
+        if replica.kill_at_s or replica.has_run_commands:
+            self._kill_orphans(replica)
+        elif message.is_free:
+            facts = RecordContents(exit_code=message.exit, signal=message.signal, is_interrupted=message.is_interrupted)
+            self._finalize(replica, facts)
+        else:
+            self.finalize_from_record(replica)
+
+    def finalize_from_record(self, replica: Replica) -> None:
+        """Report a replica's exit, using the exit status saved in its record file.
+
+        If that file is still locked or has no final status, some of the replica's processes may be alive. In that case,
+        kill them first.
+        """
+        snapshot = self._records.read_record(replica.key)
+        if snapshot is not None and not snapshot.is_held and (snapshot.facts.has_ended or snapshot.facts.is_barred):
+            self._finalize(replica, snapshot.facts)
+        else:
+            self._kill_orphans(replica)
+
+    def _kill_orphans(self, replica: Replica) -> None:
+        """Kill all of a replica's remaining processes, and then report its exit."""
+        replica.is_over = True
+        self._orphan_killer.kill_marked(
+            f"{replica.own}{STOP}", lambda: self.call_with_retry(self._on_orphans_killed, replica)
+        )
+
+    def _on_orphans_killed(self, replica: Replica) -> None:
+        snapshot = self._records.read_record(replica.key)
+        self._finalize(replica, snapshot.facts if snapshot else RecordContents())
+
+    def _finalize(self, replica: Replica, record: RecordContents) -> None:
+        is_killed = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
+        exited = self._exit_report(replica.key, replica.own, record, is_killed)
+        self._clean_up(replica)
+        self.report(exited)
+
+    def _exit_report(self, key: Key, prefix: str, record: RecordContents, is_killed: bool = False) -> ReplicaExited:
+        """Build a replica's exit report. `is_killed` means that its grace period is over, which explains a SIGKILL."""
+        status = exit_of(record, self._boot_id)
+        is_unexplained = not (status.kind or is_killed)
+        if signal.SIGKILL in (status.signal, status.code - 128) and is_unexplained and self._claim_oom_kill():
+            status = msgspec.structs.replace(status, kind="oom")
+        at_ms = min(record.changed_by_ms, now_ms()) if record.has_ended and record.changed_by_ms else now_ms()
+        exited = exit_report.exit_report(
+            key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, at_ms
+        )
+        return msgspec.structs.replace(exited, masks_secrets=True)
+
+    def _claim_oom_kill(self) -> bool:
+        """Return whether a replica's exit could be due to a new out-of-memory kill, and mark that kill as counted.
+
+        The kernel only counts these kills and does not identify the processes. Each kill is therefore attributed to the
+        first replica for which this method is called.
+        """
+        has_new_kill = processes.oom_kill_count() > self._oom_kill_count
+        self._oom_kill_count += has_new_kill
+        return has_new_kill
+
+    def report(self, exited: ReplicaExited) -> None:
+        self._ended.setdefault(exited.attempt, set()).add(exited.rank)
+        self._report(exited)
+
+    def report_unstarted(self, key: Key, prefix: str) -> None:
+        """Report the exit of a replica that was stopped before it started."""
+        self.report(self._exit_report(key, prefix, RecordContents(is_barred=True)))
+
+    def is_reported(self, key: Key) -> bool:
+        return key[1] in self._ended.get(key[0], ())
+
+    def archive(self, attempt: AttemptId) -> None:
+        """Archive the records of an attempt's reported exits, so that they are not reported again."""
+        for rank in self._ended.pop(attempt, ()):
+            # The disk may be full, or the workflow may have been deleted. At worst the exit is reported again.
+            with contextlib.suppress(OSError):
+                self._records.archive((attempt, rank))
+
+    async def close(self) -> None:
+        await self._orphan_killer.close()
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000

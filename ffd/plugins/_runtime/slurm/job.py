@@ -1,0 +1,72 @@
+"""What the daemon knows about one Slurm job."""
+
+from __future__ import annotations
+
+import math
+import time
+from dataclasses import dataclass, field
+
+from ffd.core._text import counted
+from ffd.core.effects import _BatchWaiting
+from ffd.plugins._runtime.slurm import protocol
+from ffd.plugins._runtime.slurm.commands import JobStatus
+from ffd.plugins._runtime.slurm.workers import Worker
+
+SETTLE_S = 1.0  # the scheduler may not have used a new node for this long
+WORKER_START_S = 600.0
+
+
+@dataclass(eq=False)
+class Job:
+    """One allocation. The times are on the monotonic clock.
+
+    Attributes:
+        ends_at_s: The time limit, or 0 until the job is known to be running.
+        ends_at_ms: The Unix time by which its tasks must have ended.
+        is_over: Whether Slurm no longer has the job.
+        is_judged: Whether the job has been counted as a success or a failure of its pool, or never will be.
+        dropped: The hosts that were released.
+        waiting: The group for which this daemon has submitted the job, if any.
+    """
+
+    token: str
+    directory: str
+    request: protocol.Request
+    workers: dict[str, Worker] = field(default_factory=dict)
+    status: JobStatus | None = None
+    submitted_at_s: float = field(default_factory=time.monotonic)
+    claimed_at_s: float = field(default_factory=time.monotonic)
+    running_at_s: float = math.inf
+    ends_at_s: float = 0.0
+    ends_at_ms: int = 0
+    is_over: bool = False
+    is_cancelled: bool = False
+    is_judged: bool = False
+    is_followed: bool = False
+    dropped: set[str] = field(default_factory=set)
+    waiting: _BatchWaiting | None = None
+
+    @property
+    def pool_name(self) -> str:
+        return self.request.size.node.name.partition("/")[0]
+
+    @property
+    def is_active(self) -> bool:
+        return not (self.is_over or self.is_cancelled)
+
+    def is_starting(self, now_s: float) -> bool:
+        """Return whether more workers are expected."""
+        is_late = now_s - self.running_at_s > WORKER_START_S
+        return self.is_active and len(self.workers) < self.request.size.nodes_count and not is_late
+
+    def is_coming(self, now_s: float) -> bool:
+        """Return whether the demand does not reflect the job's nodes yet."""
+        alive = [each for each in self.workers.values() if each.is_alive and not each.is_revoked]
+        is_new = any(not each.ready_at_s or now_s - each.ready_at_s < SETTLE_S for each in alive)
+        return self.is_starting(now_s) or (self.is_active and is_new)
+
+    def label(self) -> str:
+        size = self.request.size
+        gpus = f" with {counted(size.node.gpu_count, 'GPU')}" if size.node.gpu_count else ""
+        place = f"{counted(size.nodes_count, 'node')}{gpus} in {self.pool_name}"
+        return f"Slurm job {self.status.id} ({place})" if self.status else f"a Slurm job ({place})"

@@ -1,0 +1,58 @@
+"""Build the options and the batch script with which a job is submitted.
+
+A queued job can start after an upgrade, so the guard's module path and arguments must keep working in later versions.
+"""
+
+from __future__ import annotations
+
+import shlex
+
+from ffd._host.installation import module_command
+from ffd.plugins._runtime.slurm import layout
+from ffd.plugins._runtime.slurm.job import Job
+from ffd.plugins._runtime.slurm.planner import MINUTE_MS, WORKER_BYTES
+from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, Pool
+
+
+def options(job: Job, pool: Pool, name: str, closed: set[str]) -> list[str]:
+    """Return the options of sbatch. The `closed` hosts are excluded if the pool has enough others."""
+    size, node = job.request.size, job.request.size.node
+    excluded = sorted(closed & pool.hosts) if len(pool.hosts - closed) >= size.nodes_count else []
+    excluded += [each.partition("=")[2] for each in pool.options if each.startswith("--exclude=")]
+    memory_mib = min(node.memory_bytes + WORKER_BYTES, pool.offer.node.memory_bytes) >> 20
+    return [
+        "--parsable",
+        f"--job-name={name}",
+        f"--output={job.directory}/{layout.OUTPUT}",
+        "--chdir=/",
+        "--export=ALL",
+        "--no-requeue",
+        "--no-kill",  # keep the other nodes if one fails
+        f"--nodes={size.nodes_count}",
+        "--ntasks-per-node=1",
+        f"--cpus-per-task={node.slot_count}",
+        f"--time={size.time_ms // MINUTE_MS}",
+        *([f"--time-min={size.min_time_ms // MINUTE_MS}"] if size.min_time_ms else ()),
+        *([f"--mem={memory_mib}M"] if node.memory_bytes != UNKNOWN_BYTES else ()),
+        *([f"--gres={pool.gres}:{node.gpu_count}"] if node.gpu_count else ()),
+        *pool.options,
+        *([f"--exclude={','.join(excluded)}"] if excluded else ()),
+    ]
+
+
+def script(job: Job) -> str:
+    """Return the batch script. Slurm announces a preemption only to steps, so even one worker runs under srun."""
+    guard = (*module_command(f"{__package__}.guard"), job.directory, str(job.request.lost_after_ms))
+    cpus = f"--cpus-per-task={job.request.size.node.slot_count}"
+    srun = (
+        "srun",
+        cpus,
+        "--export=ALL",
+        "--cpu-bind=none",
+        "--mpi=none",
+        "--no-kill",
+        "--kill-on-bad-exit=0",
+        "--wait=0",
+    )
+    # One task that runs out of memory must not end the other tasks' workers. Old versions have no option for that.
+    return f'#!/bin/sh\nexport FFD_BATCH_HOST="$SLURMD_NODENAME" SLURM_OOM_KILL_STEP=0\n{shlex.join((*srun, *guard))}'
