@@ -15,12 +15,13 @@ import signal
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing, suppress
 from itertools import count
 from typing import TypedDict
 from urllib.parse import quote
 
+from ffd._runner.processes import children_by_parent
 from ffd._runner.setup import Setup, StagingError
 from ffd.errors import FfdError
 from ffd.sdk.lines import notice
@@ -162,11 +163,8 @@ def _adopt_orphans() -> None:
         ctypes.CDLL(None).prctl(SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
-def _children() -> Iterator[int]:
-    for name in filter(str.isdecimal, os.listdir("/proc") if os.path.isdir("/proc") else ()):
-        with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as file:
-            if int(file.read().rpartition(b")")[2].split()[1]) == os.getpid():
-                yield int(name)
+def _children() -> list[int]:
+    return children_by_parent().get(os.getpid(), [])
 
 
 def _kill_children(except_for: set[int]) -> None:

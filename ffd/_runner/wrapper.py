@@ -28,7 +28,7 @@ from ffd._runner.artifacts.failure_store import FailureStore
 from ffd._runner.artifacts.leftovers import Leftovers
 from ffd._runner.artifacts.store import ARTIFACT, Artifact, is_inside, locate_artifacts, store_artifacts
 from ffd._runner.daemon_link import DaemonLink
-from ffd._runner.output_filters import wait_for_filters
+from ffd._runner.processes import wait_for_filters
 from ffd._runner.progress_watch import ProgressWatch
 from ffd._runner.replaced_link import follow_moved_link, save_replacement
 from ffd._runner.setup import STEPS, Plan, Setup, StagingError, failing_as

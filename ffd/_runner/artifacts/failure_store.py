@@ -18,12 +18,12 @@ import os
 import signal
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn
 
 from ffd._runner.artifacts.store import PAUSES_S, Artifact, is_on_shared_storage, skipped_lines
+from ffd._runner.processes import children_by_parent
 from ffd._runner.replaced_link import follow_moved_link
 from ffd._runner.setup import Setup, StagingError, failing_as
 from ffd.errors import FfdError
@@ -173,10 +173,7 @@ def _raise_out_of_time(number: int, frame: object) -> NoReturn:
 
 def _kill_tree(root: int) -> None:
     """Kill a process and its descendants. Without /proc, the descendants end with the wrapper instead."""
-    children = defaultdict(list)
-    for name in filter(str.isdecimal, os.listdir("/proc") if os.path.isdir("/proc") else ()):
-        with suppress(OSError, IndexError), open(f"/proc/{name}/stat", "rb") as file:
-            children[int(file.read().rpartition(b")")[2].split()[1])].append(int(name))
+    children = children_by_parent()
     tree = [root] if root else []
     for pid in tree:
         tree += children.pop(pid, ())

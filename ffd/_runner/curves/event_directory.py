@@ -28,6 +28,7 @@ from typing import NamedTuple
 from ffd._portable.checkpoint_dir import is_inside
 from ffd._runner.curves.event_files import HEADER_BYTES, Event, EventFile
 from ffd._runner.curves.last_values import LastValues, Writer
+from ffd._runner.processes import ProcessStat
 
 MAX_ENTRIES_COUNT = 100_000  # files and directories that one search looks at
 MAX_FILES_COUNT = 1_000  # event files that one replica follows
@@ -245,8 +246,7 @@ def _is_in_task(pid: int) -> bool | None:
     """Return whether a process belongs to this replica, or None if it has exited or the system cannot tell."""
     try:
         while pid > 1 and os.getsid(pid) != os.getsid(0):  # torchrun starts its workers in sessions of their own.
-            with open(f"/proc/{pid}/stat", "rb") as file:
-                pid = int(file.read().rpartition(b")")[2].split()[1])
+            pid = ProcessStat(pid).parent
     except OSError:
         return None
     return pid > 1

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from ffd._runner.curves.event_directory import Places
 from ffd._runner.curves.last_values import UNKNOWN
 from ffd._runner.curves.reader import FAILED, FRAME, GAP, HELD_BACK, OUTPUT, READY, SUCCEEDED, Request
-from ffd._runner.output_filters import WAIT_S, may_hold_output
+from ffd._runner.processes import WAIT_S, may_hold_output
 from ffd.sdk.lines import notice
 
 if TYPE_CHECKING:

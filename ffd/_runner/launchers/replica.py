@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, NamedTuple, NoReturn
 
 from ffd._runner.launchers.options import HOST_VARIABLE
+from ffd._runner.processes import all_pids, environment_of
 
 LOOPBACK = "127.0.0.1"
 SPARED = {"FFD_SPARED": "1"}  # The local runtime sends no SIGTERM to processes that have this variable.
@@ -72,12 +73,10 @@ async def start_process(command: Sequence[str], **options: Any) -> asyncio.subpr
 
 def marked_processes(mark: str) -> Iterator[tuple[int, set[str]]]:
     """Yield the PID and the variable names of each process whose `MARK` is `mark`."""
-    for pid in filter(str.isdecimal, os.listdir("/proc") if CAN_FIND_PROCESSES else ()):
-        variables = []
-        with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as file:
-            variables = os.fsdecode(file.read()).split("\0")
+    for pid in all_pids():
+        variables = environment_of(pid)
         if f"{MARK}={mark}" in variables:
-            yield int(pid), {variable.partition("=")[0] for variable in variables}
+            yield pid, {variable.partition("=")[0] for variable in variables}
 
 
 @asynccontextmanager

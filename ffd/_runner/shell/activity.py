@@ -15,13 +15,15 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 
+from ffd._runner.processes import ProcessStat, all_pids, environment_of
+
 BUSY_CORES = 0.05
 LISTENING, ESTABLISHED = "0A", "01"  # the states of a socket in /proc/net/tcp
 
 
 class Activity:
     def __init__(self, spool_dir: str) -> None:
-        self._mark = os.fsencode(f"FFD_SPOOL_DIR={spool_dir}")
+        self._mark = f"FFD_SPOOL_DIR={spool_dir}"
         self._ticks = dict(self._processes(0))
         self._sampled_s = time.monotonic()
 
@@ -36,12 +38,12 @@ class Activity:
 
     def _processes(self, session: int) -> Iterator[tuple[int, int]]:
         """Yield each of the task's other processes, with the CPU time of itself and its finished children."""
-        for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
-            with suppress(OSError, IndexError):
-                fields = _read(f"/proc/{pid}/stat").rpartition(b")")[2].split()
-                is_in_session = session and int(fields[3]) == session
-                if pid != os.getpid() and (is_in_session or self._mark in _read(f"/proc/{pid}/environ").split(b"\0")):
-                    yield pid, sum(map(int, fields[11:15]))
+        for pid in all_pids():
+            with suppress(OSError):
+                process = ProcessStat(pid)
+                is_in_session = session and process.session == session
+                if pid != os.getpid() and (is_in_session or self._mark in environment_of(pid)):
+                    yield pid, process.cpu_ticks
 
 
 def foreground_job(terminal: int) -> int:
@@ -68,14 +70,9 @@ def connections(open_files: set[str]) -> tuple[bool, bool]:
     """Return whether one of the sockets in `open_files` listens, and whether another process has connected to it."""
     sockets = []  # (state, local port, remote port)
     for table in ("tcp", "tcp6"):
-        with suppress(OSError):
-            rows = map(str.split, _read(f"/proc/net/{table}").decode().splitlines()[1:])
+        with suppress(OSError), open(f"/proc/net/{table}", encoding="ascii") as file:
+            rows = map(str.split, file.read().splitlines()[1:])
             sockets += [(row[3], row[1][-4:], row[2][-4:]) for row in rows if f"socket:[{row[9]}]" in open_files]
     ports = {local for state, local, _ in sockets if state == LISTENING}
     links = {(local, remote) for state, local, remote in sockets if state == ESTABLISHED}
     return bool(ports), any(local in ports and (remote, local) not in links for local, remote in links)
-
-
-def _read(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read()

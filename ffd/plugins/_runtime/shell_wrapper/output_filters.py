@@ -1,6 +1,6 @@
-"""The shell wrapper's wait for the program's output filters. `ffd._runner.output_filters` describes the rule."""
+"""The shell wrapper's wait for the program's output filters. `ffd._runner.processes` describes the rule."""
 
-# These must match the SDK's, which plugins may not import.
+# These must match the runner's. Importing them would load the SDK, which plugins may not import.
 WAIT_S, FINISH_WAIT_S = 2, 30
 INPUTS = (63, 62, 0)
 FORKED_FLAG = 0x40

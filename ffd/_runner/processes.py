@@ -1,4 +1,4 @@
-"""Wait for the filters that a program's output passes through, so that the files they write are complete.
+"""Inspect a task's processes through Linux's /proc, and wait for the filters that its output passes through.
 
 After `exec > >(gzip > log.gz)`, a script exits without waiting for `gzip`. A filter is any process that the program
 left in the task's process group and that reads from a pipe; other background jobs read /dev/null. Not all filters end,
@@ -8,7 +8,8 @@ so the wait is limited:
     tail -f log | grep x &   a process still writes to its pipe                  WAIT_S
     a job just forked        it may not have connected its pipe yet              WAIT_S
 
-`ffd.plugins._runtime.shell_wrapper.output_filters` is the same for the shell wrapper. Both need Linux's /proc.
+Two programs cannot import this module, and have their own version of the rule: the shell wrapper, which needs no Python
+(`shell_wrapper.output_filters`), and the process supervisor, which runs as a script (`local.log_pipes`).
 """
 
 from __future__ import annotations
@@ -24,8 +25,45 @@ from ffd.sdk.lines import notice
 WAIT_S, FINISH_WAIT_S, POLL_S = 2, 30, 0.05
 INPUTS = (63, 62, 0)  # A filter that Bash has only just forked still has its pipe at one of the first two.
 FORKED_FLAG = 0x40  # PF_FORKNOEXEC: the process has not called exec since it was forked
-UNBUFFERED = (b"(tee) S ", b"(cat) S ")  # in /proc/PID/stat: these have passed on all their input when they sleep
+UNBUFFERED = (b"tee", b"cat")  # These have passed on all their input when they sleep.
 GAVE_UP = "a background process that reads from a pipe is still running, so artifacts that it writes may be incomplete"
+
+
+class ProcessStat:
+    """The fields of /proc/PID/stat. Creating one raises OSError if the process is gone or there is no /proc.
+
+    The command's name can contain spaces and parentheses, as in `12 (a) b) S 7 ...`, so it ends at the last `)`.
+    """
+
+    def __init__(self, pid: int | str) -> None:
+        with open(f"/proc/{pid}/stat", "rb") as file:
+            head, _, tail = file.read().rpartition(b")")
+        if not (fields := tail.split()):
+            raise ProcessLookupError(pid)
+        self.name, self.state = head.partition(b"(")[2], fields[0]
+        self.parent, self.session, self.flags = int(fields[1]), int(fields[3]), int(fields[6])
+        self.cpu_ticks = sum(map(int, fields[11:15]))  # includes the children that the process has waited for
+        self.start_ticks = int(fields[19])
+
+
+def all_pids() -> list[int]:
+    """Return the IDs of all visible processes, or none if there is no /proc."""
+    return [int(name) for name in os.listdir("/proc") if name.isdecimal()] if os.path.isdir("/proc") else []
+
+
+def children_by_parent() -> dict[int, list[int]]:
+    children: dict[int, list[int]] = {}
+    for pid in all_pids():
+        with suppress(OSError):
+            children.setdefault(ProcessStat(pid).parent, []).append(pid)
+    return children
+
+
+def environment_of(pid: int) -> list[str]:
+    """Return the NAME=VALUE entries with which a process started, or none if they cannot be read."""
+    with suppress(OSError), open(f"/proc/{pid}/environ", "rb") as file:
+        return os.fsdecode(file.read()).split("\0")
+    return []
 
 
 def wait_for_filters(has_artifacts: bool) -> None:
@@ -47,8 +85,9 @@ def may_hold_output() -> bool:
     """Return whether a filter is left that prints to a pipe, and may not have passed on all that it has read."""
     for pid in _processes_of_group():
         if _pipes(pid, INPUTS) - _pipes("self", INPUTS) and _pipes(pid, (1,)):
-            with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-                if not file.read().partition(b" ")[2].startswith(UNBUFFERED):
+            with suppress(OSError):
+                process = ProcessStat(pid)
+                if process.name not in UNBUFFERED or process.state != b"S":
                     return True
     return False
 
@@ -57,8 +96,8 @@ def _has_starting_job() -> bool:
     """Return whether the program has left a forked process that has not called exec and is not asleep."""
     for pid in _processes_of_group():
         with suppress(OSError):
-            state, *_, flags = _status(pid)[:7]
-            if state in (b"R", b"D") and int(flags) & FORKED_FLAG and int(pid) != os.getpid():
+            process = ProcessStat(pid)
+            if process.state in (b"R", b"D") and process.flags & FORKED_FLAG and pid != os.getpid():
                 return True
     return False
 
@@ -73,26 +112,15 @@ def _pipes_of_group() -> tuple[set[int], set[int]]:
     return read - _pipes("self", INPUTS), written
 
 
-def _processes_of_group() -> Iterator[str]:
+def _processes_of_group() -> Iterator[int]:
     """Yield the PIDs in this process's group, except those that started before it."""
-    for name in os.listdir("/proc") if os.path.isdir("/proc") else ():
+    for pid in all_pids():
         with suppress(OSError):
-            if name.isdecimal() and os.getpgid(int(name)) == os.getpgrp() and _start(name) >= _start("self"):
-                yield name
+            if os.getpgid(pid) == os.getpgrp() and ProcessStat(pid).start_ticks >= ProcessStat("self").start_ticks:
+                yield pid
 
 
-def _start(pid: str) -> int:
-    """Return when a process started, in clock ticks."""
-    return int(_status(pid)[19])
-
-
-def _status(pid: str) -> list[bytes]:
-    """Return the fields of /proc/PID/stat that follow the command's name."""
-    with open(f"/proc/{pid}/stat", "rb") as file:
-        return file.read().rpartition(b")")[2].split()
-
-
-def _pipes(pid: str, descriptors: tuple[int, ...]) -> set[int]:
+def _pipes(pid: int | str, descriptors: tuple[int, ...]) -> set[int]:
     inodes = set()
     for descriptor in descriptors:
         with suppress(OSError):
