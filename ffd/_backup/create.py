@@ -29,6 +29,7 @@ from ffd._backup.sources import Listing, Source, by_unit, unit_of, workflow_of
 from ffd._config.settings import Settings
 from ffd._daemon.offline.unfinished_restore import refuse_unfinished_restore
 from ffd._daemon.token_keys import KEY_FILE
+from ffd._daemon.write_path.runtime_switch import runtime_directories
 from ffd.core._text import counted, some
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
 from ffd.plugins._store.statedir import MARKS, HighWater
@@ -312,8 +313,9 @@ def _omissions(settings: Settings, contents: Contents, entries: Listing, copier:
         yield "the logs and metric series in ClickHouse: back up its table with ClickHouse's own tools"
     if daemon.store == "postgres" and daemon.runtime != "local" and not daemon.logs_dir:
         yield "logs and metric series that are only on the disk of another head node"
-    if daemon.runtime == "slurm":
-        yield "the Slurm runtime's work directory, with the checkpoints and $FFD_RUN_DIR of its workflows"
+    work_dir, _ = runtime_directories(settings)
+    if work_dir:
+        yield f"the runtime's work directory {work_dir}, with the checkpoints and $FFD_RUN_DIR of its workflows"
     if unstable := sorted(set(map(workflow_of, copier.unstable))):
         ids = some(map(str, unstable))
         yield f"a consistent copy of the files that tasks kept changing, in the workflows with the IDs {ids}"

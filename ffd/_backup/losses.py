@@ -67,7 +67,7 @@ async def finish_restore(settings: Settings, intact: Collection[int] = ()) -> Lo
         lineage, _ = await restores.read_lineage(store, entropy)
         next_workflow = msgspec.msgpack.decode(loaded.rows.meta.get("next_workflow", b"\x01"), type=int)
         loss = lineage.pending = lineage.pending or Loss(head, next_workflow)
-        periods = await read_periods(partial(read_record, store))  # a backup lacks Slurm's work directory
+        periods = await read_periods(partial(read_record, store))  # a backup lacks a runtime's work directory
         loss.intact = tuple(sorted(each for each in intact if not period_of(periods, each).work_dir))
         for place in places:
             with anyio.move_on_after(restores.STARTUP_READ_S), suppress(FfdError, OSError):  # the daemon reads it again

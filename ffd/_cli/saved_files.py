@@ -11,7 +11,7 @@ from ffd.plugins._support.runtime_history import Period, period_of
 
 
 class SavedFiles(NamedTuple):
-    """The files of all replicas: in `runs_dir`, or in the work directory for a workflow that ran on Slurm."""
+    """The files of all replicas: in `runs_dir`, or in the work directory of the workflow's runtime."""
 
     runs_dir: str
     periods: list[Period]

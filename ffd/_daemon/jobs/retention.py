@@ -175,7 +175,7 @@ class Retention:
         """Delete the logs and cached data of workflows that are gone for good. Local files go first, to free space."""
         _drop_cached(term, workflows)
         await self._remove_logs(workflows)
-        await _remove_slurm_files(term, workflows)
+        await _remove_runtime_files(term, workflows)
         if self._shipper is not None:
             await self._shipper.queue_deletion(term, workflows)
 
@@ -195,7 +195,7 @@ class Retention:
         moved_ids = await archiver.move_batch(await self._cutoff_ms(term), limit, self._shipper)
         if self._shipper is not None:  # otherwise the log store has the only copy, until the archive's TTL passes
             await self._remove_logs(moved_ids)
-            await _remove_slurm_files(term, moved_ids)
+            await _remove_runtime_files(term, moved_ids)
         return moved_ids
 
     async def _remove_task_files(self, term: LeaderTerm) -> bool:
@@ -218,8 +218,8 @@ class Retention:
         await for_each(bulk.remove_many, shares, LOG_REMOVERS_COUNT)
 
 
-async def _remove_slurm_files(term: LeaderTerm, workflows: Sequence[int]) -> None:
-    """Delete the workflows' directories in the Slurm runtime's work directory, even if it is no longer in use."""
+async def _remove_runtime_files(term: LeaderTerm, workflows: Sequence[int]) -> None:
+    """Delete the workflows' files in the work directory that their runtime declared, even if it is no longer in use."""
     periods = await read_periods(term.records.get) if workflows else ()
     for workflow in workflows:
         if runs_dir := period_of(periods, workflow).runs_dir:

@@ -20,6 +20,7 @@ from ffd._portable.contexts import SLURM_SETTINGS_FILE
 from ffd.core._state.apply import State
 from ffd.core._text import counted
 from ffd.errors import PluginError, Refusal, WrongSettings
+from ffd.plugins import _registry
 from ffd.plugins._interfaces import optional
 from ffd.plugins._interfaces.records import Changes
 from ffd.plugins._support.runtime_history import MAX_PERIODS_COUNT, RECORD, Period, period_of, read_periods
@@ -29,8 +30,8 @@ from ffd.plugins.ports import Store
 async def adopt_runtime(deps: Dependencies, state: State, store_id: str) -> Changes:
     """Check that this daemon's runtime may take over, and return the records for the term's first commit."""
     periods = await read_periods(partial(read_record, deps.store))
-    last, work_dir = periods[-1], _work_dir(deps.settings)
-    current = Period(state.next_workflow, work_dir, work_dir and f"{work_dir}/{store_id}/runs")
+    work_dir, runs_dir = runtime_directories(deps.settings, store_id)
+    last, current = periods[-1], Period(state.next_workflow, work_dir, runs_dir)
     is_switch = current.work_dir != last.work_dir
     if is_switch and state.workflows:
         raise WrongSettings(
@@ -66,10 +67,17 @@ def _how_to_run(period: Period) -> str:
     return "with the earlier runtime, such as --runtime local"
 
 
-def _work_dir(settings: Settings) -> str:
-    if settings.daemon.runtime != "slurm":
-        return ""
-    return os.path.realpath(str(settings.of_plugin("slurm").work_path))
+def runtime_directories(settings: Settings, store_id: str = "") -> tuple[str, str]:
+    """Ask the runtime for the `work_dir` and `runs_dir` of a `Period`. Both are "" if it declares none."""
+    name = settings.daemon.runtime
+    try:
+        runtime: object = _registry.find("runtime", name)
+    except WrongSettings:  # a backup must work without the plugin, and a daemon has checked it at startup
+        return "", ""
+    if not optional.supports(runtime, optional.DeclaresWorkDirectory):
+        return "", ""
+    own_settings = settings.of_plugin(name)
+    return runtime.work_dir_of(own_settings), runtime.runs_dir_of(own_settings, store_id)
 
 
 def _save_settings(settings: Settings, work_dir: str) -> None:

@@ -34,6 +34,18 @@ class SupportsBatchSystem(Protocol):
         """Learn where the daemon listens for tasks, and how to get the demand without the delay of `demand`."""
 
 
+class DeclaresWorkDirectory(Protocol):
+    """A runtime class that keeps its tasks' files outside the state directory. `settings` are the plugin's own."""
+
+    @staticmethod
+    def work_dir_of(settings: Any, /) -> str:
+        """Return the real path of the work directory, which several databases may share."""
+
+    @staticmethod
+    def runs_dir_of(settings: Any, store_id: str, /) -> str:
+        """Return the directory in it that has a subdirectory for each workflow of one database."""
+
+
 class SupportsPartialStop(Protocol):
     """A runtime that can leave the services of a gang running while it stops the other gang roles."""
 

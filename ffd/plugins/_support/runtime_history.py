@@ -22,7 +22,7 @@ class Period(msgspec.Struct, frozen=True, omit_defaults=True):
     """The workflows from `first_workflow` up to the next period.
 
     Attributes:
-        work_dir: The Slurm runtime's work directory, or "" for any other runtime.
+        work_dir: The work directory that the runtime declared (`optional.DeclaresWorkDirectory`), or "".
         runs_dir: The directory inside `work_dir` that has a directory for each workflow.
     """
 

@@ -80,6 +80,14 @@ class SlurmRuntime:
         return LocalRuntime.capabilities(None)  # `local.secrets` applies when a task starts
 
     @staticmethod
+    def work_dir_of(settings: SlurmSettings) -> str:
+        return os.path.realpath(settings.work_path)
+
+    @staticmethod
+    def runs_dir_of(settings: SlurmSettings, store_id: str) -> str:
+        return f"{SlurmRuntime.work_dir_of(settings)}/{store_id}/{layout.RUNS}"
+
+    @staticmethod
     async def checks(settings: SlurmSettings | None) -> list[Finding]:
         from ffd.plugins._runtime.slurm.doctor import check_cluster
 
@@ -126,8 +134,8 @@ class SlurmRuntime:
 
     def set_store(self, store: StoreIdentity) -> None:
         self._store_id = store.id
-        self._store_dir = f"{os.path.realpath(self._settings.work_path)}/{store.id}"
-        self._runs_dir = f"{self._store_dir}/{layout.RUNS}"
+        self._runs_dir = self.runs_dir_of(self._settings, store.id)
+        self._store_dir = os.path.dirname(self._runs_dir)
 
     @property
     def _open_parts(self) -> Parts:
@@ -374,5 +382,6 @@ if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     _supports_batch_system: type[optional.SupportsBatchSystem] = SlurmRuntime
     _supports_partial_stop: type[optional.SupportsPartialStop] = SlurmRuntime
     _supports_unobserved: type[optional.SupportsUnobserved] = SlurmRuntime
+    _declares_work_directory: type[optional.DeclaresWorkDirectory] = SlurmRuntime
     _supports_exec: type[replica_access.SupportsExec] = SlurmRuntime
     _supports_port_forward: type[replica_access.SupportsPortForward] = SlurmRuntime
