@@ -94,7 +94,7 @@ def test_a_broken_reader_loses_no_log_and_sets_no_output(pod, tmp_path: Path, na
 
 
 NO_PROC = "import os\nisdir = os.path.isdir\nos.path.isdir = lambda path: path != '/proc' and isdir(path)\n"
-FILTER_WAIT = "import ffd._runner.output_filters as f\nf.WAIT_S = %s\n"
+FILTER_WAIT = "import ffd._runner.processes as f\nf.WAIT_S = %s\n"
 
 
 @pytest.mark.parametrize(

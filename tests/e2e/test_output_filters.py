@@ -10,7 +10,7 @@ from hashlib import sha256
 import pytest
 from support.e2e.staging import daemon, submit_directory, succeed  # noqa: F401
 
-from ffd._runner import output_filters
+from ffd._runner import processes
 from ffd.plugins._runtime.shell_wrapper.output_filters import FILTERS
 
 FIVE = b"1\n2\n3\n4\n5\n"
@@ -37,7 +37,7 @@ WAITERS = {
     "python": (
         sys.executable,
         "-c",
-        "import subprocess, sys; from ffd._runner.output_filters import wait_for_filters as wait; "
+        "import subprocess, sys; from ffd._runner.processes import wait_for_filters as wait; "
         "subprocess.run(['bash', '-c', sys.argv[1]]); wait(True)",
     ),
 }
@@ -80,7 +80,7 @@ def test_endless_background_job_gets_no_extra_time(tmp_path, waiter, script, giv
             command, stdin=subprocess.PIPE, stdout=log, stderr=log, process_group=0, cwd=tmp_path
         ) as process:
             try:
-                assert process.wait(output_filters.FINISH_WAIT_S) == 0
+                assert process.wait(processes.FINISH_WAIT_S) == 0
             finally:
                 os.killpg(process.pid, 9)
-    assert (output_filters.GAVE_UP in (tmp_path / "log").read_text()) == gives_up
+    assert (processes.GAVE_UP in (tmp_path / "log").read_text()) == gives_up

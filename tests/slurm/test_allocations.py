@@ -81,12 +81,12 @@ def test_the_pool_waits_without_a_pause_at_the_sites_job_limit(scripts, script):
     scripts.set("sbatch", script)
     jobs = request_a_node(scripts, lambda jobs: "as many jobs as it may" in jobs.note())
     assert len(scripts.calls("sbatch")) == 1
-    assert jobs.failures(only_paused=True) == []
+    assert jobs.health.failures(only_paused=True) == []
 
 
 def test_the_pool_pauses_if_its_options_are_refused(scripts):
     scripts.set("sbatch", "echo 'sbatch: error: Invalid account or account/partition combination' >&2; exit 1")
-    jobs = request_a_node(scripts, lambda jobs: jobs.failures(only_paused=True))
+    jobs = request_a_node(scripts, lambda jobs: jobs.health.failures(only_paused=True))
     assert len(scripts.calls("sbatch")) == 1
     assert "is paused for 10m" in jobs.note() and "Invalid account" in jobs.note()
 
@@ -94,7 +94,7 @@ def test_the_pool_pauses_if_its_options_are_refused(scripts):
 def test_a_host_whose_worker_failed_to_start_is_excluded(scripts):
     output = 'for each; do case "$each" in --output=*) output="${each#*=}";; esac; done'
     scripts.set("sbatch", f'{output}; touch "$(dirname "$output")/n2{layout.ENDED}"')
-    request_a_node(scripts, lambda jobs: jobs.failures(only_paused=True))
+    request_a_node(scripts, lambda jobs: jobs.health.failures(only_paused=True))
     excluded = [[each for each in call if each.startswith("--exclude")] for call in scripts.calls("sbatch")]
     assert excluded == [[], ["--exclude=n2"], ["--exclude=n2"]]
 
