@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import os
 import pkgutil
+import re
 import shlex
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -16,6 +16,7 @@ import anyio
 import pytest
 from support.e2e.harness import RealDaemon
 from support.e2e.releases import PREVIOUS_RELEASE, ROOT, install
+from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
 
 import ffd
 
@@ -95,22 +96,7 @@ def finish(run: ffd.Run) -> None:
 
 
 def test_tasks_of_the_previous_release_are_adopted_and_finish(daemon: RealDaemon, tmp_path: Path) -> None:
-    archive = [
-        "git",
-        "-C",
-        str(ROOT),
-        "archive",
-        "-o",
-        f"{tmp_path}/old.tar",
-        PREVIOUS_RELEASE,
-        "ffd",
-        "pyproject.toml",
-    ]
-    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
-        pytest.skip(f"needs git and a checkout that contains commit {PREVIOUS_RELEASE}")
-    Path("old").mkdir()
-    subprocess.run(["tar", "-xf", "old.tar", "-C", "old"], check=True)
-    install(Path("old"))
+    install(unpack_release(PREVIOUS_RELEASE, tmp_path / "old"))
     anyio.run(daemon.start)
     run = submit(daemon)
     wait_until_started(run)
@@ -124,6 +110,31 @@ def test_tasks_of_the_previous_release_are_adopted_and_finish(daemon: RealDaemon
     later = submit(daemon)
     later.wait(TIMEOUT_S, check=True)
     assert Path(later["standalone"].outputs["package"]).is_relative_to(daemon.state)
+
+
+def test_tasks_of_0_3_can_be_debugged_and_finish(
+    daemon: RealDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FFD_ADDRESS", daemon.address)
+    monkeypatch.setenv("PATH", python_env("full")["PATH"])
+    scenario = Scenario("upgrade", lambda *arguments: [sys.executable, "-m", "ffd", *arguments], tmp_path)
+    install(unpack_release(RELEASE_0_3, tmp_path / "old"))
+    anyio.run(daemon.start)
+    scenario.start()
+    assert daemon.stop() == 0
+
+    install(ROOT)
+    anyio.run(daemon.start)
+    scenario.check_copy()
+    scenario.check_exec_and_stack()
+    scenario.finish()
+
+
+def test_the_charts_credentials_job_starts_with_either_version(tmp_path: Path) -> None:
+    template = (ROOT / "config/helm/ffd/templates/credentials.yaml").read_text()
+    [module] = re.findall(r'"-m" "([\w.]+)"', template)
+    for source in (unpack_release(RELEASE_0_3, tmp_path / "old"), ROOT):
+        assert b"config_map" in subprocess.check_output([sys.executable, "-m", module, "--help"], cwd=source)
 
 
 def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> None:

@@ -134,6 +134,10 @@ class Replicas:
                 self._report(self._exits[key])
             elif worker is None or worker.is_settled or (worker.is_released and key in new):
                 self._end(_left_by(worker, key) if worker else _without_worker(key, name))
+            elif key in new and worker.is_ready and worker.other_version:
+                # The attempt was placed before an upgrade, which may have removed the scripts that this worker starts.
+                message = "ffd was upgraded before the task started"
+                self._end(ReplicaExited(*key, kind="preempted", message=message, at_ms=_now_ms()))
             else:
                 worker.replicas.setdefault(key, order.keeps_checkpoint)
                 by_worker[worker].append(key[1])

@@ -314,7 +314,8 @@ class SlurmRuntime:
     @asynccontextmanager
     async def exec(self, attempt: AttemptId, rank: int, command: Command) -> AsyncIterator[Process]:
         async with self._open_parts.listener.stream((attempt, rank), command, 0) as link:
-            yield RemoteProcess(link)
+            worker = self._open_parts.replicas.worker_of((attempt, rank))
+            yield RemoteProcess(link, worker.other_version if worker else "")
 
     @asynccontextmanager
     async def connect(self, attempt: AttemptId, rank: int, port: int) -> AsyncIterator[Connection]:

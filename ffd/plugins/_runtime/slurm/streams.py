@@ -6,6 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from ffd.errors import FfdError, Refusal, Unavailable
+from ffd.plugins._runtime.local.exec_process import MONITOR_STOPPED
 from ffd.plugins._runtime.local.runtime import LocalRuntime
 from ffd.plugins._runtime.slurm.protocol import Data, Failure, Link, Open
 from ffd.plugins.replica_access import Connection, Output, Process, TerminalSize
@@ -42,8 +43,23 @@ class RemoteStream:
 
 
 class RemoteProcess(RemoteStream):
+    """A command on a worker. `other_version` is as in `Worker`."""
+
+    def __init__(self, link: Link, other_version: str) -> None:
+        super().__init__(link)
+        self._version = other_version
+
     async def read(self) -> Output:
-        message = await self.receive()
+        try:
+            message = await self.receive()
+        except Unavailable as error:
+            if error.message != MONITOR_STOPPED or not self._version:
+                raise
+            raise Refusal(  # The worker starts `exec_monitor` by a path that the new version may not have.
+                f"cannot run a command in this task: its worker runs ffd {self._version}, which has been uninstalled",
+                code="unsupported",
+                hint="use `ffd logs` or `ffd cp`; the task keeps running, and new attempts are not affected",
+            ) from None
         return Output(message.data, message.stderr, message.exit_code)
 
     async def resize(self, size: TerminalSize) -> None:

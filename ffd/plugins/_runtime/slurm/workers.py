@@ -52,6 +52,7 @@ class Worker:
         hello: The worker's description, or None if its lease was already gone when the daemon started.
         replicas: Those that were sent to the worker and have no known exit. The value says whether it has `checkpoint`.
         is_ready: Whether the worker has reported all that it knows on its current connection.
+        other_version: The worker's version of ffd if it differs from the daemon's, or "".
         closing: Why the node gets no new tasks, or "".
         has_notice: Whether the allocation's end, and not a failure, is what ends the worker.
         suspended_at_s: When its job was last seen suspended, or 0 if the worker has answered since. A suspended worker
@@ -66,7 +67,8 @@ class Worker:
         self.inbox: asyncio.Queue[protocol.Status | None] = asyncio.Queue()  # None stands for the worker's end
         self.replicas: dict[Key, bool] = {}
         self.is_ready = self.has_notice = self.is_released = self.has_ended = self.is_settled = False
-        self.closing = "" if hello is None or hello.version == ffd.__version__ else "it runs another version of ffd"
+        self.other_version = hello.version if hello and hello.version != ffd.__version__ else ""
+        self.closing = "it runs another version of ffd" if self.other_version else ""
         self.heard_at_s = self.busy_at_s = self.connected_at_s = self._checked_at_s = time.monotonic()
         self.ready_at_s = 0.0  # when this daemon could first use the node
         self.suspended_at_s, self.is_draining = 0.0, False

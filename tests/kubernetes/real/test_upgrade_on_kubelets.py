@@ -1,0 +1,65 @@
+"""Pods with and without a sidecar survive an upgrade of the daemon."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import anyio
+import pytest
+from support.e2e.releases import ROOT, install
+from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
+from support.kubernetes import ffd_image
+from support.kubernetes.control_plane import NotInstalled
+from support.kubernetes.images import PYTHON
+from support.kubernetes.kubelet_scripts import CONFIG, VOLUMES, run_in_namespaces
+from support.kubernetes.real_daemon import configure_daemon
+from support.kubernetes.real_nodes import real_cluster
+
+EXTRA_SETTINGS = {"plain": "", "sidecar": f'sidecar_image = "{ffd_image.IMAGE}"\n'}
+
+
+@pytest.mark.server
+def test_running_pods_finish(tmp_path: Path) -> None:
+    unpack_release(RELEASE_0_3, tmp_path / "old")
+    try:
+        (tmp_path / "ffd.tar").symlink_to(ffd_image.archive())
+    except NotInstalled as error:
+        pytest.skip(str(error))
+    run_in_namespaces(__file__, tmp_path, limit_s=1500)
+
+
+def main(directory: Path) -> None:
+    """Run the test scenario. The process must already be in its own Linux namespaces."""
+    with real_cluster(directory, 1) as plane:
+        daemon = configure_daemon(plane, directory, f'image = "{PYTHON}"\nclaims = ["runs"]\nsecrets = ["*"]\n')
+        for permissions in ("exec", "secrets"):
+            plane.kubectl("apply", "-k", str(CONFIG / permissions))
+        os.environ |= {"PYTHONPATH": str(directory / "site"), "FFD_ADDRESS": daemon.address}
+        scenarios = [
+            Scenario(name, lambda *arguments: [sys.executable, "-m", "ffd", *arguments], directory / "runs", "/runs")
+            for name in EXTRA_SETTINGS
+        ]
+        install(directory / "old")
+        for scenario in scenarios:
+            with (directory / "ffd.toml").open("a") as config:
+                config.write(EXTRA_SETTINGS[scenario.name])
+            anyio.run(daemon.start)
+            scenario.start(resources={"cpus": 0.1}, volumes=VOLUMES)
+            assert daemon.stop() == 0
+        sidecars = plane.kubectl("-n", "ffd", "get", "pods", "-o", "jsonpath={.items[*].spec.initContainers[*].image}")
+        assert sidecars.split() == [ffd_image.IMAGE] * 2
+
+        install(ROOT)
+        anyio.run(daemon.start)
+        for scenario in scenarios:
+            scenario.check_copy()
+            scenario.check_exec_and_stack()
+        for scenario in scenarios:
+            scenario.finish(masks_secrets=False)
+        assert daemon.stop() == 0
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]))

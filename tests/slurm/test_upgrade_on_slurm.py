@@ -1,0 +1,68 @@
+"""Running tasks and queued jobs survive an in-place upgrade of ffd on a real Slurm."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import chdir
+from functools import partial
+from pathlib import Path
+
+import pytest
+from support.e2e.releases import ROOT, install
+from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
+from support.servers.slurm import SYSTEM_PATH, UID
+from support.slurm.slurm_faults import SMALL, settings
+from support.slurm.slurm_user import User, slurm_user, until
+
+
+def install_for(user: User, source: Path) -> None:
+    with chdir(user.home):
+        install(source)
+    site = user.home / "site"
+    (site / "bin").mkdir()
+    (site / "bin/ffd").write_text(f'#!/bin/sh\nexec {sys.executable} -m ffd "$@"\n')
+    (site / "bin/ffd").chmod(0o755)
+    subprocess.run(["chown", "-R", str(UID), site], check=True)  # so that Python can cache the bytecode
+    user.env |= {"PYTHONPATH": site, "PATH": f"{site}/bin:{Path(sys.executable).parent}:{SYSTEM_PATH}"}
+
+
+def block_a_placed_task(user: User) -> None:
+    """Submit the workflow `placed`, which has a node but cannot start until the gate opens, because of its `files`."""
+    task = {"run": "cat config; until [ -e gate ]; do sleep 0.2; done", "resources": SMALL}
+    spare = {"run": "echo spare", "resources": SMALL}  # leaves room on the node, so that both workflows share it
+    user.submit({"name": "holder", "tasks": {"a": {**task, "files": {"config": "first\n"}}, "spare": spare}})
+    until(lambda: "first" in user.ffd("logs", "holder") and user.causes("holder"), "the first user of the file")
+    task |= {"files": {"config": "second\n"}, "secrets": {"TOKEN": "hub/token"}}
+    user.submit({"name": "placed", "tasks": {"a": task}})
+    until(lambda: "config" in user.ffd("why", "placed"), "the conflict")
+
+
+@pytest.mark.server
+def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path) -> None:
+    old = unpack_release(RELEASE_0_3, tmp_path / "old")
+    with slurm_user(settings("main")) as user:
+        install_for(user, old)
+        user.start_daemon()
+        scenario = Scenario("upgrade", partial(user.cluster.command, "ffd", env=user.env), user.home)
+        scenario.start(resources=SMALL)
+        block_a_placed_task(user)
+        user.cluster.run("sbatch", "--job-name=other", "--nodes=4", "--gres=gpu:8", "--mem=100M", "--wrap=sleep 900")
+        until(lambda: user.cluster.run("squeue", "-h", "--name=other", "--states=RUNNING").stdout, "the other job")
+        user.submit({"name": "queued", "tasks": {"a": {"call": "os:getpid", "resources": {**SMALL, "gpus": 1}}}})
+        until(lambda: user.jobs("--states=PENDING"), "a queued job")
+        user.kill_daemon()  # a daemon that stops cancels the jobs that have been queued only briefly
+        jobs_count = user.jobs_count()
+
+        install_for(user, ROOT)
+        user.start_daemon()
+        user.cluster.run("scancel", "--name=other")
+        assert user.wait("queued") == "succeeded"
+        assert user.jobs_count() == jobs_count
+        scenario.check_copy()
+        for command in (("exec", "upgrade/staged", "--", "true"), ("stack", "upgrade/staged")):
+            assert "its worker runs ffd 0.3.0" in scenario.ffd(*command, succeeds=False)
+        scenario.finish()
+        assert user.wait("placed") == "succeeded"
+        assert "ffd was upgraded" in user.events("placed", "attempt.ended")[0]["data"]["cause"]["message"]
+        user.wait_until_nothing_is_left()

@@ -1,0 +1,133 @@
+"""A workflow that runs across an in-place upgrade from version 0.3.0, on any runtime.
+
+staged   uses the SDK before and after the upgrade, and has a secret, `metrics` and a stored artifact
+late     imports ffd before the upgrade but first calls it afterwards, and has an artifact in a shared directory
+after    starts after the upgrade, and reads the results of both
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from ffd import __version__
+from support.e2e.releases import ROOT
+from support.servers.slurm import until
+
+RELEASE_0_3 = "3926849"
+SECRET = "a-secret-value"
+RUNNING = ("staged", "late")
+PROGRAM = """
+import os, pathlib, time, ffd
+
+def wait_for_gate():
+    print("waiting with", ffd.__version__, flush=True)
+    while not os.path.exists(os.environ["GATE"]):
+        time.sleep(0.1)
+
+def main():
+    if os.environ["FFD_TASK"] == "staged":
+        ffd.log("started")
+    pathlib.Path("note").write_text("a note")
+    wait_for_gate()
+    assert ffd.submit and ffd.aio.submit
+    ffd.set_output("answer", ffd.params()["answer"])
+    pathlib.Path(os.environ["FFD_ARTIFACT_model"]).write_text(os.environ["FFD_TASK"])
+    print("loss 0.5, token", os.environ.get("TOKEN"))
+    print("finished attempt", os.environ["FFD_ATTEMPT"])
+
+if __name__ == "__main__":
+    main()
+"""
+AFTER = """
+echo "read $(cat model) $(cat ${{ tasks.late.artifacts.model.uri }})"
+echo "got ${{ tasks.staged.outputs.answer }} ${{ tasks.late.outputs.answer }} ${{ tasks.staged.outputs.loss }}"
+python3 -c 'import ffd; ffd.log("running with " + ffd.__version__)'
+"""
+
+
+def unpack_release(commit: str, directory: Path) -> Path:
+    """Write a release's sources to a new directory and return it. Skip the test if the checkout lacks the commit."""
+    archive = ["git", "-C", str(ROOT), "archive", "-o", f"{directory}.tar.gz", "-1", commit, "ffd", "pyproject.toml"]
+    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
+        pytest.skip(f"needs git and a checkout that contains commit {commit}")
+    directory.mkdir()
+    subprocess.run(["tar", "-xf", f"{directory}.tar.gz", "-C", directory], check=True)
+    return directory
+
+
+class Scenario:
+    """One run of the workflow. `command` returns the command line for some arguments of ffd.
+
+    `shared` is a directory that the tasks can write to. They see it at `mount`, if that is given.
+    """
+
+    def __init__(self, name: str, command: Callable[..., list[str]], shared: Path, mount: str = "") -> None:
+        self.name, self._command, self._shared, self._mount = name, command, shared, mount or str(shared)
+
+    def ffd(self, *arguments: str, stdin: str = "", succeeds: bool = True) -> str:
+        done = subprocess.run(self._command(*arguments), input=stdin, capture_output=True, text=True, timeout=240)
+        assert (done.returncode == 0) == succeeds, (arguments, done.stdout, done.stderr)
+        return done.stdout + done.stderr
+
+    def start(self, **defaults: object) -> None:
+        """Submit the workflow to the old daemon, and wait until its first tasks run."""
+        gate = {"GATE": f"{self._mount}/gate"}
+        tasks = {
+            "staged": {
+                "call": "program:main",
+                "env": gate,
+                "secrets": {"TOKEN": "hub/token"},
+                "metrics": {"regex": r"loss (?P<loss>[\d.]+)"},
+                "outputs": {"answer": "int", "loss": "float"},
+                "artifacts": {"model": {"path": "model", "store": True}},
+            },
+            "late": {
+                "run": "python3 program.py",
+                "env": gate,
+                "outputs": {"answer": "int"},
+                "artifacts": {"model": {"path": f"{self._mount}/{self.name}.model"}},
+            },
+            "after": {"run": AFTER, "inputs": {"model": "${{ tasks.staged.artifacts.model.uri }}"}},
+        }
+        workflow = {"name": self.name, "code": ".", "params": {"answer": 42}, "defaults": defaults, "tasks": tasks}
+        project = self._shared / self.name
+        project.mkdir()
+        (project / "program.py").write_text(PROGRAM)
+        (project / "workflow.json").write_text(json.dumps(workflow))
+        self.ffd("secret", "set", "hub/token", stdin=SECRET)
+        self.ffd("submit", str(project / "workflow.json"))
+        until(self._are_tasks_waiting, "the tasks")
+
+    def _are_tasks_waiting(self) -> bool:
+        logs = self.ffd("logs", self.name)
+        assert "Traceback" not in logs, logs
+        return logs.count("waiting with 0.3.0") == len(RUNNING)
+
+    def check_copy(self) -> None:
+        copy = self._shared / f"{self.name}.note"
+        self.ffd("cp", f"{self.name}/staged:note", str(copy))
+        assert copy.read_text() == "a note"
+
+    def check_exec_and_stack(self) -> None:
+        """Check that the new daemon finds the program behind the old wrappers."""
+        for task in RUNNING:
+            assert "a note" in self.ffd("exec", f"{self.name}/{task}", "--", "cat", "note")
+        stacks = self.ffd("stack", f"{self.name}/staged")
+        assert "wait_for_gate" in stacks and "wrapper" not in stacks, stacks
+
+    def finish(self, *, masks_secrets: bool = True) -> None:
+        """Release the tasks, and check their results and logs."""
+        (self._shared / "gate").touch()
+        self.ffd("wait", self.name, "--timeout", "180s")
+        logs = self.ffd("logs", self.name)
+        for line in ("waiting with 0.3.0", "finished attempt 1"):
+            assert logs.count(line) == len(RUNNING), logs
+        for line in ("read staged late", "got 42 42 0.5", f"running with {__version__}"):
+            assert line in logs, logs
+        assert f"token {'***' if masks_secrets else SECRET}" in logs, logs
