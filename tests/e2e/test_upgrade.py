@@ -20,6 +20,8 @@ from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
 
 import ffd
 
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
+
 TIMEOUT_S = 60
 TASKS = ("script", "installed", "standalone")
 
