@@ -38,6 +38,7 @@ def block_a_placed_task(user: User) -> None:
     until(lambda: "config" in user.ffd("why", "placed"), "the conflict")
 
 
+@pytest.mark.safety
 @pytest.mark.server
 def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path) -> None:
     old = unpack_release(RELEASE_0_3, tmp_path / "old")

@@ -20,6 +20,8 @@ from support.kubernetes.real_nodes import real_cluster
 EXTRA_SETTINGS = {"plain": "", "sidecar": f'sidecar_image = "{ffd_image.IMAGE}"\n'}
 
 
+@pytest.mark.full
+@pytest.mark.safety
 @pytest.mark.server
 def test_running_pods_finish(tmp_path: Path) -> None:
     unpack_release(RELEASE_0_3, tmp_path / "old")

@@ -17,7 +17,7 @@ import pytest
 
 from ffd import __version__
 from support.e2e.releases import ROOT
-from support.servers.slurm import until
+from support.waiting import eventually
 
 RELEASE_0_3 = "3926849"
 SECRET = "a-secret-value"
@@ -102,7 +102,7 @@ class Scenario:
         (project / "workflow.json").write_text(json.dumps(workflow))
         self.ffd("secret", "set", "hub/token", stdin=SECRET)
         self.ffd("submit", str(project / "workflow.json"))
-        until(self._are_tasks_waiting, "the tasks")
+        eventually(self._are_tasks_waiting, what="the tasks", timeout_s=240)
 
     def _are_tasks_waiting(self) -> bool:
         logs = self.ffd("logs", self.name)
