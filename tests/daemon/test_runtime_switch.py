@@ -21,6 +21,7 @@ from ffd._daemon.write_path.cleanup import are_given
 from ffd.core.commands import Retry
 from ffd.errors import Refusal, WrongSettings
 from ffd.plugins._interfaces import optional
+from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
 from ffd.plugins._support.runtime_history import read_periods
 
 
@@ -37,7 +38,8 @@ def deps_of(world, work_dir=None, state_dir=""):
     deps = world.deps()
     daemon = replace(deps.settings.daemon, runtime="slurm" if work_dir else "local", state_dir=str(state_dir))
     plugins = {"slurm": Table(str(work_dir))} if work_dir else {}
-    return replace(deps, settings=replace(deps.settings, daemon=daemon, plugins=plugins))
+    settings = replace(deps.settings, daemon=daemon, plugins=plugins)
+    return replace(deps, settings=settings, runtime_type=SlurmRuntime if work_dir else None)
 
 
 @pytest.mark.parametrize(("before", "after"), [("/a", None), (None, "/a"), ("/a", "/b")])
