@@ -29,9 +29,10 @@ from ffd._backup.sources import Listing, Source, by_unit, unit_of, workflow_of
 from ffd._config.settings import Settings
 from ffd._daemon.offline.unfinished_restore import refuse_unfinished_restore
 from ffd._daemon.token_keys import KEY_FILE
-from ffd._daemon.write_path.runtime_switch import runtime_directories
 from ffd.core._text import counted, some
 from ffd.errors import FfdError, PluginError, Refusal, Unavailable, WrongSettings
+from ffd.plugins import _registry
+from ffd.plugins._interfaces import optional
 from ffd.plugins._store.statedir import MARKS, HighWater
 from ffd.plugins._support.concurrency import for_each
 
@@ -313,8 +314,7 @@ def _omissions(settings: Settings, contents: Contents, entries: Listing, copier:
         yield "the logs and metric series in ClickHouse: back up its table with ClickHouse's own tools"
     if daemon.store == "postgres" and daemon.runtime != "local" and not daemon.logs_dir:
         yield "logs and metric series that are only on the disk of another head node"
-    work_dir, _ = runtime_directories(settings)
-    if work_dir:
+    if work_dir := _runtime_work_dir(settings):
         yield f"the runtime's work directory {work_dir}, with the checkpoints and $FFD_RUN_DIR of its workflows"
     if unstable := sorted(set(map(workflow_of, copier.unstable))):
         ids = some(map(str, unstable))
@@ -323,3 +323,14 @@ def _omissions(settings: Settings, contents: Contents, entries: Listing, copier:
         yield f"files that cannot be read: {some(path.decode(errors='replace') for path in unreadable)}"
     yield "checkpoints and artifacts outside the state directory and the blob store, such as those on volumes"
     yield "the settings file and the files that it names, such as tokens, certificates and secret files"
+
+
+def _runtime_work_dir(settings: Settings) -> str:
+    """Return the runtime's work directory, or "" if it declares none."""
+    try:
+        runtime: object = _registry.find("runtime", settings.daemon.runtime)
+    except WrongSettings:  # a backup does not need the plugin to be installed
+        return ""
+    if not optional.supports(runtime, optional.DeclaresWorkDirectory):
+        return ""
+    return runtime.work_dir_of(settings.of_plugin(settings.daemon.runtime))

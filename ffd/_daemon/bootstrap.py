@@ -320,6 +320,7 @@ async def _open(settings: Settings, stack: AsyncExitStack) -> tuple[Dependencies
         blobs=blobs,
         secret_keys=_secret_keys(settings, store, capabilities),
         series=series,
+        runtime_type=_registry.find("runtime", settings.daemon.runtime),
     )
     return deps, tokens
 

@@ -43,6 +43,7 @@ class Dependencies(msgspec.Struct, frozen=True):
         secret_keys: The keys that encrypt stored secrets.
         series: Where the points of `ffd.progress` are stored, or None if they are not.
         past_trends: The dashboard's trends for the time before the daemon started. Only the demo has any.
+        runtime_type: The runtime's class, which may declare a work directory.
     """
 
     settings: Settings
@@ -62,3 +63,4 @@ class Dependencies(msgspec.Struct, frozen=True):
     secret_keys: KeyFile = KeyFile()
     series: SeriesStore | None = None
     past_trends: tuple[TrendPoint, ...] = ()
+    runtime_type: type[Runtime] | None = None

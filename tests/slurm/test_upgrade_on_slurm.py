@@ -66,4 +66,6 @@ def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path) -> None:
         scenario.finish()
         assert user.wait("placed") == "succeeded"
         assert "ffd was upgraded" in user.events("placed", "attempt.ended")[0]["data"]["cause"]["message"]
+        backup = scenario.ffd("backup", "create", str(user.home / "backup"))
+        assert f"work directory {user.home}/.local/share/ffd/slurm" in backup
         user.wait_until_nothing_is_left()

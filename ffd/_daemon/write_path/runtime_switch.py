@@ -20,7 +20,6 @@ from ffd._portable.contexts import SLURM_SETTINGS_FILE
 from ffd.core._state.apply import State
 from ffd.core._text import counted
 from ffd.errors import PluginError, Refusal, WrongSettings
-from ffd.plugins import _registry
 from ffd.plugins._interfaces import optional
 from ffd.plugins._interfaces.records import Changes
 from ffd.plugins._support.runtime_history import MAX_PERIODS_COUNT, RECORD, Period, period_of, read_periods
@@ -30,8 +29,7 @@ from ffd.plugins.ports import Store
 async def adopt_runtime(deps: Dependencies, state: State, store_id: str) -> Changes:
     """Check that this daemon's runtime may take over, and return the records for the term's first commit."""
     periods = await read_periods(partial(read_record, deps.store))
-    work_dir, runs_dir = runtime_directories(deps.settings, store_id)
-    last, current = periods[-1], Period(state.next_workflow, work_dir, runs_dir)
+    last, current = periods[-1], _current_period(deps, state.next_workflow, store_id)
     is_switch = current.work_dir != last.work_dir
     if is_switch and state.workflows:
         raise WrongSettings(
@@ -42,7 +40,7 @@ async def adopt_runtime(deps: Dependencies, state: State, store_id: str) -> Chan
             " or choose another state directory with --state",
         )
     if deps.settings.daemon.state_dir and optional.is_durable(deps.store):
-        _save_settings(deps.settings, work_dir)  # not in a thread, during which a simulated clock would run on
+        _save_settings(deps.settings, current.work_dir)  # not in a thread, during which a simulated clock would run on
     if not is_switch:
         return {}
     earlier = [period for period in periods if period.first_workflow < current.first_workflow]
@@ -67,17 +65,12 @@ def _how_to_run(period: Period) -> str:
     return "with the earlier runtime, such as --runtime local"
 
 
-def runtime_directories(settings: Settings, store_id: str = "") -> tuple[str, str]:
-    """Ask the runtime for the `work_dir` and `runs_dir` of a `Period`. Both are "" if it declares none."""
-    name = settings.daemon.runtime
-    try:
-        runtime: object = _registry.find("runtime", name)
-    except WrongSettings:  # a backup must work without the plugin, and a daemon has checked it at startup
-        return "", ""
+def _current_period(deps: Dependencies, first_workflow: int, store_id: str) -> Period:
+    runtime = deps.runtime_type
     if not optional.supports(runtime, optional.DeclaresWorkDirectory):
-        return "", ""
-    own_settings = settings.of_plugin(name)
-    return runtime.work_dir_of(own_settings), runtime.runs_dir_of(own_settings, store_id)
+        return Period(first_workflow)
+    settings = deps.settings.of_plugin(deps.settings.daemon.runtime)
+    return Period(first_workflow, runtime.work_dir_of(settings), runtime.runs_dir_of(settings, store_id))
 
 
 def _save_settings(settings: Settings, work_dir: str) -> None:
