@@ -29,8 +29,7 @@ from ffd.plugins.ports import Store
 async def adopt_runtime(deps: Dependencies, state: State, store_id: str) -> Changes:
     """Check that this daemon's runtime may take over, and return the records for the term's first commit."""
     periods = await read_periods(partial(read_record, deps.store))
-    last, work_dir = periods[-1], _work_dir(deps.settings)
-    current = Period(state.next_workflow, work_dir, work_dir and f"{work_dir}/{store_id}/runs")
+    last, current = periods[-1], _current_period(deps, state.next_workflow, store_id)
     is_switch = current.work_dir != last.work_dir
     if is_switch and state.workflows:
         raise WrongSettings(
@@ -41,7 +40,7 @@ async def adopt_runtime(deps: Dependencies, state: State, store_id: str) -> Chan
             " or choose another state directory with --state",
         )
     if deps.settings.daemon.state_dir and optional.is_durable(deps.store):
-        _save_settings(deps.settings, work_dir)  # not in a thread, during which a simulated clock would run on
+        _save_settings(deps.settings, current.work_dir)  # not in a thread, during which a simulated clock would run on
     if not is_switch:
         return {}
     earlier = [period for period in periods if period.first_workflow < current.first_workflow]
@@ -66,10 +65,12 @@ def _how_to_run(period: Period) -> str:
     return "with the earlier runtime, such as --runtime local"
 
 
-def _work_dir(settings: Settings) -> str:
-    if settings.daemon.runtime != "slurm":
-        return ""
-    return os.path.realpath(str(settings.of_plugin("slurm").work_path))
+def _current_period(deps: Dependencies, first_workflow: int, store_id: str) -> Period:
+    runtime = deps.runtime_type
+    if not optional.supports(runtime, optional.DeclaresWorkDirectory):
+        return Period(first_workflow)
+    settings = deps.settings.of_plugin(deps.settings.daemon.runtime)
+    return Period(first_workflow, runtime.work_dir_of(settings), runtime.runs_dir_of(settings, store_id))
 
 
 def _save_settings(settings: Settings, work_dir: str) -> None:
