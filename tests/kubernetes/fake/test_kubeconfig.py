@@ -229,9 +229,7 @@ async def get_version(program: str, path: str, directory: Path) -> None:
     await anyio.run_process(command, env={"KUBECONFIG": path, "HOME": str(directory)}, check=False, stderr=None)
 
 
-@pytest.mark.filterwarnings(
-    "ignore:datetime.datetime.utc:DeprecationWarning"
-)  # raised in kubernetes_asyncio
+@pytest.mark.filterwarnings("ignore:datetime.datetime.utc:DeprecationWarning")  # raised in kubernetes_asyncio
 @pytest.mark.parametrize("program", PROGRAMS)
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
 def test_request_matches_the_kubeconfig(case: Case, program: str, tmp_path: Path) -> None:
