@@ -42,7 +42,7 @@ def block_a_placed_task(user: User) -> None:
 @pytest.mark.server
 def test_running_tasks_finish_and_a_queued_job_runs(tmp_path: Path) -> None:
     old = unpack_release(RELEASE_0_3, tmp_path / "old")
-    with slurm_user(settings("main")) as user:
+    with slurm_user('[daemon]\nruntime = "slurm"\n' + settings("main")) as user:
         install_for(user, old)
         user.start_daemon()
         scenario = Scenario("upgrade", partial(user.cluster.command, "ffd", env=user.env), user.home)
