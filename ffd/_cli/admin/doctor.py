@@ -237,7 +237,7 @@ def _conflicting_packages() -> list[Finding]:
 def _check_python(config: Config) -> Finding:
     version = platform.python_version()
     if sys.version_info < MIN_PYTHON:
-        return Finding("python", FAIL, version, "install Python 3.11 or newer")
+        return Finding("python", FAIL, version, "install Python 3.11 to 3.14")
     bundle = installation.bundle_dir()
     return Finding("python", OK, f"{version}, bundled in {bundle}" if bundle else version)
 
