@@ -1,9 +1,9 @@
 """The local runtime, which runs replicas as processes on this machine.
 
-* `runtime` manages the replica lifecycle, and `replica` implements graceful shutdown.
+* `runtime` manages the replica lifecycle. `replica` implements graceful shutdown, and `exits` handles exits.
 * `prepare`, `gang_env`, `sdk_copy` and `directory_pool` set up a replica's files, environment and command.
 * `supervisor` is the parent process of all replicas. The daemon connects to it through `supervisor_client`.
 * `records` reads the files that show whether a replica has started or exited.
 * `orphan_killer` cleans up leftover processes, using the system-specific operations in `processes`.
-* `machine` and `cgroup` detect the available resources.
+* `hardware` detects the available resources, with `machine` and `cgroup`.
 """
