@@ -113,7 +113,7 @@ COMMANDS: dict[str, CommandEntry] = {
     "audit": CommandEntry(ACCESS, "access.roles:audit", "Show who changed what."),
     "can": CommandEntry(ACCESS, "access.roles:can", "Tell whether you may perform an operation, and why."),
     "secret": CommandEntry(ACCESS, "access.secret:secret", "Store secrets for the tasks of a project."),
-    "daemon": CommandEntry(ADMIN, "daemon:daemon", "Run, inspect and stop the daemon."),
+    "daemon": CommandEntry(ADMIN, "admin.daemon:daemon", "Run, inspect and stop the daemon."),
     "doctor": CommandEntry(ADMIN, "admin.doctor:doctor", "Check whether this machine can run a daemon."),
     "backup": CommandEntry(ADMIN, "admin.backup:backup", "Back up the daemon's state, and check a backup."),
     "restore": CommandEntry(ADMIN, "admin.backup:restore", "Restore the daemon's state from a backup."),
@@ -221,6 +221,13 @@ class LazyGroup(click.Group):
             sys.stdout.flush()
         except BrokenPipeError:
             code = _handle_broken_pipe()
+        except OSError as error:  # e.g. stdout is redirected to a full disk, or a directory is not writable
+            try:
+                sys.stdout.flush()
+            except OSError:
+                _handle_broken_pipe()  # Discard the buffered output, which would fail again at exit.
+            terminal.say(f"error: {error}")
+            code = exit_codes.REFUSED
         sys.exit(code)
 
     def _run(self, *arguments: Any, **kwargs: Any) -> int:
@@ -242,15 +249,10 @@ class LazyGroup(click.Group):
             if isinstance(cause, KeyboardInterrupt):
                 return exit_codes.INTERRUPTED
             raise cause from None
-        except BrokenPipeError:
-            raise
         except UnicodeEncodeError as error:  # an argument or path contains bytes that are not valid UTF-8
             text = error.object[:200].encode(errors="backslashreplace").decode()
             terminal.say(f"error: {text} is not valid UTF-8")
             return exit_codes.USAGE
-        except OSError as error:  # e.g. stdout is redirected to a full disk, or a directory is not writable
-            terminal.say(f"error: {error}")
-            return exit_codes.REFUSED
         return result if isinstance(result, int) else exit_codes.OK
 
 

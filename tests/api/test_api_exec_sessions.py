@@ -10,9 +10,9 @@ from typing import Any
 
 import anyio
 import pytest
-from fake_replicas import FakeStream
 from msgspec.structs import replace
-from scripted import Served, served
+from support.api.fake_replicas import FakeStream
+from support.api.scripted import Served, served
 
 from ffd._api import server_context
 from ffd.client import _exec_client
@@ -21,7 +21,7 @@ from ffd.plugins.ports import Grant, Principal
 from ffd.proto.ffd.v1 import exec_pb2 as pb
 from ffd.proto.ffd.v1.exec_grpc import ExecStub
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 ANA = Principal("ana", projects=(), permissions=(), grants=(Grant("team", "exec"),))
 REPLICA = {"ref": "llm", "task": "train"}
 

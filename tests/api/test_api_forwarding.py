@@ -11,7 +11,7 @@ import anyio
 import pytest
 from grpclib.exceptions import GRPCError
 from multidict import CIMultiDict
-from scripted import channel, served
+from support.api.scripted import channel, served
 
 from ffd._api.auth.forwarding import FORWARDING_HEADERS, TrustedProxies
 from ffd._api.connections.listen import GRPC_SCHEMES, parse_listen_address
@@ -28,7 +28,7 @@ from ffd.protocol._address import parse_address
 from ffd.sdk.context import _check_address
 from ffd.sdk.target import Target
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 
 @pytest.mark.parametrize(

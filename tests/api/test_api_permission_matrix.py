@@ -18,8 +18,8 @@ import msgspec
 import pytest
 from grpclib.client import Channel
 from grpclib.exceptions import GRPCError
-from permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
-from scripted import ScriptedEngine, Served, channel, served
+from support.api.permission_table import CASES, DAEMON, FILTER, WORKFLOW, records_of
+from support.api.scripted import ScriptedEngine, Served, channel, served
 
 from ffd._api.auth import audit
 from ffd._api.auth.authz import ALSO_FOR_TASKS, REQUIRED_PERMISSIONS, is_audited
@@ -34,7 +34,7 @@ from ffd.plugins.ports import INCLUDED, Grant, Principal
 from ffd.protocol._problem import from_grpc
 from ffd.protocol.export_shapes import SinkStatus
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 # A caller such as "write" has that role in `team` and can read `seen`. "write*" has the role in all projects.
 USERS = {
@@ -176,6 +176,7 @@ async def test_every_operation_has_a_case_and_a_route(tmp_path: Path) -> None:
     assert not [verb for verb, case in CASES.items() if case.fails and is_audited(verb)], "see `Case.fails`"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("verb", CASES)
 async def test_roles_decide_each_route_and_changes_are_audited(tmp_path: Path, verb: str) -> None:
     async with (

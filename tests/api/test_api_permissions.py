@@ -9,7 +9,7 @@ from pathlib import Path
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
-from scripted import HELLO, FixedAuth, channel, served
+from support.api.scripted import HELLO, FixedAuth, channel, served
 
 from ffd._api import server_context
 from ffd._api.connections.inflight import RequestTracker
@@ -21,7 +21,7 @@ from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 from ffd.protocol.shapes import EventBatch
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 
 
 async def test_project_name_must_be_a_valid_tenant_name(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from scripted import served
+from support.api.scripted import served
 
 from ffd.core._document.scalars import PROJECT
 from ffd.core.commands import Submit
@@ -19,6 +19,8 @@ from ffd.errors import Refusal
 from ffd.plugins._support.tenant_policy import TENANT_CHARS, check_claims, expand_tenant, tenant_name
 from ffd.plugins.ports import Capabilities, Offer
 from ffd.protocol.shapes import Submission
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 LEVEL = st.text("ab-_.A", min_size=1, max_size=4)
 PATHS = st.lists(LEVEL, min_size=1, max_size=3).map("/".join).filter(PROJECT.fullmatch)

@@ -12,7 +12,7 @@ from typing import Any
 import aiohttp
 import anyio
 import pytest
-from scripted import ScriptedEngine, Served, served
+from support.api.scripted import ScriptedEngine, Served, served
 
 from ffd._api.connections import protocol_sniffer
 from ffd._api.connections.listen import Tls
@@ -20,7 +20,7 @@ from ffd._api.limits import ApiLimits
 from ffd.core.model import AttemptId
 from ffd.errors import Unavailable
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 ATTEMPT = AttemptId(1, "t", 0, 1)
 W = "/api/v1/workflows"
 TASK = "/api/v1/task"

@@ -10,9 +10,9 @@ from pathlib import Path
 import anyio
 import pytest
 from grpclib.exceptions import GRPCError
-from http_api import http
-from scripted import HELLO, FixedAuth, MemoryRecords, channel, served
-from shared_daemon import TOKENS, WAITS, Shared, shared_daemon, write_tokens
+from support.api.http_api import http
+from support.api.scripted import HELLO, FixedAuth, MemoryRecords, channel, served
+from support.api.shared_daemon import TOKENS, WAITS, Shared, shared_daemon, write_tokens
 
 from ffd._api import server_context
 from ffd._api.access import Access
@@ -26,7 +26,7 @@ from ffd.plugins.ports import Grant, Principal
 from ffd.proto.ffd.v1 import workflows_pb2 as pb
 from ffd.proto.ffd.v1.workflows_grpc import WorkflowsStub
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 STREAM = {"Accept": "text/event-stream"}
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
-from scripted import FixedAuth, served
-from test_api_own_tasks import ANA, READER, add_run
+from support.api.scripted import FixedAuth, served
+from support.api.task_owners import ANA, READER, add_run
 
 from ffd._api.auth import audit
 from ffd.client._shell_client import submit_shell
@@ -17,7 +17,7 @@ from ffd.errors import Refusal
 from ffd.plugins.ports import Capabilities, Grant
 from ffd.protocol.shapes import Submission
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process]
 STAGES = Capabilities(stages_tasks=True, has_files=False)
 SHELL = Submission(source=b'{"defaults": {"resources": {"gpus": 2}}}', project="team")
 WITH_EXEC = replace(ANA, grants=(*ANA.grants, Grant("team", "exec")))

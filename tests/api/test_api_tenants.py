@@ -7,14 +7,14 @@ from typing import Any
 
 import aiohttp
 import pytest
-from scripted import FixedAuth, served
+from support.api.scripted import FixedAuth, served
 
 from ffd.core._resources import parse_amount
 from ffd.core.commands import RemoveTenant, SetQuota, SetTenant, TenantSet
 from ffd.errors import Refusal
 from ffd.plugins.ports import Principal
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.process, pytest.mark.safety]
 T = "/api/v1/tenants"
 
 

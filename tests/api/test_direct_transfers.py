@@ -15,8 +15,8 @@ from urllib.parse import quote, urlsplit
 import anyio
 import obstore
 import pytest
-from servers.s3 import BUCKET, garage_server, minio_server, s3_server
-from test_blob_routes import refusal, running_task, serving
+from support.api.blob_api import refusal, running_task, serving
+from support.servers.s3 import BUCKET, garage_server, minio_server, s3_server
 
 from ffd._api.http import blob_batch_routes
 from ffd._daemon import blob_collector, project_blobs
@@ -31,6 +31,8 @@ from ffd.sdk._blobs import batches, transfer
 from ffd.sdk._blobs.client import BlobClient, exchange
 from ffd.sdk._blobs.transfer import download, upload
 from ffd.sdk._http.keep_alive import ConnectionPool, Response
+
+pytestmark = pytest.mark.process
 
 CHUNK_BYTES = 128 << 10
 
@@ -150,6 +152,7 @@ def test_uploads_that_the_daemon_must_encrypt_pass_through_it(monkeypatch):
     assert "AWS_SERVER_SIDE_ENCRYPTION" in anyio.run(store.direct_upload_problem)
 
 
+@pytest.mark.safety
 @pytest.mark.server
 def test_an_upload_url_stores_only_the_signed_content(daemon):
     client, data = daemon.client(), os.urandom(1_000)
@@ -164,6 +167,7 @@ def test_an_upload_url_stores_only_the_signed_content(daemon):
     assert client.get(sha256(data).hexdigest()) == data
 
 
+@pytest.mark.safety
 @pytest.mark.server
 def test_download_urls_stay_inside_the_project(daemon, network):
     digest, other = daemon.client().put(b"private to a"), daemon.client("other", "b")

@@ -10,10 +10,10 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from cli_network import Ffd, Network
+from support.cli.cli_network import Ffd, Network
 
 from ffd import __version__
-from ffd._cli.daemon import settings_of
+from ffd._cli.daemon_settings import settings_of
 from ffd._cli.session import Session
 from ffd.core import _step
 from ffd.core.pages import DaemonPage

@@ -10,8 +10,8 @@ import pytest
 
 pytest.register_assert_rewrite("ffd.testing.conformance._blobs")
 
-from servers.lifecycle import free_ports  # noqa: E402
-from servers.s3 import s3_server  # noqa: E402
+from support.servers.lifecycle import free_ports  # noqa: E402
+from support.servers.s3 import s3_server  # noqa: E402
 
 from ffd._cli.admin.doctor_blobs import check_blobs  # noqa: E402
 from ffd._config import settings  # noqa: E402
@@ -21,6 +21,8 @@ from ffd.plugins._blobs.directory import INCOMING, DirectoryBlobStore  # noqa: E
 from ffd.plugins._blobs.memory import MemoryBlobStore  # noqa: E402
 from ffd.plugins._blobs.settings import BlobSettings  # noqa: E402
 from ffd.testing.conformance._blobs import CHECKS  # noqa: E402
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 every_check = pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 

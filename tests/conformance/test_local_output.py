@@ -9,11 +9,13 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of, run, supervisor_pid
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of, log_of, run, supervisor_pid
 
 from ffd.core.spec import Resources
 from ffd.plugins._runtime.local import log_pipes, supervisor_client
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
+
+pytestmark = [pytest.mark.slow, pytest.mark.process, pytest.mark.safety]
 
 THOUSAND = "".join(f"{number}\n" for number in range(1, 1001))
 # Each script prints the line `5`.

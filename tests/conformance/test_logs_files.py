@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
-from runtime_worlds import LocalWorld, launch_of
+from support.conformance.runtime_worlds import LocalWorld, launch_of
 
 from ffd.plugins._logs import inotify
 from ffd.plugins._logs.files import FileLogs
@@ -20,6 +20,8 @@ from ffd.plugins._runtime.sparse_files import punch_hole
 from ffd.plugins.ports import Chunk
 from ffd.testing.conformance.logs import waiting
 from ffd.testing.conformance.runtime import PATIENCE_S, attempt_of, opened
+
+pytestmark = pytest.mark.process
 
 A = attempt_of("a")
 PATIENCE_MS = int(PATIENCE_S * 1000)
@@ -205,6 +207,7 @@ def test_timestamps_are_recorded_only_for_long_running_logs(log: Log) -> None:
     assert all(offset >= 2 * part for part, offset in enumerate(since))  # Parts may share a timestamp.
 
 
+@pytest.mark.slow
 def test_thinned_timestamps_never_skip_log_data(log: Log) -> None:
     """Check that recent timestamps are exact and that older ones can only give an earlier offset.
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import A, LocalWorld, in_loop, launch_of
+from support.conformance.runtime_worlds import A, LocalWorld, in_loop, launch_of
 
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
@@ -17,6 +17,8 @@ from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local.inline_files import FileInUse, SharedFiles
 from ffd.plugins._runtime.local.prepare import link_sdk
 from ffd.testing.conformance.runtime import Wish, attempt_of, opened
+
+pytestmark = pytest.mark.process
 
 B = attempt_of("b")
 

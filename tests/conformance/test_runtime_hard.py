@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, supervisor_pid
+from support.conformance.runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, supervisor_pid
 
 from ffd.core.model import Place
 from ffd.core.reports import LaunchFailed, ReplicaStarted
@@ -25,6 +25,8 @@ from ffd.plugins._runtime.local import supervisor
 from ffd.plugins._runtime.local.records import Records
 from ffd.plugins._runtime.local.supervisor import MAX_POOL_SIZE, MIN_POOL_SIZE, POOL_DIR, Connection, FilePool, claim
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
+
+pytestmark = pytest.mark.process
 
 A = attempt_of("a")
 

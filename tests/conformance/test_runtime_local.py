@@ -14,7 +14,16 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from runtime_worlds import LocalWorld, in_loop, launch_of, live_entries, log_of, readable, run, supervisor_pid
+from support.conformance.runtime_worlds import (
+    LocalWorld,
+    in_loop,
+    launch_of,
+    live_entries,
+    log_of,
+    readable,
+    run,
+    supervisor_pid,
+)
 
 from ffd.core.effects import Launch
 from ffd.core.reports import LaunchFailed, ReplicaExited
@@ -25,6 +34,8 @@ from ffd.plugins._runtime.local.supervisor import RECORD_FD, SOCKET, claim
 from ffd.plugins._runtime.local.supervisor_client import start_supervisor
 from ffd.plugins.ports import Found
 from ffd.testing.conformance.runtime import NEVER_MS, Watched, Wish, attempt_of, launched_waiting, opened
+
+pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 A = attempt_of("a")
 
@@ -57,6 +68,7 @@ class CrashingDaemon:
         self._process.stdout.close()
 
 
+@pytest.mark.safety
 @in_loop
 async def test_tasks_survive_a_killed_daemon_and_are_adopted(world: LocalWorld) -> None:
     daemon = CrashingDaemon(world.directory, 5)
@@ -194,6 +206,7 @@ async def test_concurrent_starts_yield_a_single_supervisor(world: LocalWorld) ->
         assert supervisor_pid(world) == first
 
 
+@pytest.mark.safety
 @in_loop
 async def test_same_launch_from_two_daemons_starts_once(world: LocalWorld) -> None:
     request = world.order(A, Wish(waits=True), 4)
@@ -583,6 +596,7 @@ async def test_failure_report_includes_the_log_tail(world: LocalWorld) -> None:
     assert exited.tail == "\n".join(f"line {k}" for k in range(81, 101))
 
 
+@pytest.mark.safety
 @in_loop
 async def test_python_output_is_not_lost_on_sigkill(world: LocalWorld) -> None:
     """Check that output is unbuffered. By default, Python buffers output to a file and loses it when killed."""

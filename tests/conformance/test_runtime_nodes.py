@@ -8,7 +8,7 @@ import os
 from pathlib import Path
 
 import pytest
-from runtime_worlds import launch_of
+from support.conformance.runtime_worlds import launch_of
 
 from ffd.core.model import Node, Place
 from ffd.core.reports import InventoryReported, ReplicaExited
@@ -21,6 +21,8 @@ from ffd.plugins._runtime.virtual.runtime import VirtualCluster, VirtualRuntime
 from ffd.plugins._support.pretend import parse_pretend
 from ffd.plugins._support.simulated_task import Behaviour, behavior_from_env
 from ffd.testing.conformance.runtime import attempt_of
+
+pytestmark = pytest.mark.process
 
 A = attempt_of("a")
 

@@ -9,16 +9,17 @@ from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, given, settings
+from support import effort
+from support.conformance.stores import postgres, sqlite
 
 from ffd.plugins._store.memory import MemoryDatabase, MemoryStore
-from ffd.plugins._store.postgres.settings import PostgresSettings
-from ffd.plugins._store.postgres.store import PostgresStore
-from ffd.plugins._store.sqlite.store import SqliteStore
 from ffd.plugins.ports import Store
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs
+from ffd.testing._postgres import programs
 from ffd.testing.conformance._store_random import Operation, answers, operations
 from ffd.testing.conformance._store_setup import Check, Opener
 from ffd.testing.conformance.store import CHECKS
+
+pytestmark = [pytest.mark.process, pytest.mark.safety]
 
 
 def memory(directory: Path) -> Opener:
@@ -30,38 +31,23 @@ def memory(directory: Path) -> Opener:
     return open_store
 
 
-def sqlite(directory: Path) -> Opener:
-    async def open_store() -> Store:
-        return await SqliteStore.open(directory)
-
-    return open_store
-
-
-def postgres(directory: Path) -> Opener:
-    dsn = new_database("conformance")
-
-    async def open_store() -> Store:
-        return await PostgresStore(PostgresSettings(dsn=dsn), directory).__aenter__()
-
-    return open_store
-
-
 STORES = (memory, sqlite, postgres) if programs() else (memory, sqlite)
-NEEDS_POSTGRES = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
 
 
 @pytest.mark.parametrize(
-    "store", [memory, sqlite, pytest.param(postgres, marks=NEEDS_POSTGRES)], ids=lambda store: store.__name__
+    "store", [memory, sqlite, pytest.param(postgres, marks=pytest.mark.postgres)], ids=lambda store: store.__name__
 )
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
 def test_conformance(store: Callable[[Path], Opener], check: Check, tmp_path: Path) -> None:
     asyncio.run(check(store(tmp_path)))
 
 
+@pytest.mark.server
 @pytest.mark.hypothesis
-@pytest.mark.parametrize("count", [12, pytest.param(200, marks=pytest.mark.slow)])
-def test_all_stores_return_the_same_results(count: int) -> None:
-    examples = settings(max_examples=count, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+def test_all_stores_return_the_same_results() -> None:
+    examples = settings(
+        max_examples=effort.amount(10, 12, 100), deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    )
     examples(given(operations())(compare_stores))()
 
 

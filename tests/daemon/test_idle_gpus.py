@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 import anyio
 import pytest
 from msgspec.structs import replace
-from world import FaultyStore, World, ended, lasting, leader_term, run, submit
+from support.daemon.world import FaultyStore, World, ended, lasting, leader_term, run, submit
 
 from ffd._config.settings import build
 from ffd._daemon.app import Daemon
@@ -220,6 +220,7 @@ class History:
 TROUBLES = ("busy", "burst", "unread", "lost", "repeated", "clock", "exit", "failover", "upload")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2 * len(TROUBLES)))
 def test_an_attempt_is_stopped_if_and_only_if_it_was_measured_idle(seed: int) -> None:
     rng, site = random.Random(seed), Site()

@@ -9,8 +9,8 @@ from collections import Counter
 import anyio
 import msgspec
 import pytest
-from test_archive import ARCHIVE, Blobs, Site, answers, finished, without_threads  # noqa: F401
-from world import ended, failing, lasting, leader_term, run, submit, task
+from support.daemon.archive_site import ARCHIVE, Blobs, Site, answers, finished, without_threads  # noqa: F401
+from support.daemon.world import ended, failing, lasting, leader_term, run, submit, task
 
 from ffd._config.settings import DaemonSettings
 from ffd._daemon.jobs import archiver
@@ -348,6 +348,7 @@ async def work(site, daemon, rng, backups):
         assert check_state(leader_term(daemon).state) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_no_identity_is_used_twice(seed):
     async def scenario():

@@ -10,13 +10,13 @@ from hashlib import sha256
 import anyio
 import obstore
 import pytest
-from harness import RealDaemon
-from servers.s3 import garage_server
+from support.e2e.harness import RealDaemon
+from support.servers.s3 import garage_server
 
 from ffd.sdk._blobs import batches, transfer
 from ffd.sdk._blobs.client import BlobClient
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.anyio, pytest.mark.slow, pytest.mark.safety]
 
 
 @pytest.fixture(params=["directory", pytest.param("bucket", marks=pytest.mark.server)])

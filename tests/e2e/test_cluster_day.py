@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
-from pathlib import Path
 
 import anyio
 import pytest
 
-from ffd.testing import _postgres
-
-sys.path.append(str(Path(__file__).parents[2]))
 from bench import cluster_day
 from bench.full_cluster import checks
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(_postgres.programs() is None, reason=_postgres.NO_POSTGRES)]
+pytestmark = [pytest.mark.postgres, pytest.mark.safety]
 
 
 def test_nothing_is_lost_or_doubled_across_a_kill() -> None:

@@ -15,8 +15,8 @@ from typing import Any
 
 import anyio
 import pytest
-from harness import RealDaemon
-from launcher_scenario import (
+from support.e2e.harness import RealDaemon
+from support.e2e.launcher_scenario import (
     OUT,
     RAY_GANG,
     WAIT_S,
@@ -26,6 +26,7 @@ from launcher_scenario import (
     submit,
     submit_stoppable,
 )
+from support.scripts import PYTHON
 
 import ffd
 from ffd._runner.launchers import rendezvous
@@ -35,6 +36,8 @@ from ffd._runner.launchers.rendezvous import Connection, gather_workers, join_le
 from ffd._runner.launchers.replica import LOOPBACK, SPARED, LauncherError, Replica
 from ffd.plugins._runtime import stack_probe
 from ffd.sdk.stop import StopNotice
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +62,7 @@ def test_concurrent_ray_clusters_give_their_programs_results(client: ffd.Daemon,
     tasks = {
         "plain": {"gang": RAY_GANG, "resources": {"cpus": 0.5, "gpus": 2}, **describe, **results},
         "role": {"roles": roles, **results},
-        "failing": {"gang": RAY_GANG, "run": f"{sys.executable} -c 'import ffd; ffd.barrier(\"never\")' || exit 7"},
+        "failing": {"gang": RAY_GANG, "run": f"{PYTHON} -c 'import ffd; ffd.barrier(\"never\")' || exit 7"},
     }
     run = submit(client, tmp_path, "results", tasks).wait(WAIT_S)
     reasons = {row["task"]: row["reason"] for row in run.tasks}
@@ -147,6 +150,7 @@ class Board:
         return [self.answer]
 
 
+@pytest.mark.safety
 @pytest.mark.anyio
 async def test_only_workers_with_the_key_join(monkeypatch: pytest.MonkeyPatch) -> None:
     board: Any = Board()
@@ -171,6 +175,7 @@ async def test_only_workers_with_the_key_join(monkeypatch: pytest.MonkeyPatch) -
         assert await near.receive() == {"done": True}
 
 
+@pytest.mark.safety
 @pytest.mark.anyio
 async def test_a_worker_refuses_a_leader_without_the_key(monkeypatch: pytest.MonkeyPatch) -> None:
     async def pose(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -6,7 +6,9 @@ import resource
 from pathlib import Path
 
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+
+pytestmark = pytest.mark.slow
 
 WORKFLOW = b"tasks: {t: {run: 'echo files=$(ulimit -Sn) >> $FFD_OUTPUT', outputs: {files: int}}}"
 

@@ -2,46 +2,20 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import anyio
 import pytest
-from forked_cli import run_ffd
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.e2e.operator_commands import command, configure, echo
 
-import ffd
-from ffd.testing._postgres import NO_POSTGRES, new_database, programs, server
+from ffd.testing._postgres import new_database, server
 
-pytestmark = pytest.mark.long
-needs_postgres = pytest.mark.skipif(programs() is None, reason=NO_POSTGRES)
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
 SECRET = "postgres://ffd:Zebra@127.0.0.1:1/ffd"
 
 
-def command(directory: Path, *args: str) -> tuple[int, str]:
-    env = {**os.environ, "FFD_STATE": str(directory / "state"), "FFD_CONFIG": str(directory / "ffd.toml")}
-    process = run_ffd(*args, env=env)
-    return process.returncode, process.stdout + process.stderr
-
-
-def configure(directory: Path, store: str, dsn: str) -> RealDaemon:
-    text = f'daemon.store = "{store}"\ndaemon.lease_ttl_ms = "1m"\npostgres.dsn = "{dsn}"\n'
-    (directory / "ffd.toml").write_text(text + "local.allow_shared_store = true\n")
-    return RealDaemon(directory / "state", "--config", str(directory / "ffd.toml"))
-
-
-def echo(daemon: RealDaemon, word: str) -> str:
-    """Start the daemon, run a workflow that outputs `word`, stop the daemon and return the actual output."""
-    anyio.run(daemon.start)
-    task = {"run": f'echo word={word} > "$FFD_OUTPUT"', "outputs": {"word": "string"}}
-    run = ffd.connect(daemon.address).submit({"name": "job", "tasks": {"t": task}})
-    run.wait(check=True)
-    output = run["t"].outputs["word"]
-    assert daemon.stop() == 0
-    return output
-
-
-@needs_postgres
+@pytest.mark.postgres
 def test_loss_accepted_by_a_standby_applies_to_the_next_leader(tmp_path: Path) -> None:
     """Restore a backup that was taken while the lease was held, so that the first daemon starts as a standby."""
     daemon = configure(tmp_path, "postgres", new_database("dumped"))
@@ -58,7 +32,7 @@ def test_loss_accepted_by_a_standby_applies_to_the_next_leader(tmp_path: Path) -
     assert not (daemon.state / "accepted-loss").exists()
 
 
-@needs_postgres
+@pytest.mark.postgres
 def test_switch_to_an_outdated_store_is_rejected_until_the_state_is_copied(tmp_path: Path) -> None:
     dsn = new_database("switched")
     echo(configure(tmp_path, "sqlite", dsn), "first")
@@ -70,7 +44,7 @@ def test_switch_to_an_outdated_store_is_rejected_until_the_state_is_copied(tmp_p
         assert echo(daemon, new) == new
 
 
-@needs_postgres
+@pytest.mark.postgres
 def test_accept_loss_discards_the_previous_store(tmp_path: Path) -> None:
     dsn = new_database("discarded")
     for _ in range(3):

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import anyio
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.e2e.staging import WAIT_S, causes, daemon, stored, submit, submit_directory, succeed
 
-import ffd
 from ffd.errors import Refusal
 from ffd.sdk._blobs.client import BlobClient
 from ffd.sdk._blobs.transfer import download, parse_uri
 
-WAIT_S = 120
+__all__ = ["daemon", "submit_directory"]  # fixtures
+
 SDK_READER = """
 import ffd
 def main():
@@ -27,50 +25,11 @@ def main():
 """
 
 
-@pytest.fixture(scope="module")
-def daemon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealDaemon]:
-    state = tmp_path_factory.mktemp("s")
-    (state / "secrets" / "wandb").mkdir(parents=True, mode=0o700)
-    (state / "secrets" / "wandb" / "KEY").write_text("hunter-22")
-    (state / "secrets" / "wandb" / "KEY").chmod(0o600)
-    (state / "ffd.toml").write_text(f'[local]\nsecrets_dir = "{state}/secrets"\n')
-    started = RealDaemon(state, "--pretend", "2x2:H100", "--config", str(state / "ffd.toml"))
-    anyio.run(started.start)
-    yield started
-    started.stop()
-
-
-@pytest.fixture(autouse=True)
-def submit_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(tmp_path)
-
-
-def submit(daemon: RealDaemon, tasks: dict[str, Any], **fields: Any) -> ffd.Run:
-    Path("flow.json").write_text(json.dumps({"tasks": tasks, **fields}))
-    return ffd.connect(daemon.address).submit("flow.json")
-
-
-def succeed(daemon: RealDaemon, tasks: dict[str, Any], **fields: Any) -> ffd.Run:
-    return submit(daemon, tasks, **fields).wait(WAIT_S, check=True)
-
-
-def stored(path: str) -> dict[str, Any]:
-    return {"out": {"path": path, "store": True}}
-
-
 def blob_file(daemon: RealDaemon, content: bytes) -> Path:
     return daemon.state / "blobs/projects/default/_sha256" / hashlib.sha256(content).hexdigest()
 
 
-def causes(daemon: RealDaemon, run: ffd.Run) -> dict[str, tuple[str, str]]:
-    async def read() -> dict[str, tuple[str, str]]:
-        async with daemon.client() as client:
-            items = {row["task"]: (await client.items(run.handle, row["task"]))[0] for row in run.tasks}
-        return {name: (item.cause.kind, item.cause.message) for name, item in items.items() if item.cause}
-
-    return anyio.run(read)
-
-
+@pytest.mark.safety
 def test_stored_files_and_directories_reach_a_private_directory(daemon: RealDaemon) -> None:
     tasks = {
         "one": {
@@ -98,6 +57,7 @@ def test_stored_files_and_directories_reach_a_private_directory(daemon: RealDaem
     assert os.listdir(private) == ["new"]
 
 
+@pytest.mark.safety
 def test_code_is_a_private_copy_and_only_new_files_remain(daemon: RealDaemon, tmp_path: Path) -> None:
     files = {
         "src/pkg/m.py": "def f(): return {'got': open('conf').read()}",
@@ -122,6 +82,7 @@ def test_code_is_a_private_copy_and_only_new_files_remain(daemon: RealDaemon, tm
     assert sorted(str(path.relative_to(private)) for path in private.rglob("*")) == ["conf", "sub", "sub/made"]
 
 
+@pytest.mark.safety
 def test_a_gang_stores_the_files_of_all_ranks(daemon: RealDaemon, tmp_path: Path) -> None:
     script = "mkdir d; echo $FFD_RANK >d/$FFD_RANK; echo $FFD_RANK >d/both"
     done = succeed(daemon, {"g": {"gang": 3, "run": script, "artifacts": stored("d")}}, code=".")
@@ -158,6 +119,7 @@ def test_failures_keep_their_status_or_say_what_went_wrong(daemon: RealDaemon) -
     assert {name: (kind, text[: len(expected[name][1])]) for name, (kind, text) in found.items()} == expected
 
 
+@pytest.mark.safety
 def test_the_cache_and_a_retry_notice_a_lost_blob(daemon: RealDaemon) -> None:
     tasks = {"t": {"run": "echo >>runs; mkdir -p d; printf chunk >d/f", "artifacts": stored("d"), "cache": True}}
     first = succeed(daemon, tasks)
@@ -177,6 +139,7 @@ def test_the_cache_and_a_retry_notice_a_lost_blob(daemon: RealDaemon) -> None:
     run.wait(WAIT_S, check=True)
 
 
+@pytest.mark.safety
 def test_a_param_passes_an_artifact_within_its_project_only(daemon: RealDaemon) -> None:
     uri = succeed(daemon, {"t": {"run": "echo model >m", "artifacts": stored("m")}})["t"].outputs["out"]["uri"]
     tasks = {"t": {"run": "grep model m", "inputs": {"m": "${{ params.model }}"}}}
@@ -201,6 +164,7 @@ def test_a_stopped_program_gets_its_grace_period_and_stores_nothing(daemon: Real
     assert not blob_file(daemon, b"saved\n").exists()
 
 
+@pytest.mark.safety
 def test_an_upload_waits_for_the_next_daemon_without_a_rerun(daemon: RealDaemon) -> None:
     os.mkfifo("started")
     os.mkfifo("go")

@@ -5,22 +5,23 @@ from __future__ import annotations
 import json
 import os
 import pkgutil
+import re
 import shlex
-import shutil
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
 import anyio
 import pytest
-from harness import RealDaemon
+from support.e2e.harness import RealDaemon
+from support.e2e.releases import PREVIOUS_RELEASE, ROOT, install
+from support.e2e.upgrade_scenario import RELEASE_0_3, Scenario, unpack_release
 
 import ffd
 
-ROOT = Path(__file__).parents[2]
-PREVIOUS_RELEASE = "d9722ce"
+pytestmark = [pytest.mark.slow, pytest.mark.safety]
+
 TIMEOUT_S = 60
 TASKS = ("script", "installed", "standalone")
 
@@ -56,19 +57,6 @@ def daemon(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RealDaem
     (tmp_path / "gate").touch()
     if daemon.process is not None and daemon.process.poll() is None:
         daemon.stop()
-
-
-def install(source: Path) -> None:
-    """Replace the package and its entry points in `site`, as pip would."""
-    shutil.rmtree("site", ignore_errors=True)
-    shutil.copytree(source / "ffd", "site/ffd", ignore=shutil.ignore_patterns("__pycache__"))
-    metadata = Path("site/flowforge_daemon-0.dist-info")
-    metadata.mkdir()
-    (metadata / "METADATA").write_text("Name: flowforge-daemon\nVersion: 0\n")
-    lines = []
-    for group, points in tomllib.loads((source / "pyproject.toml").read_text())["project"]["entry-points"].items():
-        lines += [f"[{group}]", *(f"{name} = {target}" for name, target in points.items())]
-    (metadata / "entry_points.txt").write_text("\n".join(lines))
 
 
 def python_env(name: str, flags: str = "") -> dict[str, str]:
@@ -110,22 +98,7 @@ def finish(run: ffd.Run) -> None:
 
 
 def test_tasks_of_the_previous_release_are_adopted_and_finish(daemon: RealDaemon, tmp_path: Path) -> None:
-    archive = [
-        "git",
-        "-C",
-        str(ROOT),
-        "archive",
-        "-o",
-        f"{tmp_path}/old.tar",
-        PREVIOUS_RELEASE,
-        "ffd",
-        "pyproject.toml",
-    ]
-    if not shutil.which("git") or subprocess.run(archive, check=False).returncode:
-        pytest.skip(f"needs git and a checkout that contains commit {PREVIOUS_RELEASE}")
-    Path("old").mkdir()
-    subprocess.run(["tar", "-xf", "old.tar", "-C", "old"], check=True)
-    install(Path("old"))
+    install(unpack_release(PREVIOUS_RELEASE, tmp_path / "old"))
     anyio.run(daemon.start)
     run = submit(daemon)
     wait_until_started(run)
@@ -139,6 +112,31 @@ def test_tasks_of_the_previous_release_are_adopted_and_finish(daemon: RealDaemon
     later = submit(daemon)
     later.wait(TIMEOUT_S, check=True)
     assert Path(later["standalone"].outputs["package"]).is_relative_to(daemon.state)
+
+
+def test_tasks_of_0_3_can_be_debugged_and_finish(
+    daemon: RealDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FFD_ADDRESS", daemon.address)
+    monkeypatch.setenv("PATH", python_env("full")["PATH"])
+    scenario = Scenario("upgrade", lambda *arguments: [sys.executable, "-m", "ffd", *arguments], tmp_path)
+    install(unpack_release(RELEASE_0_3, tmp_path / "old"))
+    anyio.run(daemon.start)
+    scenario.start()
+    assert daemon.stop() == 0
+
+    install(ROOT)
+    anyio.run(daemon.start)
+    scenario.check_copy()
+    scenario.check_exec_and_stack()
+    scenario.finish()
+
+
+def test_the_charts_credentials_job_starts_with_either_version(tmp_path: Path) -> None:
+    template = (ROOT / "config/helm/ffd/templates/credentials.yaml").read_text()
+    [module] = re.findall(r'"-m" "([\w.]+)"', template)
+    for source in (unpack_release(RELEASE_0_3, tmp_path / "old"), ROOT):
+        assert b"config_map" in subprocess.check_output([sys.executable, "-m", module, "--help"], cwd=source)
 
 
 def test_running_tasks_do_not_load_an_incompatible_sdk(daemon: RealDaemon) -> None:

@@ -9,17 +9,25 @@ from pathlib import Path
 
 import pytest
 
+from tools.binary.toolchain import build_toolchain
+from tools.binary.wheel import build_wheel
+
 ROOT = Path(__file__).parents[2]
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif("FFD_BINARY" not in os.environ, reason="run ./dev test-binary")]
+pytestmark = [
+    pytest.mark.full,
+    pytest.mark.server,
+    pytest.mark.skipif("FFD_BINARY" not in os.environ, reason="run ./dev test-binary"),
+]
 
 
 @pytest.mark.parametrize("source", ["wheel", "git"])
 def test_a_new_environment_runs_the_example(tmp_path: Path, source: str) -> None:
     """The git URL installs the last commit, without uncommitted changes."""
     if source == "wheel":
-        [package] = ROOT.glob("build/binary/wheel/*.whl")
-        python, core = ROOT / "build/binary/toolchain/env/bin/python", "compiled core"
+        toolchain = build_toolchain()
+        [package] = build_wheel(toolchain).glob("*.whl")
+        python, core = toolchain / "env/bin/python", "compiled core"
     else:
         python, package, core = sys.executable, f"git+{ROOT.as_uri()}", "plain Python core"
     subprocess.run([python, "-m", "venv", tmp_path], check=True)
@@ -32,3 +40,7 @@ def test_a_new_environment_runs_the_example(tmp_path: Path, source: str) -> None
     assert ffd("version").endswith(f", {core}\n")
     ffd("run", ROOT / "config/examples/pipeline.yaml")
     assert "succeeded" in ffd("get", "pipeline")
+    example = (ROOT / "README.md").read_text().split("```yaml file=train.yaml\n")[1].split("```")[0]
+    (tmp_path / "train.yaml").write_text(example)
+    ffd("run", "train.yaml", "--pretend", "2x8:H100")
+    assert "rank 1 of 2, 1000 rows" in ffd("logs", "llm.1")

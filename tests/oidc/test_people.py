@@ -13,8 +13,8 @@ from random import Random
 import aiohttp
 import anyio.lowlevel
 import pytest
-from company import PROJECT, TICK, WAITS, Company, ended
-from fake_issuer import WAIT_S, FakeIssuer, daemon_with, ffd
+from support.oidc.company import PROJECT, TICK, WAITS, Company, ended
+from support.oidc.fake_issuer import WAIT_S, FakeIssuer, daemon_with, ffd
 
 from ffd._api import server_context
 from ffd._api.auth import blocks
@@ -53,6 +53,7 @@ async def pauses(client, **options):
 # --------------------------------------------------------------------------------------------- owners of schedules
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 async def test_a_later_check_uses_the_identity_that_accepted_the_work(company, seed):
     """However a person's tokens are interleaved, schedules follow the newest one that the daemon has seen."""

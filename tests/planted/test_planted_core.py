@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import core_bugs
-import placement_bugs
 import pytest
-from planting import TIMEOUT_S, Bug, assert_detected, copy_project, run_tests
+from support.planted import core_bugs, placement_bugs
+from support.planted.planting import TIMEOUT_S, Bug, assert_detected, copy_project, run_tests
 
 BUGS = core_bugs.BUGS + placement_bugs.BUGS
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(TIMEOUT_S)]  # .ci/run runs these after the main suite
+pytestmark = [pytest.mark.full, pytest.mark.timeout(TIMEOUT_S)]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name.replace(" ", "-"))

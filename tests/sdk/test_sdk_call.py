@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sdk_fakes import TIMEOUT_S
+from support.sdk.sdk_fakes import TIMEOUT_S
+
+pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 ROOT = Path(__file__).parents[2]
 

@@ -8,10 +8,12 @@ import sys
 from pathlib import Path
 
 import pytest
-from sdk_fakes import TIMEOUT_S, Daemon, Task, in_background
+from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, Task, in_background
 
 from ffd._cli.authoring.sdk import copy_to
 from ffd.errors import Refusal
+
+pytestmark = [pytest.mark.slow, pytest.mark.process]
 
 INTERPRETERS = [sys.executable, *(f"python3.{minor}" for minor in range(9, 15))]  # skipped if not installed
 TRAIN = """

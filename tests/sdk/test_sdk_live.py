@@ -9,12 +9,14 @@ from pathlib import Path
 import jwt
 import pytest
 from grpclib.const import Status
-from sdk_fakes import ATTEMPT, TIMEOUT_S, Daemon, Gate, Hold, Reject, Task, in_background
+from support.sdk.sdk_fakes import ATTEMPT, TIMEOUT_S, Daemon, Gate, Hold, Reject, Task, in_background
 
 from ffd.errors import Refusal
 from ffd.sdk.errors import Superseded
 from ffd.sdk.live import HEARTBEAT_S, PROGRESS_INTERVAL_S
 from ffd.sdk.values import Progress
+
+pytestmark = pytest.mark.process
 
 
 def test_set_output_returns_after_the_daemon_has_the_value(daemon: Daemon, task: Task) -> None:

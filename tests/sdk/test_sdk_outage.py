@@ -9,13 +9,15 @@ from functools import partial
 
 import pytest
 from grpclib.const import Status
-from sdk_fakes import TIMEOUT_S, Daemon, DropReply, Hold, Reject, Task, in_background
+from support.sdk.sdk_fakes import TIMEOUT_S, Daemon, DropReply, Hold, Reject, Task, in_background
 
 from ffd.errors import Refusal, Unavailable
 from ffd.sdk.errors import Superseded
 from ffd.sdk.live import BARRIER_AGAIN_S, HEARTBEAT_S, Live
 from ffd.sdk.retry import FIRST_DELAY_S, MAX_DELAY_S, delays_s
 from ffd.sdk.values import Progress
+
+pytestmark = [pytest.mark.process, pytest.mark.slow]
 
 BUSY = Reject(Status.UNAVAILABLE, "unavailable", "no leader")
 

@@ -10,11 +10,13 @@ from typing import Any
 
 import pytest
 from grpclib.const import Status
-from sdk_fakes import Daemon, Hold, Reject, Task
+from support.sdk.sdk_fakes import Daemon, Hold, Reject, Task
 
 import ffd
 import ffd.sdk
 from ffd.errors import Refusal
+
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 import pytest
-from servers.slurm import ADDRESSES, CHECKOUT, LOGIN, NODES, UID, Cluster, kill, slurm_cluster, until
+from support.servers.slurm import ADDRESSES, CHECKOUT, LOGIN, NODES, UID, Cluster, kill, slurm_cluster, until
 
 
 @pytest.fixture(scope="module")
@@ -22,6 +22,7 @@ def test_each_node_is_a_separate_host_with_gpus(cluster):
     assert sorted(output.splitlines()) == [f"{node} {ADDRESSES[node]} {UID} 0,1" for node in NODES]
 
 
+@pytest.mark.full
 def test_a_node_can_be_disconnected(cluster):
     connect = (sys.executable, "-c", f"import socket; socket.create_connection(('{LOGIN}', 6817), 1)")
     cluster.set_connected("n3", False)
@@ -30,6 +31,7 @@ def test_a_node_can_be_disconnected(cluster):
     until(lambda: cluster.run(*connect, host="n3", check=False).returncode == 0, "a connection")
 
 
+@pytest.mark.full
 def test_a_job_survives_restarts_and_can_then_be_preempted(cluster):
     def sleepers():
         return [process for process in cluster.processes() if process.command == ("/bin/sleep", "600")]
@@ -50,9 +52,11 @@ def test_a_job_survives_restarts_and_can_then_be_preempted(cluster):
     until(lambda: not sleepers(), "the preemption")
 
 
+@pytest.mark.full
 def test_a_second_cluster_ends_when_its_owner_is_killed(cluster):
     script = (
-        "from servers.slurm import slurm_cluster\nwith slurm_cluster() as c: print(c.directory, flush=True); input()"
+        "from support.servers.slurm import slurm_cluster\n"
+        "with slurm_cluster() as c: print(c.directory, flush=True); input()"
     )
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen([sys.executable, "-c", script], cwd=CHECKOUT / "tests", **pipes) as owner:

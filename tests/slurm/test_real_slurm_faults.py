@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
-from slurm_faults import (
+from support.slurm.slurm_faults import (
     check_cgroup_signals,
     check_dead_daemon,
     check_expiry,
@@ -16,7 +16,7 @@ from slurm_faults import (
     check_site_rules,
     check_suspension,
 )
-from slurm_training import check_training
+from support.slurm.slurm_training import check_training
 
 SEED = int(os.environ.get("SLURM_FAULTS_SEED", "1"))
 SCENARIOS = {
@@ -29,6 +29,7 @@ SCENARIOS = {
     "every_task_ends_once_with_the_right_cause": partial(check_faults, SEED),
     "training_crosses_three_time_limits": check_training,
 }
+SAFETY = {"every_task_ends_once_with_the_right_cause", "training_crosses_three_time_limits"}
 
 
 @pytest.fixture(scope="module")
@@ -39,6 +40,8 @@ def outcomes(request):
         yield {name: pool.submit(SCENARIOS[name]) for name in names}
 
 
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.safety if name in SAFETY else ()) for name in SCENARIOS]
+)
 def test_scenario(outcomes, name):
     outcomes[name].result()

@@ -7,9 +7,9 @@ import shutil
 import sys
 
 import pytest
-from servers.package_index import PROJECT, wheels
-from servers.slurm import ADDRESSES, CHECKOUT, LOGIN, slurm_cluster
-from slurm_user import slurm_user, until
+from support.servers.package_index import PROJECT, wheels
+from support.servers.slurm import ADDRESSES, CHECKOUT, LOGIN, slurm_cluster
+from support.slurm.slurm_user import slurm_user, until
 
 from ffd.testing.conformance.runtime import CHECKS
 
@@ -17,7 +17,7 @@ from ffd.testing.conformance.runtime import CHECKS
 @pytest.fixture(scope="module")
 def failures():
     with slurm_cluster() as cluster:
-        script, env = CHECKOUT / "tests/slurm/slurm_world.py", {"PYTHONPATH": CHECKOUT / "tests/conformance"}
+        script, env = CHECKOUT / "tests/support/slurm/slurm_world.py", {"PYTHONPATH": CHECKOUT / "tests"}
         return json.loads(cluster.run(sys.executable, script, env=env, timeout_s=800).stdout)
 
 
@@ -51,6 +51,8 @@ def test_mpi_replicas_can_share_a_host():
         assert user.causes("mpi") == {("t", item): [""] for item in range(6)}
 
 
+@pytest.mark.safety
+@pytest.mark.full
 def test_the_example_project_gives_the_same_model_as_on_the_local_runtime():
     packages, port = wheels(), 8000  # the cluster has its own network, so the port is free
     with slurm_user("") as user:

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 import anyio
 import msgspec
 import pytest
-from fake_client import FAILED, FakeClient, nodes, tasks, workflows
-from tui_driver import Driver, Open
+from support.tui.fake_client import FAILED, FakeClient, nodes, tasks, workflows
+from support.tui.tui_driver import Driver, Open
 
 from ffd._cli.viewing import why
 from ffd.core.overview_pages import RackPage
@@ -18,6 +18,8 @@ from ffd.errors import Refusal
 from ffd.protocol.shapes import Caller, LogLines
 from ffd.tui._screens.frame import Frame
 from ffd.tui._widgets.table import natural_key
+
+pytestmark = pytest.mark.slow
 
 Steps = Callable[[Driver], Awaitable[None]]
 

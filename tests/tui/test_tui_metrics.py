@@ -6,8 +6,8 @@ import math
 from typing import Any
 
 import pytest
-from fake_client import FakeClient
-from tui_driver import Open
+from support.tui.fake_client import FakeClient
+from support.tui.tui_driver import Open
 
 from ffd._demo.curves import DemoSeries
 from ffd._demo.logs import AttemptLog
@@ -16,6 +16,7 @@ from ffd.errors import Refusal
 from ffd.protocol.series_shapes import Series, SeriesPage
 
 
+@pytest.mark.slow
 @pytest.mark.anyio
 async def test_the_chart_switches_metrics_and_overlays_tasks(
     client: FakeClient, dashboard: Open, monkeypatch: pytest.MonkeyPatch

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import anyio
 import pytest
-from tui_driver import Open
+from support.tui.tui_driver import Open
 
 from ffd.tui._widgets.question import Question
+
+pytestmark = pytest.mark.slow
 
 GOLDEN = Path(__file__).parent / "golden"
 SIZES = ((180, 48), (80, 24))

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 
 import anyio.from_thread
 import pytest
-import web_daemon
 from click.testing import CliRunner
-from servers.lifecycle import free_ports
-from web_daemon import WAITS, request
+from support.servers.lifecycle import free_ports
+from support.web import web_daemon
+from support.web.web_daemon import WAITS, request
 
 from ffd._cli.main import main
 from ffd._cli.viewing import web_proxy as proxy_module
@@ -23,6 +23,8 @@ from ffd._web.site import CONTENT_TYPES, STATIC_DIR, Site
 from ffd.errors import Refusal
 from ffd.plugins._sinks.webhook import WebhookSink
 from ffd.plugins.event_sink import Message, PublicEvent, SinkContext, SinkSettings
+
+pytestmark = pytest.mark.process
 
 PUBLIC_URL = "https://ffd.test/ml"
 

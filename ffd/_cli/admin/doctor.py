@@ -24,7 +24,7 @@ import click
 from ffd._cli import embedded, exit_codes, output, runtime_choice
 from ffd._cli.admin.doctor_blobs import check_blobs, check_references
 from ffd._cli.capacity.quota_checks import fetch_quota_warnings
-from ffd._cli.daemon import settings_of, settings_to_start
+from ffd._cli.daemon_settings import settings_of, settings_to_start
 from ffd._cli.output import Column
 from ffd._cli.session import ClientCommand, Session, pass_session, run_async
 from ffd._host import installation
@@ -237,7 +237,7 @@ def _conflicting_packages() -> list[Finding]:
 def _check_python(config: Config) -> Finding:
     version = platform.python_version()
     if sys.version_info < MIN_PYTHON:
-        return Finding("python", FAIL, version, "install Python 3.11 or newer")
+        return Finding("python", FAIL, version, "install Python 3.11 to 3.14")
     bundle = installation.bundle_dir()
     return Finding("python", OK, f"{version}, bundled in {bundle}" if bundle else version)
 

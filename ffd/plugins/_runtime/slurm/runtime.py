@@ -80,6 +80,14 @@ class SlurmRuntime:
         return LocalRuntime.capabilities(None)  # `local.secrets` applies when a task starts
 
     @staticmethod
+    def work_dir_of(settings: SlurmSettings) -> str:
+        return os.path.realpath(settings.work_path)
+
+    @staticmethod
+    def runs_dir_of(settings: SlurmSettings, store_id: str) -> str:
+        return f"{SlurmRuntime.work_dir_of(settings)}/{store_id}/{layout.RUNS}"
+
+    @staticmethod
     async def checks(settings: SlurmSettings | None) -> list[Finding]:
         from ffd.plugins._runtime.slurm.doctor import check_cluster
 
@@ -126,8 +134,8 @@ class SlurmRuntime:
 
     def set_store(self, store: StoreIdentity) -> None:
         self._store_id = store.id
-        self._store_dir = f"{os.path.realpath(self._settings.work_path)}/{store.id}"
-        self._runs_dir = f"{self._store_dir}/{layout.RUNS}"
+        self._runs_dir = self.runs_dir_of(self._settings, store.id)
+        self._store_dir = os.path.dirname(self._runs_dir)
 
     @property
     def _open_parts(self) -> Parts:
@@ -208,14 +216,14 @@ class SlurmRuntime:
 
     def batch_pools(self) -> _BatchPoolsReported:
         allocations = self._open_parts.allocations
-        self._pools = _BatchPoolsReported(tuple(pool.offer for pool in allocations.pools()), allocations.note())
+        self._pools = _BatchPoolsReported(tuple(pool.offer for pool in allocations.health.pools()), allocations.note())
         return self._pools
 
     def degraded(self) -> str:
         if self._parts is None:
             return ""
         allocations = self._parts.allocations
-        return "; ".join(filter(None, (allocations.problem, *allocations.failures(only_paused=True))))
+        return "; ".join(filter(None, (allocations.problem, *allocations.health.failures(only_paused=True))))
 
     async def inventory(self) -> tuple[Node, ...]:
         """Return the nodes. Those of a new job appear together, so that an elastic gang starts on all of them."""
@@ -306,7 +314,8 @@ class SlurmRuntime:
     @asynccontextmanager
     async def exec(self, attempt: AttemptId, rank: int, command: Command) -> AsyncIterator[Process]:
         async with self._open_parts.listener.stream((attempt, rank), command, 0) as link:
-            yield RemoteProcess(link)
+            worker = self._open_parts.replicas.worker_of((attempt, rank))
+            yield RemoteProcess(link, worker.other_version if worker else "")
 
     @asynccontextmanager
     async def connect(self, attempt: AttemptId, rank: int, port: int) -> AsyncIterator[Connection]:
@@ -365,14 +374,15 @@ def _unavailable(error: OSError) -> Unavailable:
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces
     from ffd.plugins import ports, replica_access
-    from ffd.plugins._interfaces import batch_system, partial_stop, unobserved
+    from ffd.plugins._interfaces import optional
 
     _runtime: type[ports.Runtime] = SlurmRuntime
     _supports_demand: type[ports.SupportsDemand] = SlurmRuntime
     _supports_ownership: type[ports.SupportsOwnership] = SlurmRuntime
     _supports_artifact_checks: type[ports.SupportsArtifactChecks] = SlurmRuntime
-    _supports_batch_system: type[batch_system.SupportsBatchSystem] = SlurmRuntime
-    _supports_partial_stop: type[partial_stop.SupportsPartialStop] = SlurmRuntime
-    _supports_unobserved: type[unobserved.SupportsUnobserved] = SlurmRuntime
+    _supports_batch_system: type[optional.SupportsBatchSystem] = SlurmRuntime
+    _supports_partial_stop: type[optional.SupportsPartialStop] = SlurmRuntime
+    _supports_unobserved: type[optional.SupportsUnobserved] = SlurmRuntime
+    _declares_work_directory: type[optional.DeclaresWorkDirectory] = SlurmRuntime
     _supports_exec: type[replica_access.SupportsExec] = SlurmRuntime
     _supports_port_forward: type[replica_access.SupportsPortForward] = SlurmRuntime

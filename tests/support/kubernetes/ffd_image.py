@@ -1,0 +1,35 @@
+"""ffd's container image for the tests. CI names the compiled image in $FFD_IMAGE."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import subprocess
+from functools import cache
+from pathlib import Path
+
+from ffd import __version__
+from support.kubernetes.control_plane import CACHE, INSTALL_S, NotInstalled
+
+IMAGE = f"docker.io/library/ffd:{__version__}"
+REPOSITORY = Path(__file__).resolve().parents[3]
+
+
+@cache
+def archive() -> Path:
+    """Return an OCI archive of IMAGE: $FFD_IMAGE, or else a build of the current sources without the compiled core.
+
+    Raise NotInstalled if its packages are unavailable.
+    """
+    if path := os.environ.get("FFD_IMAGE"):
+        return Path(path).absolute()
+    output = REPOSITORY / "build/ffd-test-image.tar"
+    command = [REPOSITORY / "dev", "image", "--plain", "--output", output]
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with open(CACHE / "image.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_S)
+    if result.returncode == os.EX_UNAVAILABLE:
+        raise NotInstalled(f"cannot build the image: {result.stderr[-500:]}")
+    assert result.returncode == 0, result.stderr
+    return output
