@@ -1,4 +1,4 @@
-"""The certificate authority (CA) file, `_daemon.tls_ca`, that tasks use to verify the daemon's TLS certificate.
+"""The certificate authority (CA) file, `daemon.tls_ca`, that tasks use to verify the daemon's TLS certificate.
 
 The file can change while the daemon runs, for example when a self-signed certificate is renewed. Each task receives the
 file's current contents at launch.
