@@ -17,6 +17,7 @@ pytest_plugins = [
     "support.garbage_collection",
     "support.leftover_processes",
     "support.tiers",
+    "support.timeouts",
     "support.tls_shutdown",
 ]
 

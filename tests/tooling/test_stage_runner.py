@@ -29,6 +29,23 @@ def test_flaky(tmp_path):
     print("captured", "line")
     assert count_runs() > 1
 """
+TIMERS = """
+import signal
+from support.servers.lifecycle import installed
+
+def record_timer(step):
+    with open("timers", "a") as file:
+        print(f"{step}={signal.getitimer(signal.ITIMER_REAL)[0] > 0}", file=file)
+
+def install(directory):
+    record_timer("install")
+    raise OSError("stalled")
+
+def teardown_function(): record_timer("teardown")
+def test_first_use(): installed("example", "proof", install)
+def test_second_use(): installed("example", "proof", install)
+def test_failure(): assert False
+"""
 
 
 @pytest.fixture
@@ -94,6 +111,21 @@ class TestReruns:
     def test_the_summary_names_a_missing_server(self, run_tests) -> None:
         result = run_tests("def test_sink(): pytest.skip('cannot install kafka')", "-n", "1")
         assert "1 x  cannot install kafka" in summarize({"tests": result}, [])
+
+
+@pytest.mark.slow
+def test_a_crashing_server_test_runs_once(run_tests) -> None:
+    options = plans.SERVERS.removeprefix("./dev test").split()
+    assert run_tests("def test_crash(): os._exit(count_runs())", *options, "-n", "1").status == "FAILED"
+    assert Path("runs").read_text() == "x"
+
+
+@pytest.mark.slow
+def test_the_timer_runs_after_a_failure_but_not_during_an_installation(run_tests, monkeypatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    result = run_tests(TIMERS, "-p", "pytest_timeout", "-p", "support.timeouts", "--timeout=600")
+    assert Path("timers").read_text().split() == ["install=False", "teardown=True", "teardown=True", "teardown=True"]
+    assert result.skips == ["cannot install example: stalled"] * 2
 
 
 def test_every_stage_runs_and_only_successful_builds_are_used(tmp_path: Path) -> None:

@@ -35,7 +35,8 @@ SCHEDULERS = ("tests/kubernetes/real/test_real_kueue.py", "tests/kubernetes/real
 BIN = quote(str(Path(sys.executable).parent))
 SLOW = "./dev pytest --effort ci -m '(slow or scaled) and not full and not server'"
 # A file's tests share their servers. They mostly wait, and their data is too large for /dev/shm.
-SERVERS = "./dev test -q -n 3 --dist loadfile --no-loadscope-reorder"
+# With loadfile, xdist would give a test that crashed its worker to every replacement, each of which leaks its servers.
+SERVERS = "./dev test -q -n 3 --dist loadfile --no-loadscope-reorder --max-worker-restart 0"
 CI_SERVERS = f"{SERVERS} --effort ci -m 'server and not full'"
 INSTALL = f"env PYTHONPATH=tests {BIN}/python -m support.install"
 

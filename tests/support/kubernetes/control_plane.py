@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from ffd.testing._ports import free_ports
 from support.tiers import refuse_in_quick_tier
+from support.timeouts import timeout_paused
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ffd-tests"
 PACKAGES = ("etcd=3.4.16", "kubernetes-client=1.34", "kubernetes-server=1.34")
@@ -51,7 +52,7 @@ def installed() -> Path:
     refuse_in_quick_tier("Kubernetes")
     directory = CACHE / "-".join(PACKAGES).replace("=", "-")
     CACHE.mkdir(parents=True, exist_ok=True)
-    with open(f"{directory}.lock", "w") as lock:
+    with timeout_paused(), open(f"{directory}.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not directory.exists():
             _install(directory)

@@ -57,7 +57,7 @@ async def until_none(world: KubernetesWorld, path: str) -> None:
     async def is_empty() -> bool:
         return not (await world.nodes.call("GET", path))["items"]
 
-    await eventually_async(is_empty)
+    await eventually_async(is_empty, timeout_s=PATIENCE_S)
 
 
 async def allocated(world: KubernetesWorld, task: str) -> list[str]:
@@ -105,7 +105,7 @@ async def finish_some_gangs(world: KubernetesWorld, rng: random.Random, sizes: d
         return bool(gangs) and running.items() <= sizes.items()
 
     try:
-        await eventually_async(all_run)
+        await eventually_async(all_run, timeout_s=PATIENCE_S)
     except TimeoutError:
         pods = [pod for pods in gangs.values() for pod in pods if pod["status"]["phase"] != "Running"]
         pytest.fail(f"pods did not start: {[(pod['metadata']['name'], pod['status']) for pod in pods]}")
@@ -193,7 +193,7 @@ async def select_and_align_devices(world: KubernetesWorld, plane: ControlPlane) 
         async def is_explained() -> bool:
             return watched.runtime.obstacles(7).get(late.attempt, "").endswith("free devices for the pod's claims")
 
-        await eventually_async(is_explained)
+        await eventually_async(is_explained, timeout_s=PATIENCE_S)
         await world.nodes.finish(world.name(attempt_of("plain")))
         await watched.started(late.attempt)
 
@@ -224,7 +224,7 @@ async def share_a_node_and_a_quota(world: KubernetesWorld, plane: ControlPlane) 
         await until_none(world, f"{NAMESPACED}/resourceclaims")
         await world.nodes.call("POST", quotas, quota)
         try:
-            await eventually_async(has_status)
+            await eventually_async(has_status, timeout_s=PATIENCE_S)
             first, second = (order_on(world, task, node, node, node, gpu_count=1) for task in ("first", "second"))
             await watched.launch(first)
 
@@ -241,7 +241,7 @@ async def share_a_node_and_a_quota(world: KubernetesWorld, plane: ControlPlane) 
             assert not await is_launched()
             for rank in range(3):
                 await world.nodes.finish(world.name(first.attempt, rank))
-            await eventually_async(is_launched)
+            await eventually_async(is_launched, timeout_s=PATIENCE_S)
             await watched.started(second.attempt, 3)
         finally:
             await world.nodes.call("DELETE", f"{quotas}/gpus")
@@ -268,7 +268,7 @@ async def join_a_compute_domain(world: KubernetesWorld, plane: ControlPlane) -> 
         async def is_explained() -> bool:
             return "ffd-7-a-0-1-channel" in watched.runtime.obstacles(7).get(order.attempt, "")
 
-        await eventually_async(is_explained)
+        await eventually_async(is_explained, timeout_s=PATIENCE_S)
         (domain,) = (await world.nodes.call("GET", DOMAINS_PATH))["items"]
         request = {"name": "channel", "exactly": {"deviceClassName": "compute-domain-default-channel.nvidia.com"}}
         name, spec = domain["spec"]["channel"]["resourceClaimTemplate"]["name"], {"devices": {"requests": [request]}}

@@ -9,10 +9,12 @@ from functools import cache
 from pathlib import Path
 
 from ffd import __version__
-from support.kubernetes.control_plane import CACHE, INSTALL_S, NotInstalled
+from support.kubernetes.control_plane import CACHE, NotInstalled
+from support.timeouts import timeout_paused
 
 IMAGE = f"docker.io/library/ffd:{__version__}"
 REPOSITORY = Path(__file__).resolve().parents[3]
+BUILD_S = 1_800  # well above the build's limit for a download, so that a stalled one skips the test
 
 
 @cache
@@ -26,9 +28,9 @@ def archive() -> Path:
     output = REPOSITORY / "build/ffd-test-image.tar"
     command = [REPOSITORY / "dev", "image", "--plain", "--output", output]
     CACHE.mkdir(parents=True, exist_ok=True)
-    with open(CACHE / "image.lock", "w") as lock:
+    with timeout_paused(), open(CACHE / "image.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        result = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_S)
+        result = subprocess.run(command, capture_output=True, text=True, timeout=BUILD_S)
     if result.returncode == os.EX_UNAVAILABLE:
         raise NotInstalled(f"cannot build the image: {result.stderr[-500:]}")
     assert result.returncode == 0, result.stderr

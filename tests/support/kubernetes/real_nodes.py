@@ -22,6 +22,7 @@ from pathlib import Path
 
 from support.kubernetes.control_plane import GO_SETTINGS, INSTALL_S, ControlPlane, NotInstalled, installed
 from support.kubernetes.images import BUSYBOX, make_images
+from support.timeouts import timeout_paused
 from support.waiting import eventually
 
 PACKAGES = ("busybox-static", "containerd", "containernetworking-plugins", "runc")
@@ -49,7 +50,7 @@ exec kubelet --config kubelet.json --kubeconfig "$KUBECONFIG" --root-dir /run/ku
 def programs() -> Path:
     """Install the node tools if necessary and return their directory. Raise NotInstalled on failure."""
     directory = installed().parents[1] / "node"
-    with open(f"{directory}.lock", "w") as lock:
+    with timeout_paused(), open(f"{directory}.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not directory.exists():
             _install(directory)
@@ -74,6 +75,8 @@ def _install(directory: Path) -> None:
 def _call(directory: Path, *command: str) -> None:
     try:
         subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=INSTALL_S, check=True)
+    except FileNotFoundError:
+        raise NotInstalled(f"{command[0]}, which installs the node tools, is not on the PATH") from None
     except subprocess.TimeoutExpired:
         raise NotInstalled(f"{command[0]} did not finish within {INSTALL_S:.0f} s") from None
     except subprocess.CalledProcessError as error:

@@ -17,9 +17,11 @@ import pytest
 
 from ffd.testing._ports import free_ports as free_ports
 from support.tiers import refuse_in_quick_tier
+from support.timeouts import timeout_paused
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "ffd-tests"
-INSTALL_S = 450  # less than a test's timeout, so that a stalled download skips the test instead of failing it
+INSTALL_S = 450  # per step
+_failures: dict[str, str] = {}  # the reason by name, so that a stalled download delays only one test per process
 
 
 def installed(name, proof, install):
@@ -30,19 +32,22 @@ def installed(name, proof, install):
     refuse_in_quick_tier(name)
     directory = CACHE / name
     CACHE.mkdir(parents=True, exist_ok=True)
-    with open(CACHE / f"{name}.lock", "w") as lock:
+    with timeout_paused(), open(CACHE / f"{name}.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         unfinished = CACHE / f"{name}.unfinished"
-        if unfinished.exists() or not (directory / proof).exists():
+        if name not in _failures and (unfinished.exists() or not (directory / proof).exists()):
             unfinished.touch()
             shutil.rmtree(directory, ignore_errors=True)
             try:
                 install(directory)
             except subprocess.CalledProcessError as error:
-                pytest.skip(f"cannot install {name}: {error.cmd[0]} failed: {(error.stdout or '')[-300:]}")
+                _failures[name] = f"{error.cmd[0]} failed: {(error.stdout or '')[-300:]}"
             except (OSError, subprocess.TimeoutExpired) as error:
-                pytest.skip(f"cannot install {name}: {error}")
-            unfinished.unlink()
+                _failures[name] = str(error)
+            else:
+                unfinished.unlink()
+    if name in _failures:
+        pytest.skip(f"cannot install {name}: {_failures[name]}")
     return directory
 
 
