@@ -21,7 +21,7 @@ DISTRIBUTION = "flowforge-daemon"
 
 
 def places(group: str) -> dict[str, str]:
-    """Return the package entry points in `group`, e.g. `ffd._config.settings`, as {name: "module:attribute"}.
+    """Return the package entry points in `group`, e.g. `ffd.settings`, as {name: "module:attribute"}.
 
     If both an installed package and the source tree's pyproject.toml define a name, the installed package wins. Raises
     `PluginError` if installed packages disagree about a name, because the winner would depend on the path order.

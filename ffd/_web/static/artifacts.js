@@ -83,7 +83,7 @@ async function open(artifact) {
 
 /**
  * List an artifact in the blob store. It is one blob, or a manifest of files whose contents are joined and cut into
- * chunks (see `ffd.sdk.blob_manifest`).
+ * chunks (see `ffd.sdk._blobs.manifest`).
  * @param {Artifact} artifact
  * @returns {Promise<Entry[]>}
  */
