@@ -26,6 +26,18 @@ OLD_SUBMODULES = {
 }  # fmt: skip
 
 
+def old_submodule(path: str) -> object:
+    """Import an old module as an attribute of its package. Raise AttributeError if the standalone SDK lacks it."""
+    from importlib import import_module
+
+    try:
+        return import_module(path)
+    except ModuleNotFoundError as error:
+        if error.name != path:
+            raise
+        raise AttributeError(str(error)) from None
+
+
 class _FirstUseFinder:
     def find_spec(self, name: str, path: object, target: object = None) -> "ModuleSpec | None":
         package, _, submodule = name.rpartition(".")

@@ -24,6 +24,8 @@ from importlib.util import find_spec
 from types import CodeType, ModuleType
 from typing import TYPE_CHECKING, Any
 
+from ffd._compat import old_submodule
+
 if TYPE_CHECKING:
     from importlib.abc import Loader
 else:
@@ -116,7 +118,7 @@ class _Finder:
                 home, _, current = renamed[name].rpartition(":")
                 return getattr(import_module(home) if home else module, current)
             if name in old_submodules:
-                return import_module(old_submodules[name])
+                return old_submodule(old_submodules[name])
             # `from package import submodule` asks here first, and must not load the main module's dependencies.
             if main and not name.startswith("_") and not find_spec(f"{module.__name__}.{name}"):
                 return getattr(import_module(main), name)
@@ -212,13 +214,25 @@ class _AliasLoader(Loader):
         return placeholder
 
     def exec_module(self, module: ModuleType) -> None:
-        sys.modules[module.__name__] = import_module(self._current)
+        if getattr(module.__spec__, "loader_state", None) is None:  # `LazyLoader` sets it, and forbids replacement
+            sys.modules[module.__name__] = import_module(self._current)
 
     def get_code(self, name: str) -> CodeType:
         """Return the current module's code, for `python -m OLD_PATH`."""
-        spec: Any = find_spec(self._current)
-        code: CodeType = spec.loader.get_code(self._current)
+        code: CodeType = self._current_loader().get_code(self._current)
         return code
+
+    def get_source(self, name: str) -> str | None:
+        source: str | None = self._current_loader().get_source(self._current)
+        return source
+
+    def get_data(self, path: str) -> bytes:
+        """Read a file of the package, for `pkgutil.get_data`."""
+        return bytes(self._current_loader().get_data(path))
+
+    def _current_loader(self) -> Any:
+        spec: Any = find_spec(self._current)
+        return spec.loader
 
 
 class _PatchingLoader(Loader):

@@ -261,6 +261,7 @@ MOVED = {
     "ffd.core.workflow": "ffd.core._workflow",
     "ffd.credentials": "ffd._portable.credentials",
     "ffd.daemon": "ffd._daemon",
+    "ffd.daemon._queries": "ffd._daemon.queries",  # in the entry points of an editable install of 0.3.0
     "ffd.daemon.alone": "ffd._daemon.offline.offline_lease",
     "ffd.daemon.archive": "ffd._daemon.queries.archive",
     "ffd.daemon.archive_format": "ffd._daemon.queries.archive_format",
@@ -544,15 +545,20 @@ RENAMED: dict[str, dict[str, str]] = {
         "GROUPS": "ffd._api.auth.identities:GROUPS",
         "remember_groups": "ffd._api.auth.identities:remember_groups",
     },
+    "ffd._api.http.cluster_routes": {"shapes": "schemas"},
+    "ffd._api.http.task_routes": {"shapes": "schemas"},
+    "ffd._api.http.tenant_routes": {"shapes": "schemas"},
     "ffd._api.submit.capability_warnings": {
         "ABILITIES": "CAPABILITY_CHECKS",
         "Ability": "CapabilityCheck",
         "lacking": "capability_warnings",
     },
     "ffd._api.http.route": {
+        "shapes": "schemas",
         "Call.fitting": "truncate",
     },
     "ffd._api.http.routes": {
+        "shapes": "schemas",
         "report_metrics": "ffd._api.http.task_routes:report_metrics",
     },
     "ffd._api.http.validation": {

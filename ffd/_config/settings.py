@@ -26,7 +26,7 @@ from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 import msgspec
 
 from ffd._config import extensions
-from ffd._config.limits import Limits as Limits
+from ffd._config.limits import Limits
 from ffd._portable.addresses import split_address
 from ffd.core._cluster.node_health import MAX_FAILURES
 from ffd.core._document.scalars import InvalidScalar, duration_ms, size_bytes

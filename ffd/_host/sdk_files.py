@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from ffd.errors import WrongSettings
+
 PARTS = ("__init__.py", "aio.py", "errors.py", "py.typed", "sdk", "_runner", "_portable", "_compat")
 LEFT_OUT = (
     "__pycache__",
@@ -25,9 +27,13 @@ def sdk_files() -> dict[str, bytes]:
 
 def _tomli_files() -> dict[str, bytes]:
     """Return the installed tomli's source and license as the package `ffd._tomli`, without its compiled modules."""
-    from importlib.metadata import distribution  # slow import
+    from importlib.metadata import PackageNotFoundError, distribution  # slow import
 
-    tomli = distribution("tomli")
+    try:
+        tomli = distribution("tomli")
+    except PackageNotFoundError:
+        hint = "install ffd again, e.g. with `pip install -e .` after a `git pull`"
+        raise WrongSettings("ffd needs the package tomli, which is not installed", hint=hint) from None
     sources = sorted(Path(str(tomli.locate_file("tomli"))).glob("*.py"))
     files = {f"_tomli/{path.name}": path.read_bytes() for path in sources}
     if license_text := tomli.read_text("licenses/LICENSE") or tomli.read_text("LICENSE"):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ffd._api.http import schemas as shapes
+from ffd._api.http import schemas
 from ffd._api.http.route import PREFIX, Call, Route
 from ffd._api.operations.idle_gpus import idle_gpus
 from ffd.core.commands import Cordon, Drain, NodesMarked, Uncordon
@@ -10,25 +10,25 @@ from ffd.core.pages import IdleReport, NodeDetail
 from ffd.errors import Refusal
 
 
-async def nodes(call: Call) -> shapes.NodeList:
+async def nodes(call: Call) -> schemas.NodeList:
     pages, more = call.truncate(await call.access.nodes(call.query.after), call.access.limits.page_count)
-    return shapes.NodeList(pages, pages[-1].name if more else None)
+    return schemas.NodeList(pages, pages[-1].name if more else None)
 
 
 async def node(call: Call) -> NodeDetail:
     return await call.access.node(call.path["id"])
 
 
-async def gpus(call: Call) -> shapes.GpuList:
-    return shapes.GpuList(await call.access.engine.gpus())
+async def gpus(call: Call) -> schemas.GpuList:
+    return schemas.GpuList(await call.access.engine.gpus())
 
 
 async def _idle_gpus(call: Call) -> IdleReport:
     return await idle_gpus(call.access, call.query.min_idle_ms, call.query.project)
 
 
-async def queue(call: Call) -> shapes.QueueList:
-    return shapes.QueueList(await call.access.queue(call.query.project))
+async def queue(call: Call) -> schemas.QueueList:
+    return schemas.QueueList(await call.access.queue(call.query.project))
 
 
 def _node_names(call: Call) -> tuple[str, ...]:
@@ -45,49 +45,49 @@ async def uncordon(call: Call) -> NodesMarked:
     return await call.access.mark_nodes(Uncordon, _node_names(call), call.body.labels, call.key)
 
 
-async def drain(call: Call) -> shapes.Drained:
+async def drain(call: Call) -> schemas.Drained:
     body, names = call.body, _node_names(call)
     if body.preview and body.at_ms:
         raise Refusal("a scheduled drain has no preview", field="at_ms", hint="omit either at_ms or preview")
     if body.preview:
-        return shapes.Drained(None, await call.access.preview_drain(names, body.labels, body.grace_ms))
+        return schemas.Drained(None, await call.access.preview_drain(names, body.labels, body.grace_ms))
     when = {"at_ms": body.at_ms} if body.at_ms else {}
     marked = await call.access.mark_nodes(
         Drain, names, body.labels, call.key, why=body.why, grace_ms=body.grace_ms, **when
     )
-    return shapes.Drained(marked, None)
+    return schemas.Drained(marked, None)
 
 
 N = f"{PREFIX}/nodes"
 CLUSTER_ROUTES: tuple[Route, ...] = (
-    Route("GET", N, "nodes", "List nodes, sorted by name", nodes, shapes.NodeList, shapes.ListNodes),
+    Route("GET", N, "nodes", "List nodes, sorted by name", nodes, schemas.NodeList, schemas.ListNodes),
     Route("GET", N + "/{id}", "node", "Get a node and its allocations", node, NodeDetail),
     Route(
-        "POST", N + ":cordon", "cordon", "Cordon the selected nodes", cordon, NodesMarked, body=shapes.CordonBody,
+        "POST", N + ":cordon", "cordon", "Cordon the selected nodes", cordon, NodesMarked, body=schemas.CordonBody,
     ),
-    Route("POST", N + "/{id}:cordon", "cordon", "Cordon a node", cordon, NodesMarked, body=shapes.CordonBody),
+    Route("POST", N + "/{id}:cordon", "cordon", "Cordon a node", cordon, NodesMarked, body=schemas.CordonBody),
     Route(
         "POST", N + ":uncordon", "uncordon", "Uncordon the selected nodes", uncordon, NodesMarked,
-        body=shapes.NodesBody,
+        body=schemas.NodesBody,
     ),
     Route(
-        "POST", N + "/{id}:uncordon", "uncordon", "Uncordon a node", uncordon, NodesMarked, body=shapes.NodesBody,
+        "POST", N + "/{id}:uncordon", "uncordon", "Uncordon a node", uncordon, NodesMarked, body=schemas.NodesBody,
     ),
     Route(
         "POST", N + ":drain", "drain", "Drain the selected nodes, or preview the drain", drain,
-        shapes.Drained, body=shapes.DrainBody,
+        schemas.Drained, body=schemas.DrainBody,
     ),
     Route(
         "POST", N + "/{id}:drain", "drain", "Drain a node, or preview the drain",
-        drain, shapes.Drained, body=shapes.DrainBody,
+        drain, schemas.Drained, body=schemas.DrainBody,
     ),
-    Route("GET", PREFIX + "/gpus", "gpus", "List GPU capacity and allocation by model", gpus, shapes.GpuList),
+    Route("GET", PREFIX + "/gpus", "gpus", "List GPU capacity and allocation by model", gpus, schemas.GpuList),
     Route(
         "GET", PREFIX + "/gpus/idle", "idle_gpus", "List allocated GPUs that do nothing", _idle_gpus, IdleReport,
-        shapes.ListIdleGpus,
+        schemas.ListIdleGpus,
     ),
     Route(
-        "GET", PREFIX + "/queue", "queue", "List pending work in scheduling order", queue, shapes.QueueList,
-        shapes.Scope,
+        "GET", PREFIX + "/queue", "queue", "List pending work in scheduling order", queue, schemas.QueueList,
+        schemas.Scope,
     ),
 )  # fmt: skip

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from ffd._api.access import Access
 from ffd._api.auth.authz import REQUIRED_PERMISSIONS
-from ffd._api.http import schemas as shapes
+from ffd._api.http import schemas
 from ffd._api.server_context import ServerContext
 from ffd.core.pages import Page
 
@@ -99,8 +99,8 @@ class Route(NamedTuple):
     summary: str
     handler: Handler | None
     reply: Any
-    query: type[shapes.Query] = shapes.Query
-    body: type[shapes.Body] | None = None
+    query: type[schemas.Query] = schemas.Query
+    body: type[schemas.Body] | None = None
     document: bool = False
     stream: Streamer | None = None
     event: Any = None

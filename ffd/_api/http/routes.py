@@ -17,7 +17,7 @@ import msgspec
 from ffd._api import logs
 from ffd._api.access import Change
 from ffd._api.connections.inflight import closing
-from ffd._api.http import schemas as shapes
+from ffd._api.http import schemas
 from ffd._api.http.artifact_routes import ARTIFACT_ROUTES
 from ffd._api.http.blob_routes import BLOB_ROUTES
 from ffd._api.http.cluster_routes import CLUSTER_ROUTES
@@ -67,9 +67,9 @@ def _submission(call: Call) -> Submission:
     """
     if call.content_type == JSON_TYPE and _is_envelope(call.body):
         try:
-            envelope = msgspec.json.decode(call.body, type=shapes.Envelope)
+            envelope = msgspec.json.decode(call.body, type=schemas.Envelope)
         except msgspec.ValidationError as error:
-            raise validation_error(error, shapes.Envelope, "body") from None
+            raise validation_error(error, schemas.Envelope, "body") from None
         values = msgspec.structs.asdict(envelope)
         values |= {"source": envelope.source.encode(), "documents": _encoded(envelope.documents)}
         return Submission(**values, key=call.key)
@@ -93,7 +93,7 @@ def _is_envelope(body: bytes) -> bool:
         return False  # let the workflow parser report the error with its position
 
 
-async def list_workflows(call: Call) -> shapes.WorkflowList:
+async def list_workflows(call: Call) -> schemas.WorkflowList:
     query = call.query
     size = page_size(query.limit, call.access.limits)
     pages = await call.access.workflows(
@@ -112,7 +112,7 @@ async def list_workflows(call: Call) -> shapes.WorkflowList:
         )
     )
     pages, more = call.truncate(pages, size)
-    return shapes.WorkflowList(pages, pages[-1].id if more else None)
+    return schemas.WorkflowList(pages, pages[-1].id if more else None)
 
 
 def _parse_label(text: str) -> tuple[str, str]:
@@ -126,28 +126,28 @@ async def get(call: Call) -> WorkflowPage:
     return await call.access.workflow(call.path["id"], call.query.project)
 
 
-async def tasks(call: Call) -> shapes.TaskList:
+async def tasks(call: Call) -> schemas.TaskList:
     size = page_size(call.query.limit, call.access.limits)
     pages = await call.access.tasks(call.path["id"], call.query.project, call.query.after, size)
     if not call.query.fanout_outputs:
         pages = [msgspec.structs.replace(page, outputs={}) if page.fanout else page for page in pages]
     pages, more = call.truncate(pages, size)
-    return shapes.TaskList(pages, pages[-1].name if more else None)
+    return schemas.TaskList(pages, pages[-1].name if more else None)
 
 
-async def items(call: Call) -> shapes.ItemList:
+async def items(call: Call) -> schemas.ItemList:
     size = page_size(call.query.limit, call.access.limits)
     query = call.query
     pages = await call.access.items(
         call.path["id"], query.project, call.path["task"], query.after, size, query.history, query.state or ""
     )
     pages, more = call.truncate(pages, size)
-    return shapes.ItemList(pages, pages[-1].item if more else None)
+    return schemas.ItemList(pages, pages[-1].item if more else None)
 
 
-async def attempts(call: Call) -> shapes.AttemptList:
+async def attempts(call: Call) -> schemas.AttemptList:
     attempt_ids = await call.access.attempts(call.path["id"], call.query.project, call.path["task"], call.query.item)
-    return shapes.AttemptList([shapes.Attempt(a.workflow, a.task, a.item, a.attempt) for a in attempt_ids])
+    return schemas.AttemptList([schemas.Attempt(a.workflow, a.task, a.item, a.attempt) for a in attempt_ids])
 
 
 async def spec(call: Call) -> dict[str, Any]:
@@ -238,7 +238,7 @@ async def set_priority(call: Call) -> Done:
 # --------------------------------------------------------------------------------------------------- events and logs
 
 
-async def events(call: Call) -> shapes.EventList | shapes.PublicEventList:
+async def events(call: Call) -> schemas.EventList | schemas.PublicEventList:
     query = call.query
     page = await call.access.read_event_log(
         call.path["id"], query.project, query.token, query.limit, version=query.version
@@ -246,10 +246,10 @@ async def events(call: Call) -> shapes.EventList | shapes.PublicEventList:
     return _event_list(page)
 
 
-def _event_list(page: WatchPage | EventBatch) -> shapes.EventList | shapes.PublicEventList:
+def _event_list(page: WatchPage | EventBatch) -> schemas.EventList | schemas.PublicEventList:
     if isinstance(page, WatchPage):
-        return shapes.EventList(page.events, page.token)
-    return shapes.PublicEventList(page.events, page.token)
+        return schemas.EventList(page.events, page.token)
+    return schemas.PublicEventList(page.events, page.token)
 
 
 async def stream_events(call: Call, sink: EventSink) -> None:
@@ -268,7 +268,7 @@ async def stream_events(call: Call, sink: EventSink) -> None:
             await sink.send(page.token, "gap" if page.gap else "events", _event_list(page))
 
 
-async def read_log(call: Call) -> shapes.LogPiece:
+async def read_log(call: Call) -> schemas.LogPiece:
     query = call.query
     log_query = await call.access.log_query(
         call.path["id"],
@@ -279,7 +279,7 @@ async def read_log(call: Call) -> shapes.LogPiece:
         offset=query.offset,
     )
     chunk = await logs.read(call.access.engine, log_query, query.rank or 0, query.limit_bytes, call.access.limits)
-    return shapes.LogPiece(
+    return schemas.LogPiece(
         chunk.attempt,
         chunk.rank,
         chunk.offset,
@@ -332,9 +332,9 @@ async def _stream_log(call: Call, sink: EventSink, ref: str, task: str, item: in
                     limit,
                     hint,
                 )
-            data = shapes.LogEvent(
+            data = schemas.LogEvent(
                 [
-                    shapes.LogText(
+                    schemas.LogText(
                         lines.task,
                         lines.item,
                         lines.attempt,
@@ -375,18 +375,18 @@ async def tenant_metrics(call: Call) -> Reply:
     return Reply(200, await call.access.engine.tenant_metrics(call.access.may_use), content_type=TEXT_TYPE)
 
 
-async def health(call: Call) -> shapes.Health:
-    return shapes.Health("ok")
+async def health(call: Call) -> schemas.Health:
+    return schemas.Health("ok")
 
 
-async def ready(call: Call) -> shapes.Health:
+async def ready(call: Call) -> schemas.Health:
     if call.query.standby and (status := await call.serving.engine.status()).role == "standby":
         reason = status.degraded
     else:
         reason = await call.serving.not_ready()
     if reason:
         raise Unavailable(f"not ready: {reason}")
-    return shapes.Health("ready")
+    return schemas.Health("ready")
 
 
 async def document_schema(call: Call) -> dict[str, Any]:
@@ -404,63 +404,68 @@ async def openapi(call: Call) -> dict[str, Any]:
 W = f"{PREFIX}/workflows"
 ROUTES: tuple[Route, ...] = (
     Route(
-        "POST", W, "submit", "Submit a workflow", submit, SubmitResult, shapes.SubmitOptions, document=True, status=201,
+        "POST", W, "submit", "Submit a workflow", submit, SubmitResult, schemas.SubmitOptions,
+        document=True, status=201,
     ),
-    Route("GET", W, "list", "List workflows, newest first", list_workflows, shapes.WorkflowList, shapes.ListWorkflows),
-    Route("GET", W + "/{id}", "get", "Get a workflow", get, WorkflowPage, shapes.Scope),
-    Route("DELETE", W + "/{id}", "cancel", "Cancel a workflow", cancel, Done, shapes.CancelOptions),
-    Route("POST", W + "/{id}:cancel", "cancel", "Cancel a workflow", cancel, Done, shapes.Scope, shapes.CancelBody),
+    Route(
+        "GET", W, "list", "List workflows, newest first", list_workflows, schemas.WorkflowList, schemas.ListWorkflows,
+    ),
+    Route("GET", W + "/{id}", "get", "Get a workflow", get, WorkflowPage, schemas.Scope),
+    Route("DELETE", W + "/{id}", "cancel", "Cancel a workflow", cancel, Done, schemas.CancelOptions),
+    Route("POST", W + "/{id}:cancel", "cancel", "Cancel a workflow", cancel, Done, schemas.Scope, schemas.CancelBody),
     Route(
         "POST", W + "/{id}:cancel_item", "cancel", "Fail one item of a task without retrying it", cancel_item, Done,
-        shapes.Scope, shapes.CancelItemBody,
+        schemas.Scope, schemas.CancelItemBody,
     ),
-    Route("POST", W + "/{id}:suspend", "suspend", "Suspend a workflow", suspend, Done, shapes.Scope, shapes.RoundBody),
-    Route("POST", W + "/{id}:resume", "resume", "Resume a workflow", resume, Done, shapes.Scope, shapes.RoundBody),
+    Route(
+        "POST", W + "/{id}:suspend", "suspend", "Suspend a workflow", suspend, Done, schemas.Scope, schemas.RoundBody,
+    ),
+    Route("POST", W + "/{id}:resume", "resume", "Resume a workflow", resume, Done, schemas.Scope, schemas.RoundBody),
     Route(
         "POST", W + "/{id}:retry", "retry", "Rerun unsuccessful tasks and their downstream tasks", retry, Done,
-        shapes.Scope, shapes.RetryBody,
+        schemas.Scope, schemas.RetryBody,
     ),
     Route(
         "POST", W + "/{id}:preview_retry", "preview_retry", "List the tasks that a retry would rerun", preview_retry,
-        RetryPage, shapes.Scope, shapes.RetryBody,
+        RetryPage, schemas.Scope, schemas.RetryBody,
     ),
     Route(
         "POST", W + "/{id}:approve", "approve", "Approve or reject a task that is awaiting approval", approve, Done,
-        shapes.Scope, shapes.ApproveBody,
+        schemas.Scope, schemas.ApproveBody,
     ),
     Route(
         "POST", W + "/{id}:priority", "set_priority", "Set a workflow's priority (0 to 1000)", set_priority, Done,
-        shapes.Scope, shapes.PriorityBody,
+        schemas.Scope, schemas.PriorityBody,
     ),
     Route(
-        "GET", W + "/{id}/tasks", "tasks", "List a workflow's tasks in definition order", tasks, shapes.TaskList,
-        shapes.ListTasks,
+        "GET", W + "/{id}/tasks", "tasks", "List a workflow's tasks in definition order", tasks, schemas.TaskList,
+        schemas.ListTasks,
     ),
     Route(
-        "GET", W + "/{id}/tasks/{task}/items", "items", "List the items of a task", items, shapes.ItemList,
-        shapes.ListItems,
+        "GET", W + "/{id}/tasks/{task}/items", "items", "List the items of a task", items, schemas.ItemList,
+        schemas.ListItems,
     ),
     Route(
         "GET", W + "/{id}/tasks/{task}/attempts", "attempts", "List the attempts of an item", attempts,
-        shapes.AttemptList, shapes.OfItem,
+        schemas.AttemptList, schemas.OfItem,
     ),
-    Route("GET", W + "/{id}/spec", "spec", "Get a workflow's compiled definition", spec, dict[str, Any], shapes.Scope),
-    Route("GET", W + "/{id}/why", "explain", "Explain why a workflow is waiting or ended", why, Explain, shapes.Why),
+    Route("GET", W + "/{id}/spec", "spec", "Get a workflow's compiled definition", spec, dict[str, Any], schemas.Scope),
+    Route("GET", W + "/{id}/why", "explain", "Explain why a workflow is waiting or ended", why, Explain, schemas.Why),
     Route(
-        "GET", W + "/{id}/events", "story", "Read or follow a workflow's events", events, shapes.EventList,
-        shapes.Events, stream=stream_events, event=shapes.EventList, newer=shapes.PublicEventList,
+        "GET", W + "/{id}/events", "story", "Read or follow a workflow's events", events, schemas.EventList,
+        schemas.Events, stream=stream_events, event=schemas.EventList, newer=schemas.PublicEventList,
     ),
     Route(
-        "GET", W + "/{id}/logs", "read_log", "Read one log, or follow a workflow's logs", read_log, shapes.LogPiece,
-        shapes.Logs, stream=stream_log, event=shapes.LogEvent,
+        "GET", W + "/{id}/logs", "read_log", "Read one log, or follow a workflow's logs", read_log, schemas.LogPiece,
+        schemas.Logs, stream=stream_log, event=schemas.LogEvent,
     ),
     Route(
         "GET", PREFIX + "/tasks/{id:.+}/logs/stream", "follow_log", "Follow the logs of NAME.N/TASK or NAME.N/TASK[I]",
-        None, None, shapes.LogOptions, stream=stream_task_log, event=shapes.LogEvent,
+        None, None, schemas.LogOptions, stream=stream_task_log, event=schemas.LogEvent,
     ),
     Route(
         "GET", PREFIX + "/events", "watch", "Follow the events of all workflows, or of a project", None, None,
-        shapes.AllEvents, stream=stream_events, event=shapes.EventList, newer=shapes.PublicEventList,
+        schemas.AllEvents, stream=stream_events, event=schemas.EventList, newer=schemas.PublicEventList,
     ),
     *CLUSTER_ROUTES,
     *OVERVIEW_ROUTES,
@@ -484,10 +489,10 @@ ROUTES: tuple[Route, ...] = (
     Route("GET", PREFIX + "/status", "status", "Get the daemon's status", status, DaemonPage),
     Route("GET", "/metrics", "metrics", "Get the daemon's Prometheus metrics", prometheus, str),
     Route("GET", "/metrics/tenants", "tenant_metrics", "Get your projects' Prometheus metrics", tenant_metrics, str),
-    Route("GET", "/healthz", "health", "Check that the daemon is running", health, shapes.Health),
+    Route("GET", "/healthz", "health", "Check that the daemon is running", health, schemas.Health),
     Route(
-        "GET", "/readyz", "ready", "Check that the daemon is ready to accept commands", ready, shapes.Health,
-        shapes.Readiness,
+        "GET", "/readyz", "ready", "Check that the daemon is ready to accept commands", ready, schemas.Health,
+        schemas.Readiness,
     ),
     Route("GET", "/schema/v1.json", "schema", "Get the workflow file JSON Schema", document_schema, dict[str, Any]),
     Route("GET", "/openapi.json", "openapi", "Get the OpenAPI description of this API", openapi, dict[str, Any]),

@@ -6,7 +6,7 @@ The task token identifies the calling attempt. All calls are safe to retry. The 
 
 from __future__ import annotations
 
-from ffd._api.http import schemas as shapes
+from ffd._api.http import schemas
 from ffd._api.http.route import PREFIX, Call, Reply, Route
 from ffd._api.limits import check_metrics, check_name, check_non_negative
 from ffd._api.operations import series
@@ -18,10 +18,10 @@ from ffd.protocol.shapes import BarrierState, StagingState, TaskInputs
 MAX_PARTS = 1_000  # more than a task can have artifacts
 
 
-class _ProgressBody(shapes.MetricsBody):
+class _ProgressBody(schemas.MetricsBody):
     """A progress report of one process. `process` is its index in the replica (its local rank)."""
 
-    process: shapes.Int = 0
+    process: schemas.Int = 0
 
 
 async def inputs(call: Call) -> TaskInputs:
@@ -40,9 +40,9 @@ async def save_checkpoint(call: Call) -> Reply:
     return Reply(204)
 
 
-async def get_checkpoint(call: Call) -> shapes.Checkpoint:
+async def get_checkpoint(call: Call) -> schemas.Checkpoint:
     restart = check_non_negative(call.query.restart, "restart")
-    return shapes.Checkpoint(await call.access.engine.checkpoint(call.access.attempt, restart))
+    return schemas.Checkpoint(await call.access.engine.checkpoint(call.access.attempt, restart))
 
 
 async def report_metrics(call: Call) -> Reply:
@@ -65,9 +65,9 @@ async def _record_progress(call: Call, process: int) -> None:
     await series.record(call.access, body.rank, body.points, body.step, body.metrics, process)
 
 
-async def heartbeat(call: Call) -> shapes.StopReason:
+async def heartbeat(call: Call) -> schemas.StopReason:
     rank = check_non_negative(call.body.rank, "rank")
-    return shapes.StopReason(await call.access.engine.heartbeat(call.access.attempt, rank, call.wait_ms))
+    return schemas.StopReason(await call.access.engine.heartbeat(call.access.attempt, rank, call.wait_ms))
 
 
 async def barrier(call: Call) -> BarrierState:
@@ -90,27 +90,27 @@ TASK_ROUTES: tuple[Route, ...] = (
     Route("GET", T + "/inputs", "inputs", "Get the calling task's inputs", inputs, TaskInputs),
     Route(
         "POST", T + "/outputs", "set_output", "Set the calling task's outputs", set_outputs, None,
-        body=shapes.OutputsBody, status=204,
+        body=schemas.OutputsBody, status=204,
     ),
     Route(
         "GET", T + "/checkpoint", "get_checkpoint", "Get the latest checkpoint", get_checkpoint,
-        shapes.Checkpoint, shapes.OfRestart,
+        schemas.Checkpoint, schemas.OfRestart,
     ),
     Route(
         "PUT", T + "/checkpoint", "save_checkpoint", "Save a checkpoint for the next attempt", save_checkpoint, None,
-        body=shapes.CheckpointBody, status=204,
+        body=schemas.CheckpointBody, status=204,
     ),
     Route(
         "POST", T + "/heartbeat", "heartbeat", "Send a heartbeat and check for a stop request", heartbeat,
-        shapes.StopReason, body=shapes.RankBody, waits=True,
+        schemas.StopReason, body=schemas.RankBody, waits=True,
     ),
     Route(
         "POST", T + "/barrier", "barrier", "Wait for all replicas to reach a barrier", barrier, BarrierState,
-        body=shapes.BarrierBody, waits=True,
+        body=schemas.BarrierBody, waits=True,
     ),
     Route(
         "POST", T + "/phase", "report_phase", "Report the phase of the task wrapper", report_phase, StagingState,
-        body=shapes.PhaseBody, waits=True,
+        body=schemas.PhaseBody, waits=True,
     ),
     Route(
         "POST", T + "/progress", "progress", "Report progress, and learn when to report next", _report_progress,
@@ -118,6 +118,6 @@ TASK_ROUTES: tuple[Route, ...] = (
     ),
     Route(
         "POST", "/v1/metrics", "progress", "Report progress and metrics of a task", report_metrics, None,
-        body=shapes.MetricsBody, status=204,
+        body=schemas.MetricsBody, status=204,
     ),
 )  # fmt: skip

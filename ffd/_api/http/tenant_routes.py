@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import msgspec
 
-from ffd._api.http import schemas as shapes
+from ffd._api.http import schemas
 from ffd._api.http.route import PREFIX, Call, Route
 from ffd._api.operations import tenants, usage
 from ffd.core.commands import TenantSet
 from ffd.core.pages import UsageReport
 
 
-async def list_tenants(call: Call) -> shapes.TenantList:
-    return shapes.TenantList(await tenants.tenants(call.access))
+async def list_tenants(call: Call) -> schemas.TenantList:
+    return schemas.TenantList(await tenants.tenants(call.access))
 
 
-async def list_shares(call: Call) -> shapes.ShareList:
-    return shapes.ShareList(await tenants.shares(call.access))
+async def list_shares(call: Call) -> schemas.ShareList:
+    return schemas.ShareList(await tenants.shares(call.access))
 
 
-async def list_quotas(call: Call) -> shapes.QuotaList:
-    return shapes.QuotaList(await tenants.quotas(call.access, call.path.get("id", "")))
+async def list_quotas(call: Call) -> schemas.QuotaList:
+    return schemas.QuotaList(await tenants.quotas(call.access, call.path.get("id", "")))
 
 
 async def get_usage(call: Call) -> UsageReport:
@@ -36,31 +36,31 @@ async def remove_tenant(call: Call) -> TenantSet:
     return await tenants.remove_tenant(call.access, call.path["id"], call.key)
 
 
-async def set_quota(call: Call) -> shapes.QuotaList:
+async def set_quota(call: Call) -> schemas.QuotaList:
     await tenants.set_quota(call.access, call.path["id"], call.key, call.body.quotas, replace=True)
     return await list_quotas(call)
 
 
 T = f"{PREFIX}/tenants"
 TENANT_ROUTES: tuple[Route, ...] = (
-    Route("GET", T, "tenants", "List the tenants that you can see", list_tenants, shapes.TenantList),
+    Route("GET", T, "tenants", "List the tenants that you can see", list_tenants, schemas.TenantList),
     Route(
         "PATCH", T + "/{id:.+}", "set_tenant", "Create or update a tenant", set_tenant, TenantSet,
-        body=shapes.TenantBody,
+        body=schemas.TenantBody,
     ),
     Route(
         "DELETE", T + "/{id:.+}", "remove_tenant", "Delete an unused tenant", remove_tenant,
         TenantSet,
     ),
-    Route("GET", T + "/{id:.+}/quota", "quotas", "Get a tenant's quotas and usage", list_quotas, shapes.QuotaList),
+    Route("GET", T + "/{id:.+}/quota", "quotas", "Get a tenant's quotas and usage", list_quotas, schemas.QuotaList),
     Route(
-        "PUT", T + "/{id:.+}/quota", "set_quota", "Replace a tenant's quotas", set_quota, shapes.QuotaList,
-        body=shapes.QuotaBody,
+        "PUT", T + "/{id:.+}/quota", "set_quota", "Replace a tenant's quotas", set_quota, schemas.QuotaList,
+        body=schemas.QuotaBody,
     ),
-    Route("GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_quotas, shapes.QuotaList),
-    Route("GET", PREFIX + "/shares", "shares", "List each tenant's cluster share", list_shares, shapes.ShareList),
+    Route("GET", PREFIX + "/quotas", "quotas", "List tenant quotas and usage", list_quotas, schemas.QuotaList),
+    Route("GET", PREFIX + "/shares", "shares", "List each tenant's cluster share", list_shares, schemas.ShareList),
     Route(
         "GET", PREFIX + "/usage", "usage", "Report GPU-hours by project, user or model", get_usage, UsageReport,
-        shapes.GetUsage,
+        schemas.GetUsage,
     ),
 )  # fmt: skip

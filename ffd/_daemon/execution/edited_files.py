@@ -16,7 +16,7 @@ import anyio
 import anyio.to_thread
 from msgspec.structs import replace
 
-from ffd._config.settings import Limits
+from ffd._config.limits import Limits
 from ffd._daemon.execution.file_digests import current_digest
 from ffd.core._state.apply import State
 from ffd.core._workflow.same_work import declared_files

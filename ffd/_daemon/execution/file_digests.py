@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from hashlib import sha256
 
-from ffd._config.settings import Limits
+from ffd._config.limits import Limits
 from ffd.errors import Refusal
 
 CHUNK_BYTES = 1 << 20

@@ -19,9 +19,7 @@ from ffd.core.reports import AnyReport, ReplicaExited
 from ffd.plugins._runtime import exit_report
 from ffd.plugins._runtime.local import processes
 from ffd.plugins._runtime.local.orphan_killer import OrphanKiller
-from ffd.plugins._runtime.local.prepare import (
-    STOP,
-)
+from ffd.plugins._runtime.local.prepare import STOP
 from ffd.plugins._runtime.local.records import Key, RecordContents, Records, exit_of
 from ffd.plugins._runtime.local.replica import Replica
 from ffd.plugins._runtime.local.supervisor_client import SupervisorMessage

@@ -7,7 +7,6 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
-import anyio.lowlevel
 import anyio.to_thread
 
 from ffd.core.model import Node
