@@ -50,7 +50,7 @@ def main():
 # A build backend that takes the package's version and its dependency from files whose paths it computes.
 BACKEND = """
 from pathlib import Path
-from support.python_envs.tiny_wheels import wheel
+from tiny_wheels import wheel
 def build_wheel(directory, *_, **__):
     version, dependency = (Path.cwd().parent / "meta".upper()).read_text().split()
     return wheel(Path(directory), "lib", version, dependency).name
