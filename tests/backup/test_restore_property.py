@@ -253,7 +253,7 @@ class Scenario:
 
     @contextlib.contextmanager
     def _fault(self, command: tuple[str, ...], disk: Path, sign_of_progress: str):
-        """Run a command once with the case's fault, and yield whether it finished nevertheless."""
+        """Run a command once with the case's fault, and yield whether it has finished since."""
         has_finished = False
         if self.case.fault == "kill":
             before = set(self.home.glob(sign_of_progress))
@@ -264,8 +264,11 @@ class Scenario:
                 process.wait(self.random.random() * 0.2)
             process.kill()
             has_finished = process.wait() == 0
-            if command[0] == "restore" and not (disk / "restoring").exists():  # killed before or after all its work
-                has_finished = self.site.ffd("fsck", code=None).exit_code == 0
+            if command[0] == "restore" and not has_finished and not (disk / "restoring").exists():
+                # It was killed before or after all its work. `ffd fsck` cannot tell which, because empty tables pass.
+                result = self.site.ffd(*command, code=None)
+                assert result.exit_code == 0 or "would replace the" in result.stderr, result.output
+                has_finished = True
         elif self.case.fault == "full":
             free = shutil.disk_usage(disk).free
             with (disk / "ballast").open("wb") as ballast:
