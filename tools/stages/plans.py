@@ -29,8 +29,6 @@ def without(*paths: str) -> list[str]:
 CORE = ("tests/compat", "tests/core", "tests/daemon", "tests/golden", "tests/sim", "tests/simulate")
 # The exceptions, which patch modules that would be compiled.
 UNCOMPILED = ("tests/core/test_search_rate.py", "tests/daemon/test_batching.py")
-# These wait for long builds, so CI runs them last.
-SCHEDULERS = ("tests/kubernetes/real/test_real_kueue.py", "tests/kubernetes/real/test_volcano.py")
 
 BIN = quote(str(Path(sys.executable).parent))
 SLOW = "./dev pytest --effort ci -m '(slow or scaled) and not full and not server'"
@@ -70,14 +68,17 @@ CI = [
     background("web", "nice ./dev lint-web"),
     background("floors", "nice ./dev floors ffd run config/examples/pipeline.yaml"),
     pytest("newest", "nice ./dev newest quick", in_background=True),
-    *(replace(stage, command=["nice", "-n", "19", *stage.command]) for stage in (KUEUE, VOLCANO)),
-    pytest("servers", CI_SERVERS, without("tests/install", *SCHEDULERS), after=["downloads", "image"]),
+    pytest("servers", CI_SERVERS, without("tests/install"), after=["downloads", "image"]),
     pytest("executable", CI_SERVERS, ["tests/install"], after=["binary"]),
-    pytest("schedulers", CI_SERVERS, SCHEDULERS, after=["kueue", "volcano"]),
 ]
 
 # The build that the tests in each file or directory need.
-BUILDS = {SCHEDULERS[0]: KUEUE, SCHEDULERS[1]: VOLCANO, "tests/kubernetes/real": IMAGE, "tests/install": BINARY}
+BUILDS = {
+    "tests/kubernetes/real/test_real_kueue.py": KUEUE,
+    "tests/kubernetes/real/test_volcano.py": VOLCANO,
+    "tests/kubernetes/real": IMAGE,
+    "tests/install": BINARY,
+}
 
 
 def full(paths: Sequence[str]) -> list[Stage]:

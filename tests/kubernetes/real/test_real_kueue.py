@@ -12,20 +12,19 @@ import pytest
 import yaml
 from support.kubernetes import kueue_checks
 from support.kubernetes.control_plane import ControlPlane, NotInstalled
-from support.kubernetes.gang_checks import GPUS, IN_CI, SAME_SIZE
+from support.kubernetes.gang_checks import GPUS, SAME_SIZE
 from support.kubernetes.gang_role_checks import KUEUE_CHECKS
 from support.kubernetes.kubernetes_world import KubernetesWorld, real_world
 from support.kubernetes.plane_fixtures import CONFIG, kill_while_gangs_start
 from support.kubernetes.real_kueue import apply, start_kueue
-from support.tiers import full_except
 from support.waiting import eventually_async
 
 from ffd.errors import Unavailable
 from ffd.testing.conformance.runtime import Wish, attempt_of, launched_waiting, opened
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
 NUMBERS = itertools.count()
-CASES = full_except(IN_CI, (*SAME_SIZE, *kueue_checks.CHECKS, *KUEUE_CHECKS, kill_while_gangs_start))
+CASES = (*SAME_SIZE, *kueue_checks.CHECKS, *KUEUE_CHECKS, kill_while_gangs_start)
 QUEUES = f"""
 apiVersion: kueue.x-k8s.io/v1beta2
 kind: ResourceFlavor
@@ -87,7 +86,6 @@ def test_conformance(check: Callable[[KubernetesWorld], Awaitable[None]], plane:
     asyncio.run(scenario())
 
 
-@pytest.mark.full
 def test_gang_gives_its_pods_back_to_a_resource_quota(plane: ControlPlane, tmp_path: Path) -> None:
     """Kueue adds its own finalizer to the pods, which must not keep them from being created again."""
     kubeconfig, first = plane.write_daemon_kubeconfig(tmp_path / "kubeconfig"), attempt_of("first")

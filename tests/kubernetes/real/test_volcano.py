@@ -18,14 +18,13 @@ from support.kubernetes import kueue_checks
 from support.kubernetes.control_plane import ControlPlane, NotInstalled
 from support.kubernetes.fake_api import error_response
 from support.kubernetes.fake_volcano import FakeVolcano
-from support.kubernetes.gang_checks import GPUS, IN_CI, SAME_SIZE, Test, run
+from support.kubernetes.gang_checks import GPUS, SAME_SIZE, Test, run
 from support.kubernetes.gang_role_checks import QUEUE_CHECKS, launch, reinforcement_learning
 from support.kubernetes.kubernetes_world import A, KubernetesWorld, real_world, with_settings
 from support.kubernetes.kueue_checks import PODS, competing_pod_started, gang, names
 from support.kubernetes.occupied_node import take_second_node
 from support.kubernetes.plane_fixtures import CONFIG, kill_while_gangs_start
 from support.kubernetes.real_volcano import open_queue, start_volcano
-from support.tiers import full_except
 from support.waiting import eventually_async
 
 from ffd.core.reports import LaunchFailed
@@ -163,7 +162,6 @@ REAL_CHECKS = (
     *SAME_SIZE, *CHECKS, no_pod_starts_while_one_node_is_taken, unschedulable_gang_times_out, preemption_is_reported,
     kill_while_gangs_start, *QUEUE_CHECKS, no_role_starts_while_one_node_is_taken,
 )  # fmt: skip
-REAL_CASES = full_except(IN_CI, REAL_CHECKS)
 
 
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)
@@ -213,7 +211,8 @@ def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("check", REAL_CASES, ids=lambda check: check.__name__)
+@pytest.mark.full
+@pytest.mark.parametrize("check", REAL_CHECKS, ids=lambda check: check.__name__)
 def test_real_volcano(check: Test, plane: ControlPlane, tmp_path: Path) -> None:
     """Each check uses unique pod names, because Volcano may still track a gang from the previous check."""
     kubeconfig, name = plane.write_daemon_kubeconfig(tmp_path / "kubeconfig"), f"ffd-{next(NUMBERS)}"

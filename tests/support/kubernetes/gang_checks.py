@@ -13,8 +13,6 @@ from support.kubernetes.kubernetes_world import KubernetesWorld, fake_world
 GPUS = 16
 # Only the `ffd` backend supports adding replicas to a gang after launch.
 SAME_SIZE = [check for check in CHECKS if check.__name__ != "a_late_launch_completes_a_gang"]
-# The checks that CI runs on the real Kueue and Volcano.
-IN_CI = {"a_gang_reports_each_rank", "gang_larger_than_quota_fails", "kill_while_gangs_start"}
 Test = Callable[[KubernetesWorld], Awaitable[None]]
 
 
