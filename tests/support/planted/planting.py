@@ -56,9 +56,10 @@ def plant(bug: Bug, directory: Path) -> None:
 
 
 def copy_project(directory: Path) -> None:
-    """Copy the package and the required tests into `directory`, using hard links to keep cached bytecode valid."""
+    """Copy the package and the required tests into `directory`, keeping their cached bytecode valid."""
+    copy = os.link if directory.stat().st_dev == ROOT.stat().st_dev else shutil.copy2
     for name in COPIED_DIRECTORIES:
-        shutil.copytree(ROOT / name, directory / name, copy_function=os.link)
+        shutil.copytree(ROOT / name, directory / name, copy_function=copy)
     shutil.copy(ROOT / "pyproject.toml", directory)
 
 
