@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import threading
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 
 import pytest
@@ -101,5 +101,5 @@ def test_a_connection_that_cannot_be_upgraded_carries_ordinary_requests(daemon, 
 def test_the_daemon_stops_while_a_thread_has_a_tls_connection(tmp_path, certificate):
     with serving_over("tls", tmp_path, certificate) as daemon:
         upload = start_upload(daemon, os.urandom(SIZE))
-    with upload as connection:
+    with upload as connection, suppress(BrokenPipeError):  # Python 3.14 can report the closed connection this way.
         assert connection.sock.recv(1) == b""
