@@ -1,6 +1,6 @@
 """Parse TOML on every Python that the SDK supports.
 
-`tomli` stands in where `tomllib` is missing (before Python 3.11) or rejects TOML 1.1, which uv accepts. The standalone
+`tomli` is used where `tomllib` is missing (before Python 3.11) or rejects TOML 1.1, which uv accepts. The standalone
 SDK contains it as `ffd._tomli`, so that it neither needs nor shadows the user's own copy.
 """
 

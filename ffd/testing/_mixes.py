@@ -144,9 +144,10 @@ class MixResult:
         self._log(at_ms, event.attempt, f"starts with {len(event.places)} replicas")
 
     def _stopping(self, at_ms: int, event: ev.AttemptStopping) -> None:
-        reservation = next(
-            candidate for candidate in self._state.reservations.values() if event.attempt in candidate.victims
-        )
+        reservation = next((each for each in self._state.reservations.values() if event.attempt in each.victims), None)
+        if reservation is None:  # For example, another gang ended the starvation hold that the preemptor had avoided.
+            self._log(at_ms, event.attempt, "is preempted for a gang that then found free nodes in the same step")
+            return
         _, workflow, _, task_index, number, _, tries = reservation.entry
         preemptor = AttemptId(workflow, self._state.workflows[workflow].dag.names[task_index], number, tries + 1)
         self.stopped[_item(event.attempt), preemptor] += 1

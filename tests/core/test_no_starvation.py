@@ -85,7 +85,11 @@ def check_no_starvation(seed: int, has_faults: bool, has_roles: bool) -> None:
     for k, gang in enumerate(gangs):
         if has_roles and any(earlier.stops for earlier in gangs[:k] if earlier.project == gang.project):
             continue  # These gangs leave gaps, so one can start and be preempted repeatedly. It stays first in line.
-        deadline_ms = HOUR + k * MINUTE + len(gangs) * turn_ms
+        # A gang that has used its turn and is then interrupted takes another turn.
+        turns_count = sum(max(1, len(other.starts)) if has_faults and other is not gang else 1 for other in gangs)
+        deadline_ms = HOUR + k * MINUTE + turns_count * turn_ms
+        if deadline_ms > until_ms:
+            continue
         assert gang.starts and gang.starts[0] <= deadline_ms, f"seed {seed}: {gang} starved on {sizes} with {quotas}"
 
 
@@ -95,7 +99,7 @@ def check_no_starvation(seed: int, has_faults: bool, has_roles: bool) -> None:
     ("seeds", "has_faults"),
     [
         pytest.param(effort.seeds(range(10), fresh=80), False, id="no faults"),
-        pytest.param(effort.seeds(range(4), fresh=50), True, id="faults"),
+        pytest.param(effort.seeds([*range(4), 85743135], fresh=50), True, id="faults"),
     ],
 )
 def test_every_gang_starts_within_the_bound(seeds: list[int], has_faults: bool, has_roles: bool) -> None:

@@ -50,6 +50,8 @@ class HoldCheckingCluster(Cluster):
         answers = super().send(*inputs)
         events = [event for _, event in self.event_log[seen_count:]]
         is_quiet = not any(isinstance(event, MOVES_HOLDS) for event in events)
+        if any(shape.owner and found.victims for shape, found in self.state.reservations.items()):
+            is_quiet = False  # A recovering gang that preempts can take the node that another one had as a replacement.
         after = self.state.ready_queue.recovery_holds
         for key, hold in before.items() if is_quiet and list(before) == list(after) else ():
             if set(after[key].avoided) <= set(hold.avoided) and key == next(iter(before)):
@@ -146,6 +148,6 @@ def check_history(seed: int) -> int:
 
 
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds(range(5), fresh=50)], ids=["seeds"])
+@pytest.mark.parametrize("seeds", [effort.seeds([*range(5), 85743156], fresh=50)], ids=["seeds"])
 def test_random_histories_with_failures(seeds: list[int]) -> None:
     assert sum(map(check_history, seeds)) >= 3 * len(seeds)

@@ -297,6 +297,12 @@ def test_invalid_sdk_output_warns_without_failing_task() -> None:
     assert set(ended.warnings or ()) == {"y", "z"}, "a valid x must clear the warning about the invalid x"
 
 
+def test_one_replicas_start_is_stored() -> None:
+    state = started(task("a", gang=Gang(2)), count=2)
+    decision = step(state, [rp.ReplicaStarted(attempt("a"), 1)], 2)
+    assert list(decision.rows.items) == [(1, "a", 0)], "S22 the changed item must be stored"
+
+
 def test_oversized_sdk_output_is_rejected() -> None:
     state = started(task("a", outputs={"x": "json"}))
     decision = step(state, [rp.OutputsReported(attempt("a"), {"x": "x" * (2 << 20)})], 2)

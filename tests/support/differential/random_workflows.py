@@ -39,6 +39,7 @@ FANOUTS: dict[str, tuple[dict[str, Any], str]] = {
 PLACES = {
     "directory": "out/${{ params.tag }}",
     "run_dir": "$FFD_RUN_DIR",
+    "shared_run_dir": "$FFD_RUN_DIR/${{ params.tag }}",
     "per_run": "out/${{ run.id }}/${{ params.tag }}",
 }
 EDIT_KINDS = ("given", "given", "default", "script", "source")
@@ -230,7 +231,10 @@ def random_workflow(rng: Random, name: str, count: int, options: Options, use: f
         if not is_last and rng.random() < use:
             plain = [step.name for step in workflow.steps.values() if _is_plain(step)]
             child = random_workflow(rng, f"sub{index}", rng.randint(1, 2), options)
-            workflow.steps[step_name] = Use(step_name, child, rng.choice(["", *plain]), rng.random() < 0.6)
+            workflow.steps[step_name] = caller = Use(step_name, child, rng.choice(["", *plain]), rng.random() < 0.6)
+            for step in child.steps.values():  # Tasks that share a run directory need different paths.
+                if step.place == "run_dir" and (caller.after or not caller.is_sweep):
+                    step.place = "shared_run_dir"
         else:
             workflow.steps[step_name] = _random_step(rng, step_name, workflow, options, is_last)
     return workflow

@@ -16,6 +16,7 @@ import anyio
 
 from support.e2e.exec_scenario import WAIT_S, Cli
 from support.e2e.harness import RealDaemon
+from support.waiting import eventually
 
 FIT = 'echo "step $(cat out/step 2>/dev/null) of $1 with $(cat data)"; echo 10 >>out/step; exit 3\n'
 TASKS = {
@@ -104,9 +105,7 @@ def check_drained_shell(daemon: RealDaemon, target: Path) -> None:
         terminal.expect("echo idea >draft; echo $((6 * 7))\r", "42\r\n")
         node = cli.run("nodes", "-o", "name")[1].decode().strip()
         assert cli.run("nodes", "drain", node)[0] == 0
-        deadline_s = time.monotonic() + WAIT_S
-        while b"preempted" not in cli.run("events", "shell.3", "--export")[1].partition(b"attempt.ended")[2]:
-            assert time.monotonic() < deadline_s
+        eventually(lambda: b"preempted" in cli.run("events", "shell.3", "--export")[1].partition(b"attempt.ended")[2])
         assert cli.run("artifact", "get", "shell.3/shell#1", "files", str(target))[0] == 0
     assert (target / "draft").read_text() == "idea\n"
 

@@ -275,12 +275,12 @@ BUGS = [
         core("step", "test_a_rank_that_started_and_ended_is_counted_once"),
     ),
     Bug(
-        "an item is not persisted when its outputs change",
+        "an item is not persisted when one replica starts",
         "S22",
         "core/_state/apply.py",
         "self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item\n        return running",
         "return running",
-        core("machine", "test_core_under_random_histories"),
+        core("step", "test_one_replicas_start_is_stored"),
     ),
     Bug(
         "a cordoned node accepts tasks",
