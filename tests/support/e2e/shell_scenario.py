@@ -7,7 +7,6 @@ import os
 import select
 import sys
 import termios
-import time
 from contextlib import ExitStack
 from pathlib import Path
 from subprocess import Popen
