@@ -33,7 +33,8 @@ ROLE_REQUESTS = (
 )
 # In seed 211, a reservation passes to a gang of another project that has the same request.
 FIXED_SEEDS = (*range(7), 211)
-FIXED_FAULT_SEEDS = range(3)
+# In seed 91863183, a retry stops avoiding a node before the other node is free.
+FIXED_FAULT_SEEDS = (*range(3), 91863183)
 FIXED_ROLE_SEEDS = (0,)
 SEEDS = pytest.mark.parametrize(
     ("seed", "has_faults", "has_roles"),
@@ -170,9 +171,9 @@ def check_start_times(world: Cluster) -> None:
     pages, seen_count = answers(world), len(world.event_log)
     world.run()
     for workflow, page in pages.items():
-        is_disturbed = False  # a later preemption changes the end times that the forecast was based on
+        is_disturbed = False  # A forecast does not foresee preemptions, or hardware that returns to service.
         for at_ms, event in world.event_log[seen_count:] if page.start_at_ms else ():
-            is_disturbed |= isinstance(event, ev.AttemptStopping)
+            is_disturbed |= isinstance(event, ev.AttemptStopping | ev.NodeOnProbation)
             if isinstance(event, ev.ItemAdmitted) and event.attempt.workflow == workflow:
                 text, late_ms = " ".join(check.detail for check in page.checks), at_ms - page.start_at_ms
                 assert "not before" in text or late_ms < 1_000, text
@@ -229,3 +230,18 @@ def test_gang_that_aged_behind_a_similar_gang_stays_behind_it() -> None:
     assert [explain(world.state, workflow, "t", 0, world.now_ms).position for workflow in (1, 2)] == [1, 2]
     world.run()
     assert [event.attempt.workflow for event in world.of(ev.ItemAdmitted)] == [1, 3, 1, 2]
+
+
+def test_start_time_allows_for_the_end_of_an_avoidance() -> None:
+    world = exact_cluster(nodes(2, gpu_count=8))
+    job = submit(spec(task("t", resources=gpus(8), timeouts=Timeouts(run_ms=48 * HOUR_MS))))
+    world.send(job, job)
+    world.run(1_000)
+    node = world.state.workflows[2].tasks["t"].items[0].live.places[0].node
+    world.send(Restart(workflow=2, task="t", without=(node,)))
+    world.run(7 * HOUR_MS)  # A gang gets no forecast until its recovery hold has ended.
+    page = answers(world)[2]
+    assert page.is_lower_bound and f"when it may use {node} again" in page.checks[-2].detail
+    world.run()
+    admissions = [at_ms for at_ms, event in world.event_log if isinstance(event, ev.ItemAdmitted)]
+    assert admissions[-1] == page.start_at_ms

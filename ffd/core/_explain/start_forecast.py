@@ -7,16 +7,21 @@ jobs are submitted to one node:
     job    position   statement
     2      1          expected to start in 1h
     6      5          not before 1h from now
+
+A reservation also assumes that the gang's request stays the same. If the gang becomes easier to place before then, for
+example because it stops avoiding a node, that moment is the lower bound.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from ffd.core._explain.shortfall import basis_of
 from ffd.core._scheduler.backfill import Reservation
 from ffd.core._scheduler.end_times import FOREVER_MS
 from ffd.core._scheduler.pending_item import PendingItem, Visibility, rounded_duration_text, time_until_text
+from ffd.core._scheduler.retry_placement import avoidance_ends
 from ffd.core._state.apply import State
 from ffd.core._text import counted, some
 
@@ -61,9 +66,9 @@ def start_forecast(
         overtakes = (f"at most {counted(left, 'more gang')} may overtake it",) if left and is_own else ()
         reason = f"no duration estimate for {some(unknown) or 'the running tasks'}"
         return Start(0, False, "; ".join((f"{UNKNOWN_START.text} ({reason})", *overtakes)), overtakes)
-    shrinks_at_ms = _shrinks_at_ms(it)
-    if shrinks_at_ms < at_ms:
-        return Start(shrinks_at_ms, True, f"{_not_before(shrinks_at_ms, now_ms)}, when it accepts fewer replicas")
+    relaxed_at_ms, change = min(_relaxations(state, it, now_ms), default=(FOREVER_MS, ""))
+    if relaxed_at_ms < at_ms:
+        return Start(relaxed_at_ms, True, f"{_not_before(relaxed_at_ms, now_ms)}, when {change}")
     names = [sight.attempt(state, attempt) for attempt in running]
     ends = f"{some(names)} {'end' if len(names) > 1 else 'ends'}" if names else "the running tasks end"
     sources = ["past" if source == "learnt" else source for attempt in running if (source := basis_of(state, attempt))]
@@ -81,10 +86,13 @@ def _not_before(at_ms: int, now_ms: int) -> str:
     return f"starts not before {rounded_duration_text(max(0, at_ms - now_ms))} from now"
 
 
-def _shrinks_at_ms(it: PendingItem) -> int:
-    """Return when an elastic gang begins to accept fewer replicas, or `FOREVER_MS` if that does not lie ahead."""
+def _relaxations(state: State, it: PendingItem, now_ms: int) -> Iterator[tuple[int, str]]:
+    """Yield (time, description) for each coming change that lets the item accept a placement that it refuses now."""
     gang, since_ms = it.task.gang, it.live.waits_since_ms(it.name, it.number)
-    return since_ms + gang.wait_ms if gang.min_replicas and not it.is_small and since_ms is not None else FOREVER_MS
+    if gang.min_replicas and not it.is_small and since_ms is not None:
+        yield since_ms + gang.wait_ms, "it accepts fewer replicas"
+    for at_ms, node in avoidance_ends(state, it.live, it.task, it.number, now_ms):
+        yield at_ms, f"it may use {node} again"
 
 
 def _can_lose_its_place(state: State, it: PendingItem) -> bool:

@@ -19,6 +19,7 @@ from ffd.core._cluster.failure_history import SUSPECT_REASON, Device
 from ffd.core._cluster.node_health import gpus_text
 from ffd.core._role_request import ModelLimits, RoleRequest, ask_of, by_rank
 from ffd.core._scheduler.backfill import Reservation, affinity_domains, find_unreserved_places
+from ffd.core._scheduler.end_times import end_at_ms
 from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.proposal import Proposal
 from ffd.core._scheduler.recovery_holds import AVOIDED_REASON, HELD_REASON, close_nodes
@@ -115,6 +116,27 @@ def exclude_suspect(state: State, live: LiveWorkflow, task: Task, number: int, n
         if suspect is not None:
             _exclude(state.capacity, suspect)
         yield bool(listed) or suspect is not None
+
+
+def avoidance_ends(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Iterator[tuple[int, str]]:
+    """Yield (time, node) for each expected event that could let an item use hardware that it avoids now.
+
+    A listed node is avoided until its entry expires. A suspect is avoided until its failures are old, or until an
+    attempt succeeds on it.
+    """
+    item = live.tasks[task.name].items[number]
+    if item.avoided is not None:
+        listed = listed_nodes(state, task, item, now_ms)
+        yield from ((until_ms, node) for node, until_ms in item.avoided.entries if node in listed)
+        if item.recovery is not None and item.avoided.suspect in listed:
+            yield item.recovery.suspect_until_at_ms, item.avoided.suspect
+    suspect = suspect_to_avoid(state, live, task, number, now_ms)
+    if suspect is not None:
+        node = suspect[0]
+        yield state.failures.suspect(node, state.policy)[1], node
+        for attempt, running, _ in state.active_attempts():
+            if any(place.node == node for place in running.places):
+                yield end_at_ms(state, attempt, now_ms), node
 
 
 def suspect_text(device: Device) -> str:
