@@ -3,7 +3,8 @@
 A real daemon ships to a directory, where each call stands for one request to S3. The benchmark writes the output and
 starts the rounds itself, so that one half-hour cycle takes about a minute. The baseline ships without the journal. The
 second pair of rows adds a metric point a second to each task. The journal then fills up before the half hour ends, so
-the final checkpoint makes that result an upper bound.
+the final checkpoint makes that result an upper bound. The series of measured use are left out: they add at most 24
+requests a day for each running attempt.
 """
 
 from __future__ import annotations

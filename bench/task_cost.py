@@ -1,6 +1,7 @@
 """Measure the time and the CPU time that a workflow engine spends per task, and compare several engines.
 
-The CPU time covers all processes: the client, the engine's servers and workers, and the tasks themselves.
+The CPU time covers all processes: the client, the engine's servers and workers, and the tasks themselves. It omits
+the empty files and directories that ffd creates in advance while it is idle, at about 0.03 ms per file.
 """
 
 from __future__ import annotations

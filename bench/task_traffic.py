@@ -10,6 +10,9 @@ The baselines run with fewer processes, and are projected. Cases 1 and 3 need mo
 such as `gangs=4`, they run that many gangs of 256 processes instead of 16. With `seconds=40`, case 1 measures for that
 long instead of 100 s, and the idle and settling phases shrink in proportion.
 
+Before the failover, the gangs connect over 100 seconds, because two cores cannot finish all handshakes at once. After
+it, all processes reconnect together.
+
 The target for the failover is that the new leader keeps its lease, and that no checkpoint or output is lost.
 """
 
