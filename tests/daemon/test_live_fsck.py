@@ -31,6 +31,7 @@ from ffd.testing._postgres import new_database
 pytestmark = pytest.mark.safety
 
 STORED = Path(__file__).parents[1] / "stored"
+MAX_STORED_COUNT = 30
 POSTGRES = pytest.param("postgres", marks=pytest.mark.postgres)
 only_postgres = pytest.mark.parametrize("site", [POSTGRES], indirect=True)
 
@@ -73,9 +74,9 @@ def site(request):
         yield Site(request.param, Path(directory))
 
 
-async def sweep(daemon, limit):
+async def sweep(daemon, limit, failure_ms=0):
     async with daemon.engine.sweeping:
-        return await daemon._deps.store.sweep(1 << 50, 1, 0, limit)
+        return await daemon._deps.store.sweep(1 << 50, 1, failure_ms, limit)
 
 
 @pytest.mark.parametrize("checks_count", [12, pytest.param(300, marks=pytest.mark.full)])
@@ -95,6 +96,9 @@ def test_commits_retries_and_retention_raise_no_false_alarm(site, checks_count, 
                 if fails:
                     await daemon.engine.ask(Retry(workflow=workflow))
             removed.extend(await sweep(daemon, rng.randrange(3)))
+            # Keep the history short. Otherwise each check takes longer, and more history grows meanwhile.
+            if workflow - len(removed) > MAX_STORED_COUNT:
+                removed.extend(await sweep(daemon, MAX_STORED_COUNT // 2, failure_ms=1))
 
     async def scenario(daemon):
         async with anyio.create_task_group() as group:
