@@ -44,6 +44,10 @@ MOVES_HOLDS = ev.NodesChanged | ev.NodeCordoned | ev.NodeQuarantined | ev.NodeFa
 MOVES_HOLDS |= ev.RestartPrepared | ev.WorkflowUpdated
 
 
+def gpu_millis(hold) -> int:
+    return sum(len(place.gpus) * place.gpu_millis for place in hold.places)
+
+
 class HoldCheckingCluster(Cluster):
     """A cluster that fails the test if the first hold shrinks although no node and no other hold has changed."""
 
@@ -57,7 +61,9 @@ class HoldCheckingCluster(Cluster):
         after = self.state.ready_queue.recovery_holds
         for key, hold in before.items() if is_quiet and list(before) == list(after) else ():
             if set(after[key].avoided) <= set(hold.avoided) and key == next(iter(before)):
-                assert len(after[key].places) >= len(hold.places), f"L9 {hold.attempt.label()} lost a node: {events}"
+                # A gang with unequal roles can give a replacement node to fewer, but larger replicas.
+                is_kept = len(after[key].places) >= len(hold.places) or gpu_millis(after[key]) > gpu_millis(hold)
+                assert is_kept, f"L9 {hold.attempt.label()} lost a node: {events}"
         return answers
 
 
@@ -175,6 +181,6 @@ def check_history(seed: int) -> int:
 
 
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds([*range(5), 85743156, 23262246], fresh=50)], ids=["seeds"])
+@pytest.mark.parametrize("seeds", [effort.seeds([*range(5), 85743156, 23262246, 76888250], fresh=50)], ids=["seeds"])
 def test_random_histories_with_failures(seeds: list[int]) -> None:
     assert sum(map(check_history, seeds)) >= 3 * len(seeds)
