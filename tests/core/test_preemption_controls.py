@@ -71,7 +71,7 @@ def test_fair_share_preemption_respects_nominal_quota() -> None:
 
 
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds(range(30), fresh=300, quick=3)], ids=["seeds"])
+@pytest.mark.parametrize("seeds", [effort.seeds([*range(30), 76888539], fresh=300, quick=3)], ids=["seeds"])
 def test_preemption_by_all_rules_comes_to_rest(seeds: list[int]) -> None:
     """With jobs that never end, no preemption may happen long after the last submission (invariant L7)."""
     for seed in seeds:
@@ -90,6 +90,16 @@ def test_preemption_by_all_rules_comes_to_rest(seeds: list[int]) -> None:
             cluster.submit(rng.randrange(HOUR), job)
         cluster.run(2 * DAY)
         assert all(at_ms < 2 * HOUR for job in cluster.jobs for at_ms, _ in job.stops), f"seed {seed}"
+
+
+@pytest.mark.parametrize("quota", [{"pods": (4, None)}, {"cpus": (64, None)}])
+def test_weakly_covered_gang_and_its_victim_do_not_reclaim_in_a_loop(quota: dict[str, tuple[int, None]]) -> None:
+    """Once both jobs of `b` have stopped, the small one is within its quota, and takes the node back."""
+    cluster = SharedCluster(pool(1), {"a": quota, "b": {"gpus": (2, None)}})
+    small, large = cluster.submit(0, Job("b", 1)), cluster.submit(0, Job("b", 4))
+    whole_node = cluster.submit(HOUR, Job("a", 8, cpus=1))
+    cluster.run(2 * DAY)
+    assert small.nodes and large.nodes and len(whole_node.starts) <= 1
 
 
 def test_cause_names_the_rule_and_only_workflows_of_the_same_project() -> None:

@@ -32,7 +32,7 @@ from ffd.core._queue.groups import (
     Shape,
 )
 from ffd.core._quota.admission import QuotaBlock, exceeded_limit
-from ffd.core._quota.guarantee import FULL, NONE, claims_of
+from ffd.core._quota.guarantee import FULL, NONE, claims_of, common_ancestor
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import MODEL_PREFIX, Amounts, amounts, amounts_on
 from ffd.core._role_request import RoleRequest
@@ -51,7 +51,6 @@ from ffd.core._scheduler.victim_bound import may_free_enough
 from ffd.core._scheduler.victim_rules import (
     FAIR_SHARE,
     LENT,
-    LOWER_PRIORITY,
     RECOVERY,
     Victim,
     best_claims,
@@ -175,6 +174,9 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
     reclaim from a third gang, which could preempt this one in turn. Fair share and recovery never stop such a
     victim. Priority does so only if the gang has not run before (`runs_count`). Any remaining loop through fair share
     ends after `MAX_FAIR_SHARE_RUNS` rounds.
+
+    Reclaiming several victims can take a borrower so far below its quota that one of them could reclaim from this gang
+    in return. That is also accepted only if the gang has not run before.
     """
     state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
     victims, places = solution
@@ -192,10 +194,11 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
         own = claims_of(tenant, usage)
         state.tenancy.charge(tenant, usage)
         for rule, _, _, _, attempt in victims:
-            if rule in (FAIR_SHARE, RECOVERY) or (rule == LOWER_PRIORITY and runs_count):
+            if rule in (FAIR_SHARE, RECOVERY) or runs_count:
                 workflow, _, _, released = simulation.allocation_of(attempt)
                 claims = claims_of(workflow.tenant, released)
-                if any(strength > own.get(level, NONE) for level, strength in claims.items()):
+                levels = [common_ancestor(tenant, workflow.tenant)] if rule == LENT else list(claims)
+                if any(claims.get(level, NONE) > own.get(level, NONE) for level in levels):
                     return False
         return True
 
