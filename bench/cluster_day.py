@@ -4,9 +4,9 @@
     ./dev bench cluster_day 10    a tenth of the workflows and nodes
 
 The daemon uses Postgres, TLS, tokens, quotas, secrets, the result cache, the audit log, a schedule, export to Redis,
-cold logs and the archive. It uses no code snapshots, artifacts or single sign-on. Time is compressed: tasks last seconds,
-and users submit as fast as workflows end, so that work is always pending. `patience_ms` is scaled to match, and
-successful workflows expire after a second. `bench.full_cluster` describes the setup.
+cold logs and the archive. It uses no code snapshots, artifacts or single sign-on. Time is compressed: tasks last
+seconds, and users submit as fast as workflows end, so that work is always pending. `patience_ms` is scaled to match,
+and successful workflows expire after a second. `bench.full_cluster` describes the setup.
 
 The exit code is 1 if a workflow, attempt, output, acknowledged checkpoint, audit entry, exported event or archived
 workflow is lost or doubled, or if `ffd fsck` finds an error. Only a sample of the archived workflows is read back.

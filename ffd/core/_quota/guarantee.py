@@ -9,7 +9,7 @@ within all such nominal quotas. The strength of this guarantee depends on the re
     NONE        no quota, or usage above a nominal quota
 
 Two gangs are compared where their paths in the tenant tree part. A pending gang may reclaim from a running gang whose
-guarantee is strictly weaker there, so two gangs can never preempt each other in turn (invariant L7). For example:
+guarantee is strictly weaker there. For example:
 
     tenant            nominal GPUs   used   guarantee of one more GPU
     research          64             70     NONE against `teaching`
@@ -17,6 +17,9 @@ guarantee is strictly weaker there, so two gangs can never preempt each other in
     research/vision   32             62     NONE
 
 A parent without a quota passes on the guarantees of its children.
+
+The strict order prevents most preemption loops (invariant L7). A preemption can itself change a guarantee, so
+`_scheduler.preemption` has further rules.
 """
 
 from __future__ import annotations
