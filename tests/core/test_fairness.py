@@ -197,6 +197,21 @@ def test_later_gangs_get_reservations_when_only_one_project_is_pending(projects:
 # ------------------------------------------------------------------------------------------------------------- EASY
 
 
+@pytest.mark.parametrize(("second_s", "backfilled"), [(52, ["second"]), (55, [])])
+def test_task_does_not_backfill_with_the_shorter_timeout_of_a_similar_task(second_s: int, backfilled: list[str]):
+    """The gang reserves both nodes for 54 s. `first` and `second` share a kind, because their timeouts are similar."""
+    cluster = Cluster(nodes(2, gpu_count=GPUS), lambda attempt, rank: Behaviour(run_ms=50_000, start_ms=0))
+
+    def job(name: str, run_s: int, priority: int, replicas: int = 1) -> Any:
+        timeouts = Timeouts(run_ms=run_s * 1_000)
+        return submit(spec(task(name, resources=gpus(GPUS), replicas=replicas, timeouts=timeouts)), priority=priority)
+
+    cluster.send(job("running", 54, priority=0))
+    cluster.send(job("gang", 60, priority=2, replicas=2))
+    cluster.send(job("first", 53, priority=0), job("second", second_s, priority=1))
+    assert [event.attempt.task for event in cluster.of(ev.ItemAdmitted)] == ["running", *backfilled]
+
+
 @st.composite
 def loads(draw: st.DrawFn) -> list[tuple[int, int, int]]:
     """Generate (GPUs per replica, replicas, seconds) for gangs that are all submitted at the start."""

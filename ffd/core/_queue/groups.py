@@ -535,7 +535,8 @@ class Kind:
     """A group of pending task instances (items) with the same resource request and a similar expected duration.
 
     Attributes:
-        duration_ms: The expected duration of the first item, which represents the group. 0 means unknown.
+        duration_ms: The longest expected duration of any item that has joined the group, so that none of them is
+            backfilled into a gap that is too short. 0 means unknown.
         held_at: Records when the items were last held back, i.e. they fit but would have delayed a reservation. The
             value is the pair of change counters (`ClusterCapacity.version`, `ReadyQueue.stamp`). The scheduler skips
             the group until either counter changes.

@@ -141,6 +141,17 @@ class ReadyQueue:
         self.projects[project] = self.projects.get(project, 0) + 1
         return lane
 
+    def raise_duration(self, kind: Kind, duration_ms: int) -> None:
+        """Raise the expected duration of `kind` to that of a longer item that joins it."""
+        if self.journal.is_open:
+            previous_ms = kind.duration_ms
+
+            def undo() -> None:
+                kind.duration_ms = previous_ms
+
+            self.journal.undo.append(undo)
+        kind.duration_ms = duration_ms
+
     def push(self, lane: Lane, entries: list[Entry], truth: EligibilitySource) -> None:
         """Add entries to the queue `lane`, and request a scheduling cycle.
 

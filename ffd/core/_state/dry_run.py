@@ -97,7 +97,8 @@ class DryRun:
         Return the sub-queue (lane) that now holds the items.
         """
         state, order = self.state, live.dag.vertices[task.name].order
-        lane = state.lane_for(live, task, is_small, state.lane_owner(live, task.name, numbers[0]) if numbers else None)
+        owner = state.lane_owner(live, task.name, numbers[0]) if numbers else None
+        lane = state.lane_for(live, task, is_small, owner, joins=True)
         for number in numbers:
             state.lane_overrides[live.row.id, order, number] = lane
         state._push_to(live, task.name, numbers, lane)

@@ -406,12 +406,15 @@ class IndexedState(EligibilitySource):
         has_hold = number < len(task.items) and task.items[number].recovery is not None
         return (live.row.id, task.vertex.order, number) if has_hold else None
 
-    def lane_for(self, live: LiveWorkflow, task: TaskSpec, is_small: bool, owner: QueueKey | None = None) -> Lane:
+    def lane_for(
+        self, live: LiveWorkflow, task: TaskSpec, is_small: bool, owner: QueueKey | None = None, *, joins: bool = False
+    ) -> Lane:
         """Return the sub-queue (lane) of the ready queue in which a task with this definition waits.
 
         Tasks share a lane if they have the same project, equal resource requests and similar durations. A task that
         must be placed near another task shares a lane only within its own workflow. `is_small` selects the lane for
-        elastic gangs that already accept fewer replicas. `owner` is the result of `lane_owner`.
+        elastic gangs that already accept fewer replicas. `owner` is the result of `lane_owner`. Set `joins` if the task
+        is about to enter the lane, so that the lane's expected duration covers it.
         """
         policy = self.policy
         duration_ms = 0
@@ -422,7 +425,10 @@ class IndexedState(EligibilitySource):
                 duration_ms = capped_duration_ms(live.tenant, duration_ms) or max_run_ms(live.tenant)
         follows = live.row.id if task.gang.topology_with else 0
         project = live.tenant.path if self.is_fair else ""
-        return self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project, owner)
+        lane = self.ready_queue.lane(task.resources, task.gang, follows, is_small, duration_ms, project, owner)
+        if joins and duration_ms > lane.kind.duration_ms:
+            self.ready_queue.raise_duration(lane.kind, duration_ms)
+        return lane
 
     def rank(self, live: LiveWorkflow, name: str) -> int:
         """Return the task's primary sort key in its project's queue. Lower values are scheduled first.
@@ -572,9 +578,9 @@ class IndexedState(EligibilitySource):
                 reduced = [
                     number for number in numbers if self._accepts_smaller_gang(live.row.id, vertex.order, number)
                 ]
-                self._push_to(live, name, reduced, self.lane_for(live, vertex.spec, True))
+                self._push_to(live, name, reduced, self.lane_for(live, vertex.spec, True, joins=bool(reduced)))
                 numbers = [number for number in numbers if number not in reduced]
-            self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, False))
+            self._push_to(live, name, numbers, self.lane_for(live, vertex.spec, False, joins=bool(numbers)))
 
     def _push_to(self, live: LiveWorkflow, name: str, numbers: Sequence[int], lane: Lane) -> None:
         if numbers:
@@ -625,7 +631,7 @@ class IndexedState(EligibilitySource):
                 spec, shape = live.dag.tasks[name], lane.kind.shape
                 if spec.request_fields:
                     spec = live.dag.vertices[name].variant(Request(shape.task_resources, shape.gang)).spec
-                self._enter_lane(live, self.lane_for(live, spec, shape.is_small, shape.owner), updated)
+                self._enter_lane(live, self.lane_for(live, spec, shape.is_small, shape.owner, joins=True), updated)
 
     def _invalidate_end_times(self, source: LiveWorkflow, task: str, *, is_first: bool) -> None:
         """Invalidate the predicted end times and reservations that were based on a task's old duration estimate.
