@@ -133,8 +133,13 @@ def pending_items(cluster: Cluster) -> list[tuple[LiveWorkflow, str, int]]:
 
 
 def apply_what_if(cluster: Cluster, workflow: int, name: str, number: int, texts: tuple[str, ...]) -> None:
-    """Apply the changes of a what-if query to the cluster."""
+    """Apply the changes of a what-if query to the cluster.
+
+    Also end the waits of the gangs that have put off preempting, because a what-if query lets them decide again.
+    """
     state = cluster.state
+    for shape in state.ready_queue.shapes.values():
+        shape.deferred_searches.clear()
     live = state.workflows[workflow]
     changes: Changes = parse_changes(state, subject_of(state, live, name, number), texts)
     inputs: list[Any] = []
