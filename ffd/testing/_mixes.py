@@ -3,7 +3,8 @@
 `play(seed)` runs one scenario on the engine of `ffd simulate`, and the result's `faults` lists the invariant
 violations. The same seed always gives the same scenario. Preemption must have these properties:
 
-* One attempt of a gang never preempts the same task instance twice (invariant L7).
+* One attempt of a gang never preempts the same task instance twice (invariant L7). If an equal gang of the same project
+  starts first, the preemption counts for that gang, because the first gang in a lane gets the freed capacity.
 * Every gang eventually finishes (invariant L8).
 * Over many scenarios, the victims lose less work than the preempting gangs complete.
 
@@ -23,10 +24,10 @@ from ffd.core import events as ev
 from ffd.core._policy import Policy
 from ffd.core._scheduler.pending_item import gang_text
 from ffd.core._state.apply import State
-from ffd.core.commands import SetQuota
+from ffd.core.commands import SetQuota, Submit
 from ffd.core.model import AttemptId
 from ffd.core.reports import InventoryReported
-from ffd.core.spec import Gang, Timeouts
+from ffd.core.spec import Gang, Resources, Timeouts
 from ffd.plugins._support.simulated_task import Behaviour
 from ffd.testing._builders import gpus, nodes, spec, submit, task
 from ffd.testing._role_builders import with_roles
@@ -111,6 +112,7 @@ class MixResult:
         self.event_log: list[str] = []
         self._worked_ms: dict[Item, int] = {}
         self._began: dict[AttemptId, tuple[int, int]] = {}
+        self._victims: dict[AttemptId, list[Item]] = {}  # by preempting attempt, until a gang uses the freed capacity
         world = World(State(UNBOUNDED, mix.policy), lambda order, tag: Behaviour(tag))
         self._state = world.state
         world.on(ev.ItemAdmitted, self._admitted)
@@ -142,6 +144,22 @@ class MixResult:
     def _admitted(self, at_ms: int, event: ev.ItemAdmitted) -> None:
         self._began[event.attempt] = at_ms, sum(len(place.gpus) for place in event.places)
         self._log(at_ms, event.attempt, f"starts with {len(event.places)} replicas")
+        if self._victims.pop(event.attempt, None) is None:
+            self._inherit_preemption(event.attempt)
+
+    def _inherit_preemption(self, attempt: AttemptId) -> None:
+        """Credit a new attempt with the victims of an equal gang that is still pending, unless it is one of them."""
+        for preemptor, victims in self._victims.items():
+            if self._request(preemptor) == self._request(attempt) and _item(attempt) not in victims:
+                self.stopped -= Counter((victim, preemptor) for victim in victims)
+                self.stopped += Counter((victim, attempt) for victim in victims)
+                del self._victims[preemptor]
+                return
+
+    def _request(self, attempt: AttemptId) -> tuple[str, Resources, Gang]:
+        command = self.mix.fed[attempt.workflow - 1][1]
+        assert isinstance(command, Submit)
+        return command.project, command.spec.tasks[0].resources, command.spec.tasks[0].gang
 
     def _stopping(self, at_ms: int, event: ev.AttemptStopping) -> None:
         reservation = next((each for each in self._state.reservations.values() if event.attempt in each.victims), None)
@@ -151,6 +169,7 @@ class MixResult:
         _, workflow, _, task_index, number, _, tries = reservation.entry
         preemptor = AttemptId(workflow, self._state.workflows[workflow].dag.names[task_index], number, tries + 1)
         self.stopped[_item(event.attempt), preemptor] += 1
+        self._victims.setdefault(preemptor, []).append(_item(event.attempt))
         self._log(at_ms, event.attempt, f"is preempted for {preemptor.workflow}#{preemptor.attempt}")
 
     def _ended(self, at_ms: int, event: ev.AttemptEnded) -> None:

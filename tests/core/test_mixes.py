@@ -21,4 +21,4 @@ def check_mixes(seeds: list[int]) -> None:
 
 @pytest.mark.scaled
 def test_no_gang_is_preempted_forever() -> None:
-    check_mixes(effort.seeds([*range(60), 85743386], fresh=1_000, quick=15))
+    check_mixes(effort.seeds([*range(60), 85743386, 86808002], fresh=1_000, quick=15))
