@@ -35,7 +35,8 @@ ROLE_REQUESTS = (
 FIXED_SEEDS = (*range(7), 211)
 # In seed 91863183, a retry stops avoiding a node before the other node is free.
 FIXED_FAULT_SEEDS = (*range(3), 91863183)
-FIXED_ROLE_SEEDS = (0,)
+# In seed 88858431, a task is already stopping.
+FIXED_ROLE_SEEDS = (0, 88858431)
 SEEDS = pytest.mark.parametrize(
     ("seed", "has_faults", "has_roles"),
     [
@@ -169,9 +170,10 @@ def test_answers_stay_true_during_restarts_and_pauses(seed: int) -> None:
 
 def check_start_times(world: Cluster) -> None:
     pages, seen_count = answers(world), len(world.event_log)
+    is_stopping = bool(world.state.allocations.stopping)  # These tasks exit before their grace period ends.
     world.run()
     for workflow, page in pages.items():
-        is_disturbed = False  # A forecast does not foresee preemptions, or hardware that returns to service.
+        is_disturbed = is_stopping  # A forecast does not foresee preemptions, or hardware that returns to service.
         for at_ms, event in world.event_log[seen_count:] if page.start_at_ms else ():
             is_disturbed |= isinstance(event, ev.AttemptStopping | ev.NodeOnProbation)
             if isinstance(event, ev.ItemAdmitted) and event.attempt.workflow == workflow:
