@@ -61,7 +61,7 @@ ACCOUNTING = (
     "AccountingStorageEnforce=limits,qos",
     "AccountingStorageTRES=gres/gpu",
 )
-ACCOUNTING_PROGRAMS = ("slurmdbd", "mariadbd", "mariadb-install-db")
+ACCOUNTING_PROGRAMS = ("slurmdbd", "mariadbd", "mariadb-install-db", "my_print_defaults")
 
 
 class Unavailable(Exception):
@@ -220,7 +220,7 @@ def _check_machine(conf):
     if missing := [name for name in PROGRAMS if not _program(name)]:
         raise Unavailable(f"{', '.join(missing)} not found; install slurm-wlm, munge and iproute2")
     if ACCOUNTING[0] in conf and not all(map(_program, ACCOUNTING_PROGRAMS)):
-        raise Unavailable("accounting needs the packages slurmdbd and mariadb-server-core")
+        raise Unavailable("accounting needs the packages slurmdbd, mariadb-server-core and mariadb-client-core")
     probe = "ip link add bridge0 type bridge && ip link add left type veth peer name right"
     tried = subprocess.run([*UNSHARE, "sh", "-c", probe], capture_output=True, text=True, env={"PATH": SYSTEM_PATH})
     if tried.returncode != 0:
