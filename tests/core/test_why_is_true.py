@@ -170,16 +170,18 @@ def test_answers_stay_true_during_restarts_and_pauses(seed: int) -> None:
 
 def check_start_times(world: Cluster) -> None:
     pages, seen_count = answers(world), len(world.event_log)
-    is_stopping = bool(world.state.allocations.stopping)  # These tasks exit before their grace period ends.
+    # A forecast gives a stopping task its whole grace period, but here it exits at once.
+    stopping = map(world.state.current, world.state.allocations.stopping)
+    grace_ms = max((running.stop_grace_ms for _, _, _, running in stopping), default=0)
     world.run()
     for workflow, page in pages.items():
-        is_disturbed = is_stopping  # A forecast does not foresee preemptions, or hardware that returns to service.
+        is_disturbed = False  # A forecast does not foresee preemptions, or hardware that returns to service.
         for at_ms, event in world.event_log[seen_count:] if page.start_at_ms else ():
             is_disturbed |= isinstance(event, ev.AttemptStopping | ev.NodeOnProbation)
             if isinstance(event, ev.ItemAdmitted) and event.attempt.workflow == workflow:
                 text, late_ms = " ".join(check.detail for check in page.checks), at_ms - page.start_at_ms
                 assert "not before" in text or late_ms < 1_000, text
-                assert "at the latest" in text or is_disturbed or late_ms > -1_000, text
+                assert "at the latest" in text or is_disturbed or late_ms > -1_000 - grace_ms, text
                 break
 
 
