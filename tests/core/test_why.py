@@ -20,6 +20,7 @@ from ffd.core._views.tenants import quota_pages
 from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Resume, SetQuota, SetTenant
 from ffd.core.pages import Explain
+from ffd.core.spec import Timeouts
 from ffd.errors import Refusal
 from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster
@@ -94,6 +95,7 @@ def snapshot(state: State) -> dict[str, Any]:
         "lanes": {key: entries[key] for key in nonempty},
         "blocked": {key: lane.blocked_at for key, lane in nonempty.items()},
         "shapes": {key: (lane.kind.shape.blocked_at, lane.kind.shape.infeasible_at) for key, lane in nonempty.items()},
+        "durations": {key: lane.kind.duration_ms for key, lane in nonempty.items()},
         "counts": (admitted, lanes.admitted_count, lanes.is_dirty, lanes.seen_version),
         "small": sorted(lanes.small),
         "reservations": list(state.reservations.items()),
@@ -101,6 +103,16 @@ def snapshot(state: State) -> dict[str, Any]:
         "mix": (dict(state.capacity.mix.typical), state.capacity.mix.stamp),
         "nodes": state.nodes,
     }  # fmt: skip
+
+
+def test_what_if_does_not_lengthen_the_duration_of_similar_tasks() -> None:
+    """With two GPUs, `long` would join the kind of `short`, whose timeout is slightly shorter."""
+    cluster = Cluster(nodes(1, gpu_count=4))
+    for name, gpus_count, run_ms in (("running", 4, 60_000), ("short", 2, 53_000), ("long", 4, 55_000)):
+        cluster.send(submit(spec(task(name, resources=gpus(gpus_count), timeouts=Timeouts(run_ms=run_ms)))))
+    before = snapshot(cluster.state)["durations"]
+    explain(cluster.state, 3, "long", 0, cluster.now_ms, what_if=("gpus=2",))
+    assert snapshot(cluster.state)["durations"] == before
 
 
 @property_test
