@@ -6,6 +6,7 @@ fragmentation must match its definition in the FGD paper.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import combinations
 from typing import Any
 
@@ -65,26 +66,39 @@ def occupy(draw: Any, capacity: ClusterCapacity) -> list[tuple[tuple[Place, ...]
 # ---------------------------------------------------------------------------------------------------------- feasibility
 
 
-def reference_fit_counts(capacity: ClusterCapacity, request: Resources, model: str) -> dict[str, int]:
-    """Count the replicas that currently fit on each node, without using the fit index."""
+def reference_fit_counts(capacity: ClusterCapacity, request: Resources, model: str | None) -> dict[str, int]:
+    """Count the replicas that currently fit on each node, without using the fit index. None allows every model."""
     return {
         entry.node.name: entry.fit_count(request)
-        if could_host(entry.node, request) and (not model or entry.node.gpu_type == model)
+        if could_host(entry.node, request) and model in (None, entry.node.gpu_type)
         else 0
         for entry in capacity.order
     }
 
 
+def eligible_models(
+    inventory: tuple[Node, ...], request: Resources, gang: Gang, domains: frozenset[str]
+) -> Sequence[str | None]:
+    """Return the GPU models on which a gang must be placed if it fits. None stands for a mix of all models.
+
+    A gang waits for equal GPUs if they could hold it on an empty cluster, and prefers those whose model is known.
+    """
+    if request.gpu_types or not request.has_gpus or gang.replicas == 1:
+        return request.gpu_types or (None,)
+    empty = make_capacity(inventory)
+    for tier in (MODELS, ("",)):
+        if models := [model for model in tier if placement_exists(empty, request, gang, domains, model)]:
+            return models
+    return (None,)
+
+
 def placement_exists(
-    capacity: ClusterCapacity, request: Resources, gang: Gang, replicas: int, domains: frozenset[str]
+    capacity: ClusterCapacity, request: Resources, gang: Gang, domains: frozenset[str], model: str | None
 ) -> bool:
-    for model in request.gpu_types or ("",):
-        fit_counts = reference_fit_counts(capacity, request, model)
-        if gang.topology_required and fits_topology(capacity, request, gang, replicas, domains, fit_counts):
-            return True
-        if not gang.topology_required and sum(fit_counts.values()) >= replicas:
-            return True
-    return False
+    fit_counts = reference_fit_counts(capacity, request, model)
+    if gang.topology_required:
+        return fits_topology(capacity, request, gang, gang.replicas, domains, fit_counts)
+    return sum(fit_counts.values()) >= gang.replicas
 
 
 def fits_topology(
@@ -128,23 +142,25 @@ def test_valid_placement_is_found_whenever_one_exists(
     occupy(data.draw, capacity)
     domains = frozenset(data.draw(st.sampled_from(((), (), ("r1",), ("x", "n0")))))
     found = find_places(capacity, request, gang, gang.replicas, domains)
-    assert (found is not None) == placement_exists(capacity, request, gang, gang.replicas, domains)
+    models = eligible_models(inventory, request, gang, domains)
+    exists = any(placement_exists(capacity, request, gang, domains, model) for model in models)
     if found is None:
+        assert not exists
         return
     assert len(found) == gang.replicas and capacity.placement_error(found, request) == ""
     names = list(dict.fromkeys(place.node for place in found))
     assert [name for place in found for name in [place.node]] == sorted(
         (place.node for place in found), key=names.index
     ), "ranks on the same node must be consecutive"
-    if request.gpu_types:
-        assert len({capacity.nodes[name].node.gpu_type for name in names}) == 1
+    used_models = {capacity.nodes[name].node.gpu_type for name in names}
+    used_model = next(iter(used_models)) if request.has_gpus and len(used_models) == 1 else None
+    is_on_one_unidentified_node = len(names) == 1 and used_model == ""  # Such a gang does not mix GPUs either.
+    assert (exists and (None in models or used_model in models)) or is_on_one_unidentified_node
     if gang.topology_required and gang.topology not in ("any", "compact"):
         (domain,) = {capacity.domain(name, gang.topology) for name in names}
         assert not domains or domain in domains
     if gang.topology == "any":
-        fits = reference_fit_counts(
-            capacity, request, capacity.nodes[names[0]].node.gpu_type if request.gpu_types else ""
-        )
+        fits = reference_fit_counts(capacity, request, None if None in models else used_model)
         descending = sorted(fits.values(), reverse=True)
         assert sum(descending[: len(names) - 1]) < gang.replicas, "the gang uses more nodes than necessary"
     if gang.topology == "compact" and gang.topology_required:
@@ -335,6 +351,14 @@ def test_unconstrained_gang_minimizes_nodes_then_domains() -> None:
     assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=2), 2)) == ["c", "d"]
     assert nodes_of(find_places(capacity, gpus(1), Gang(replicas=7), 7)) == ["a"] * 7
     assert nodes_of(find_places(capacity, gpus(8), Gang(replicas=4), 4)) == ["b", "c", "d", "e"]
+
+
+def test_gang_waits_for_equal_gpus_that_could_hold_it() -> None:
+    models = {"a1": "A100", "a2": "A100", "h1": "H100"}
+    capacity = make_capacity(tuple(Node(name, gpu_type=model, gpu_count=2) for name, model in models.items()))
+    capacity.allocate((Place("a1", (0,)),), gpus(1))
+    assert find_places(capacity, gpus(1), Gang(replicas=4), 4) is None
+    assert set(nodes_of(find_places(capacity, gpus(1), Gang(replicas=5), 5))) == set(models)
 
 
 def nodes_of(places: tuple[Place, ...] | None) -> list[str]:
