@@ -1,4 +1,7 @@
-"""A pytest plugin that writes a session's results to the file named by `--record`, for the stage runner."""
+"""A pytest plugin that writes a session's results to the file named by `--record`, for the stage runner.
+
+It also prints each failure at once. pytest does so only when the session ends, which can be half an hour later.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(Recorder(config.getoption("record")))
+        config.pluginmanager.register(Recorder(config))
 
 
 def pytest_collection_finish() -> None:
@@ -64,8 +67,8 @@ def printable(text: str) -> str:
 
 
 class Recorder:
-    def __init__(self, path: Path) -> None:
-        self.path, self.result = path, Result()
+    def __init__(self, config: pytest.Config) -> None:
+        self.config, self.result = config, Result()
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         result, test = self.result, report.nodeid
@@ -75,6 +78,7 @@ class Recorder:
             failure = result.failures.setdefault(test, Failure(may_rerun=getattr(report, "may_rerun", False)))
             failure.traceback += printable(f"{report.longreprtext}\n")
             failure.logs = printable(getattr(report, "log_files", ""))
+            self.config.get_terminal_writer().line(f"\n== {test} failed\n{failure.traceback}")
         elif report.skipped and not hasattr(report, "wasxfail"):
             result.skips.append(printable(report.longrepr[2].removeprefix("Skipped: ")))
         elif report.when == "call":
@@ -104,4 +108,4 @@ class Recorder:
         if session.shouldfail or session.shouldstop:
             self.result.errors.append("pytest stopped before the last test")
         session.exitstatus = session.exitstatus or status
-        self.path.write_bytes(msgspec.json.encode(self.result))
+        self.config.getoption("record").write_bytes(msgspec.json.encode(self.result))
