@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 from support import effort
-from support.core.why_worlds import PROJECTS, Recipe, apply_what_if, pending_items, recipes, run_until_idle
+from support.core.why_worlds import NODES, PROJECTS, Recipe, apply_what_if, pending_items, recipes, run_until_idle
 
 from ffd.core._explain.checks import BRIEF_REASONS
 from ffd.core._state.apply import State
@@ -20,10 +20,11 @@ from ffd.core._views.tenants import quota_pages
 from ffd.core._views.why import explain
 from ffd.core.commands import Cancel, Resume, SetQuota, SetTenant
 from ffd.core.pages import Explain
-from ffd.core.spec import Timeouts
+from ffd.core.spec import Resources, Timeouts
 from ffd.errors import Refusal
 from ffd.testing._builders import from_yaml, gpus, nodes, spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster
+from ffd.testing._role_builders import with_roles
 
 property_test = settings(max_examples=effort.examples(120), suppress_health_check=list(HealthCheck))
 
@@ -192,6 +193,19 @@ def test_what_if_predicts_outcome_of_real_change(recipe: Recipe, data: st.DataOb
     apply_what_if(twin, live.row.id, name, number, changes)
     item = twin.state.workflows[live.row.id].tasks[name].items[number]
     assert (item.state != "ready") == (page.outcome == "starts"), page
+
+
+def test_what_if_leaves_running_items_of_the_task_unchanged() -> None:
+    """One item of the fan-out runs with three replicas while the next one is tried with two."""
+    sweep = with_roles(task("a", foreach=(1, 2)), main=(2, gpus(4)), other=(1, Resources(cpu_millis=12_000)))
+    recipe = Recipe(NODES[:2], (), (("own/x", 500, sweep),), (), (), ())
+    cluster, twin = recipe.build(), recipe.build()
+    (pending,) = pending_items(cluster)
+    changes = ("roles.main.replicas=1", "nodes=+1x4:H100")
+    assert [page.outcome for page in why(cluster, pending, what_if=changes).what_ifs] == ["starts"]
+    apply_what_if(twin, 1, "a", 1, changes)
+    assert [len(item.live.places) for item in twin.state.workflows[1].tasks["a"].items] == [3, 2]
+    assert sum(sum(node.gpu_millis) for node in twin.state.capacity.order) == 0
 
 
 @pytest.mark.hypothesis

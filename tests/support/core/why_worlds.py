@@ -17,7 +17,7 @@ from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.commands import Cordon, SetPriority, SetQuota, SetTenant, Suspend, Uncordon
 from ffd.core.model import Node, Quota
 from ffd.core.reports import InventoryReported, Poke
-from ffd.core.spec import Gang, Resources, Task, Timeouts
+from ffd.core.spec import Gang, Request, Resources, Task, Timeouts
 from ffd.testing._builders import spec, submit, task
 from ffd.testing._cluster import Behaviour, Cluster
 from ffd.testing._role_builders import with_roles
@@ -161,8 +161,13 @@ def apply_what_if(cluster: Cluster, workflow: int, name: str, number: int, texts
 
 
 def _replace_task(cluster: Cluster, live: LiveWorkflow, changes: Changes) -> None:
-    """Replace a task's definition as if the workflow had been submitted with it."""
+    """Replace a task's definition. Its active attempts keep their requests, as they do when a restart replaces it."""
     state, old = cluster.state, live.dag.spec
+    changed = live.tasks[changes.task.name]
+    changed.row.was_updated = True
+    for item in changed.items:
+        if item.live is not None:
+            item.live.request = Request(changed.vertex.spec.resources, changed.vertex.spec.gang)
     # Disable the ledger, which still has the old spec.
     cluster.ledger.record = lambda decision, now_ms: []  # type: ignore[method-assign]
     for lane in state.ready_queue.lanes.values():
