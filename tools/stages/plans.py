@@ -32,6 +32,7 @@ UNCOMPILED = ("tests/core/test_search_rate.py", "tests/daemon/test_batching.py")
 
 BIN = quote(str(Path(sys.executable).parent))
 SLOW = "./dev pytest --effort ci -m '(slow or scaled) and not full and not server'"
+FULL = "./dev pytest --effort full -m '(full or scaled) and not server'"
 # A file's tests share their servers. They mostly wait, and their data is too large for /dev/shm.
 # With loadfile, xdist would give a test that crashed its worker to every replacement, each of which leaks its servers.
 SERVERS = "./dev test -q -n 3 --dist loadfile --no-loadscope-reorder --max-worker-restart 0"
@@ -90,14 +91,16 @@ def full(paths: Sequence[str]) -> list[Stage]:
         if any(path.is_relative_to(REPOSITORY / area) or path in (REPOSITORY / area).parents for path in selected)
     ]
     options = {"tests": paths, "may_be_empty": bool(paths)}
-    tests = pytest("full", "./dev pytest --effort full -m '(full or scaled) and not server'", **options)
     after = [stage.name for stage in builds]
     servers = pytest("servers", f"{SERVERS} --effort full -m '(full or scaled) and server'", after=after, **options)
     if paths:
-        return [*builds, tests, servers]
+        return [*builds, pytest("full", FULL, **options), servers]
+    # Fresh seeds find most of their failures in the scheduler, so its tests run first.
+    core = pytest("core", FULL, ["tests/core"])
+    tests = pytest("full", FULL, without("tests/core"))
     floors = pytest("floors", "./dev test-floors")
     newest = pytest("newest", "./dev newest pytest -m 'not slow'", in_background=True)
-    return [*builds, tests, floors, servers, newest]
+    return [*builds, core, tests, floors, servers, newest]
 
 
 def select(stages: Sequence[Stage], names: Sequence[str]) -> list[Stage]:
