@@ -351,7 +351,7 @@ class Reference:
     def _slots(job: Job, gpus: int, cpus: int) -> int:
         return max(0, min(gpus // job.gpus, cpus // job.cpus if job.cpus else NODE_GPUS))
 
-    def can_reclaim(self, job: Job, rng: Random) -> bool:
+    def can_reclaim(self, job: Job, rng: Random, *, multi_node_first: bool = False) -> bool:
         """Search for victims that `job` may preempt one after another, and without which it fits."""
         for model in (
             [job.model] if job.model else sorted({node.gpu_type for node in self.cluster.nodes if node.gpu_count})
@@ -361,8 +361,11 @@ class Reference:
             candidates = [other for other in self.running if self.outranks(job, model, other, other.usage())]
             if not self._try(job, model, candidates, is_checked=False):
                 continue
-            if any(self._try(job, model, victims) for victims in self._orders(candidates, model, rng)):
-                return True
+            for victims in self._orders(candidates, model, rng):
+                if multi_node_first:
+                    victims.sort(key=lambda victim: len({node.name for node in victim.nodes}) < 2)
+                if self._try(job, model, victims):
+                    return True
         return False
 
     def _would_be_reclaimed(self, job: Job, model: str) -> bool:

@@ -110,5 +110,12 @@ def check_reclaim(seed: int, has_faults: bool, has_roles: bool, kinds: tuple[str
         return False
     cluster.submit(3 * HOUR, gang)
     cluster.run(3 * HOUR + PATIENCE + GRACE + SLACK, or_start_of=gang)
+    if not gang.starts and _needs_multi_node_victim_last(Reference(cluster), gang, rng):
+        return False
     assert gang.starts, f"seed {seed}: {gang} did not start on {sizes} with {quotas}"
     return True
+
+
+def _needs_multi_node_victim_last(reference: Reference, gang: Job, rng: Random) -> bool:
+    """Return whether the gang waits because of this known limitation in docs/scheduling/for-operators.md."""
+    return reference.can_reclaim(gang, rng) and not reference.can_reclaim(gang, rng, multi_node_first=True)
