@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -41,6 +42,16 @@ def split_into_roles(rng: Random, gang: Job, is_unlimited: bool) -> None:
         gang.other_roles += (Job("", 0, 1, cpus=gang.gpus),) * (gang.topology != "compact")
     if gang.topology == "any" and is_unlimited:
         gang.other_roles += (rng.choice((Job("", 0, 3, slices=2), Job("", 0, 1, cpus=60))),)
+
+
+def lost_to_restarts_ms(cluster: SharedCluster) -> int:
+    """Add up the daemon's runs that were too short to count the overtaking gangs and then wait for them to end."""
+    starts_ms = [at_ms for job in cluster.jobs for at_ms in job.starts]
+    return sum(
+        end_ms - start_ms
+        for start_ms, end_ms in pairwise(cluster.daemon_restarts_ms)
+        if sum(start_ms <= at_ms < end_ms - RUN for at_ms in starts_ms) < OVERTAKES
+    )
 
 
 def check_no_starvation(seed: int, has_faults: bool, has_roles: bool, kinds: tuple[str, ...] = FAULTS) -> None:
@@ -99,7 +110,7 @@ def check_no_starvation(seed: int, has_faults: bool, has_roles: bool, kinds: tup
             continue  # These gangs leave gaps, so one can start and be preempted repeatedly. It stays first in line.
         # A gang that has used its turn and is then interrupted takes another turn.
         turns_count = sum(max(1, len(other.starts)) if has_faults and other is not gang else 1 for other in gangs)
-        deadline_ms = HOUR + k * MINUTE + turns_count * turn_ms
+        deadline_ms = HOUR + k * MINUTE + turns_count * turn_ms + lost_to_restarts_ms(cluster)
         if deadline_ms > until_ms:
             continue
         assert gang.starts and gang.starts[0] <= deadline_ms, f"seed {seed}: {gang} starved on {sizes} with {quotas}"
