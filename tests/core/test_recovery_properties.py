@@ -60,7 +60,9 @@ class HoldCheckingCluster(Cluster):
             is_quiet = False  # A recovering gang that preempts can take the node that another one had as a replacement.
         after = self.state.ready_queue.recovery_holds
         for key, hold in before.items() if is_quiet and list(before) == list(after) else ():
-            if set(after[key].avoided) <= set(hold.avoided) and key == next(iter(before)):
+            # When another node returns to service, the gang can afford to give up a node that it suspects.
+            avoids_more = not {*after[key].avoided, after[key].suspect} <= {*hold.avoided, hold.suspect, ""}
+            if not avoids_more and key == next(iter(before)):
                 # A gang with unequal roles can give a replacement node to fewer, but larger replicas.
                 is_kept = len(after[key].places) >= len(hold.places) or gpu_millis(after[key]) > gpu_millis(hold)
                 assert is_kept, f"L9 {hold.attempt.label()} lost a node: {events}"
@@ -180,7 +182,10 @@ def check_history(seed: int) -> int:
     return len(cluster.of(ev.RecoveryStarted))
 
 
+PAST_FAILURES = (85743156, 23262246, 76888250, 21021887, 21021907)
+
+
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds([*range(5), 85743156, 23262246, 76888250], fresh=50)], ids=["seeds"])
+@pytest.mark.parametrize("seeds", [effort.seeds([*range(5), *PAST_FAILURES], fresh=50)], ids=["seeds"])
 def test_random_histories_with_failures(seeds: list[int]) -> None:
     assert sum(map(check_history, seeds)) >= 3 * len(seeds)

@@ -525,11 +525,13 @@ class _Examination:
         """Return whether the pending gang `candidate` must avoid delaying this reservation.
 
         It must if the gang with the reservation is ahead of it in the queue and the reservation is in force (see
-        `backfill.is_enforced`).
+        `backfill.is_enforced`). A recovering gang is ahead of all others, but behind them if it needs more replicas.
         """
         state = self.state
-        if self.recovery is not None or not is_enforced(state, reservation):
+        if not is_enforced(state, reservation):
             return False
+        if self.recovery is not None:
+            return self.recovery.has_grown
         live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
         if live is None:
             return False
