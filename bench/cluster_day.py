@@ -24,6 +24,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import anyio
+import anyio.to_thread
 import msgspec
 from redis.asyncio import Redis
 
@@ -47,6 +48,7 @@ UNFINISHED_PER_NODE = 4  # workflows
 SUBMITTERS_COUNT = 8
 REREAD_COUNT = 100  # archived workflows whose events and log are read back
 STALL_S = 300  # the run fails if nothing moves for this long
+DIRECTORIES_PER_S = 2_000  # limits the CPU time that counting the local logs takes from the daemon
 SETTINGS = """
 [scheduling]
 patience_ms = {patience_ms}
@@ -155,7 +157,10 @@ class Day:
         unsent_count = sum(sink.state != "idle" for sink in await admin.sinks())
         if not await admin.list(states=["succeeded"], limit=1):
             return unsent_count
-        return unsent_count + 1 + len(os.listdir(self._site.daemon.state / "logs"))  # archiving deletes local logs
+        # Each shipped log is deleted at once, but its directory stays until a whole batch is archived, for minutes.
+        logs = await anyio.to_thread.run_sync(list, os.walk(self._site.daemon.state / "logs"))
+        await anyio.sleep(len(logs) / DIRECTORIES_PER_S)
+        return unsent_count + sum(1 + len(files) for _, _, files in logs)
 
 
 async def _until_zero(what: str, remaining: Callable[[], Awaitable[int]]) -> None:
