@@ -84,7 +84,8 @@ class LentConnection:
 
     async def receive(self, size: int) -> bytes:
         """Return exactly `size` bytes, or raise `OSError`."""
-        return await self._run(self._receive, size)
+        # Allocate here: glibc keeps freed memory in each thread's own arena, and every transfer has a new thread.
+        return await self._run(self._receive, bytearray(size))
 
     def _give_protocol(self, *session: object) -> None:
         for name, value in zip(_SESSION, session, strict=True):
@@ -107,8 +108,7 @@ class LentConnection:
             data = self._outgoing.read()
         self._socket.sendall(data)
 
-    def _receive(self, size: int) -> bytes:
-        buffer = bytearray(size)
+    def _receive(self, buffer: bytearray) -> bytes:
         rest = memoryview(buffer)
         while rest:
             count = self._decrypt_into(rest) if self._tls else self._socket.recv_into(rest)
