@@ -282,6 +282,7 @@ def test_a_larger_gang_keeps_its_nodes_but_gets_no_precedence():
     run.send(Cancel(workflow=run.jobs[0]))
     run.run(MINUTE)
     assert run.running([1, *run.pending]) == run.pending[:1] and "additional replicas" in run.details()
+    assert "goes behind the queue" in run.details() and "ahead of the queue" not in run.details()
     run.send(*(Cancel(workflow=each) for each in run.pending))
     run.run(MINUTE)
     assert len(run.nodes_of(1)) == 4

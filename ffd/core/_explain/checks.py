@@ -82,6 +82,7 @@ MAX_LANES = 1_000  # maximum number of sub-queues (lanes) searched for the gang 
 MAX_ACTIVE_ATTEMPTS = 20_000  # with more active attempts than this, skip start estimates and victim searches
 WILL_PREEMPT = "it will preempt other gangs when its turn comes"
 RECOVERY_GOES_FIRST = "it goes ahead of the queue, because it is recovering from a failure"
+GROWN_GOES_LAST = "it goes behind the queue, because it needs more replicas than it had before its restart"
 VICTIMS_TOO_YOUNG = "not yet: some running gangs have not reached the minimum run time that protects them"
 NO_VICTIMS = "the running gangs are protected from it, are already stopping, or would not free enough resources"
 
@@ -274,7 +275,8 @@ class _Examination:
         if ahead is None:
             return Check(name="order", verdict="pass", detail="it is not in the queue")
         if self.recovery is not None:
-            return Check(name="order", verdict="pass", detail=RECOVERY_GOES_FIRST)
+            detail = GROWN_GOES_LAST if self.recovery.has_grown else RECOVERY_GOES_FIRST
+            return Check(name="order", verdict="pass", detail=detail)
         is_next = not ahead.before_count
         return Check(name="order", verdict="pass" if is_next else "wait", detail=ahead_text(ahead), facts=ahead.facts())
 

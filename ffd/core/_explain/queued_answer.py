@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from ffd.core._explain import admission_checks
-from ffd.core._explain.checks import RECOVERY_GOES_FIRST, CheckResults
+from ffd.core._explain.checks import CheckResults
 from ffd.core._explain.findings import Findings
 from ffd.core._explain.recovery import hold_of, stall_notes
 from ffd.core._explain.sentences import sentence
@@ -278,7 +278,7 @@ def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Itera
     findings = results.findings
     for check in results.checks:
         if check.name == "order" and findings.hold_notes:
-            yield RECOVERY_GOES_FIRST
+            yield check.detail
         elif check.name == "order" and results.ahead is not None:
             yield ahead_text(results.ahead) if results.ahead.before_count else "it is next in line"
         elif check.name == "reservation" and check.verdict == "pass" and results.reason != "preemption":
