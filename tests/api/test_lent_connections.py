@@ -40,10 +40,10 @@ def moved(monkeypatch):
     sizes = {"_send": [], "_receive": []}
 
     def recording(name, call):
-        def record(connection, argument):
+        def record(connection, data):
             assert threading.current_thread().name.startswith("ffd-transfer")
-            sizes[name].append(argument if name == "_receive" else len(argument))
-            return call(connection, argument)
+            sizes[name].append(len(data))
+            return call(connection, data)
 
         return record
 
