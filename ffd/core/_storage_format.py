@@ -40,6 +40,8 @@ Format versions:
    step and why they need attention, and nodes the GPUs that other programs fill. A retry can continue a successful
    task, and a backoff can use no retry. Tasks can have `metrics.pause_on_nan`, `optional_checkpoint`, `written_needs`
    and a checkpoint in the run directory. Rows in format 8 need no migration.
+10. Rows in format 9 need no migration. It adds:
+    * Sub-workflows that fan out over a list that a task computes, or that have `max_parallel`.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:
@@ -56,4 +58,4 @@ refuses to open a database whose version is higher than `FORMAT`, so an older re
 of damaging the data. This version does not cover a store's table layout.
 """
 
-FORMAT = 9
+FORMAT = 10
