@@ -45,7 +45,9 @@ def check_form(page: Explain) -> None:
     assert not [detail for detail in answer.details if detail in summary or detail in when], lines
     for what_if, action in zip(page.what_ifs, answer.actions, strict=False):  # the dashboard relies on this order
         assert not answer.task or all(change in action for change in what_if.changes)
-    if answer.state == "ready" and page.start_at_ms:
+    if answer.state == "ready" and page.position != 1 and page.reason not in ("", "preemption"):
+        assert " start in " not in when, when
+    elif answer.state == "ready" and page.start_at_ms:
         assert " start in " in when and ("earliest" in when) == page.is_lower_bound, when
     elif answer.state == "ready":
         assert "should start in " not in when or not page.reason, when
@@ -191,7 +193,7 @@ do:
 
 
 def test_a_skipped_search_for_victims_is_not_reported_as_a_lack_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ffd.core._explain.checks.MAX_ACTIVE_ATTEMPTS", 0)
+    monkeypatch.setattr("ffd.core._explain.preemption_check.MAX_ACTIVE_ATTEMPTS", 0)
     cluster = Cluster(nodes(1, gpu_count=8))
     for priority in (100, 900):
         task = "{run: a, resources: {gpus: 8}, timeout: 1m}"  # The first ends too soon to be preempted.

@@ -123,6 +123,8 @@ def contradictions(page: Explain, pending_count: int) -> Iterator[str]:
         yield "it is next in line, yet a gang is ahead of it"
     if page.position != 1 and says_expected:
         yield "the expected start ignores the queue"
+    if page.position != 1 and page.reason != "preemption" and " start in " in page.answer.when:
+        yield "the answer leads with a time that ignores the queue"
     if "not before" in text and ("it will preempt" in text or "anyway" in text):
         yield "the lower bound conflicts with the line about preemption"
     if "no other pending work" in text and "held back" in text:
@@ -209,6 +211,22 @@ def test_sixth_job_is_not_told_the_start_of_the_second() -> None:
     second, *_, sixth = answers(world).values()
     assert "expected to start in 59m59s" in second.checks[-2].detail and not second.is_lower_bound
     assert "not before 59m59s from now" in sixth.checks[-2].detail and sixth.is_lower_bound
+    assert second.answer.when == "It should start in 59m59s."
+    assert sixth.answer.when == "No start estimate: it is behind 4 gangs."
+    assert sixth.start_at_ms == second.start_at_ms
+
+
+def test_other_tenants_that_are_ahead_are_counted_instead_of_a_start_time() -> None:
+    world = exact_cluster(nodes(1, gpu_count=8))
+    job = spec(task("t", resources=gpus(8), timeouts=Timeouts(run_ms=HOUR_MS)))
+    for project in ("a", "b", "a", "a"):
+        world.send(submit(job, project=project))
+    world.run(1_000)
+    assert [page.answer.when for page in answers(world).values()] == [
+        "It can start in 59m59s at the earliest.",
+        "No start estimate: it is behind the work of 1 other tenant.",
+        "No start estimate: it is behind 1 gang and the work of 1 other tenant.",
+    ]
 
 
 def test_raising_a_timeout_does_not_stretch_the_learned_duration() -> None:

@@ -81,9 +81,17 @@ async function queueTab({ pending = [] }, signal) {
       ["Request", (row) => row.gang],
       ["Waiting", (row) => format.number(row.waiting_count), "number"],
       ["Reason", (row) => row.reason, "wrap"],
-      ["Expected", (row) => (row.expected_at_ms ? `in ${format.duration(row.expected_at_ms - Date.now())}` : ""), "number"],
+      ["Expected", expectedStart, "number"],
     ], { name: "queue", none: "No task is waiting for resources or quota." })),
   ];
+}
+
+/** Format a queue row's start time, which ignores the rows above it. @param {Api.QueuePage} row */
+function expectedStart(row) {
+  if (!row.expected_at_ms) return "";
+  const time = `in ${format.duration(row.expected_at_ms - Date.now())}`;
+  if (row.position > 1) return `${time} or later`;
+  return time;
 }
 
 /** @type {Tab} */

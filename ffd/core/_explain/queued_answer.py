@@ -22,7 +22,7 @@ from ffd.core._explain.shortfall import gang_text
 from ffd.core._explain.what_if import HYPOTHETICAL_NODE_PREFIX
 from ffd.core._quota.admission import disabled_by, permanent_quota_block
 from ffd.core._scheduler.pending_item import PendingItem, Visibility, label, request_text, time_until_text
-from ffd.core._scheduler.queue_position import ahead_text
+from ffd.core._scheduler.queue_position import QueuePosition, ahead_text
 from ffd.core._state.apply import State
 from ffd.core._text import counted, some
 from ffd.core.pages import AnswerPage, Check, HolderPage, WhatIfPage
@@ -256,6 +256,11 @@ def _batch_when(state: State, results: CheckResults, now_ms: int) -> str:
 
 
 def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int) -> str:
+    """Say when the item starts. A forecast ignores the queue, so give a time only if it is next or is preempting."""
+    ahead = results.ahead
+    has_time = bool(results.start_at_ms) or _fits_smaller(it, results)
+    if has_time and results.reason != "preemption" and ahead is not None and ahead.position != 1:
+        return f"No start estimate: it is behind {_ahead_count_text(ahead)}."
     if results.start_at_ms:
         time = time_until_text(results.start_at_ms, now_ms)
         if results.reason == "preemption":
@@ -271,6 +276,20 @@ def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int)
     if results.reason == "space" and findings.start is not None:
         return "No start estimate: a task in its way has no timeout and no earlier runs."
     return blocker.when
+
+
+def _ahead_count_text(ahead: QueuePosition) -> str:
+    """Count the work ahead. Other tenants' gangs are not counted, because fair share reorders them at every start."""
+    if not ahead.is_exact:
+        return "other work in a long queue"
+    gang_count = ahead.urgent + ahead.older + ahead.aged
+    tenant_count = len(ahead.tenants) + ahead.hidden_count
+    parts = []
+    if gang_count:
+        parts.append(counted(gang_count, "gang"))
+    if tenant_count:
+        parts.append(f"the work of {counted(tenant_count, 'other tenant')}")
+    return " and ".join(parts)
 
 
 def _other_checks(state: State, it: PendingItem, results: CheckResults) -> Iterator[str]:

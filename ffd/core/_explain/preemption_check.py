@@ -1,0 +1,101 @@
+"""The `preemption` check of `ffd why`: which gangs are being preempted for a pending item, or why none are."""
+
+from __future__ import annotations
+
+from ffd.core._explain.examination import MAX_ACTIVE_ATTEMPTS, Examination
+from ffd.core._explain.reservation_owner import candidate_of, own_preemption
+from ffd.core._scheduler.pending_item import time_until_text
+from ffd.core._scheduler.preemption import defer_preemption_until_ms, lends, may_preempt, patience_deadline_ms
+from ffd.core._scheduler.preemption_order import plan_preemption
+from ffd.core._scheduler.recovery_holds import (
+    quota_set_aside,
+)
+from ffd.core._scheduler.victim_rules import RULE_NAMES, next_unprotected_ms
+from ffd.core._text import counted, duration_text, some
+from ffd.core.pages import Check
+
+WILL_PREEMPT = "it will preempt other gangs when its turn comes"
+VICTIMS_TOO_YOUNG = "not yet: some running gangs have not reached the minimum run time that protects them"
+NO_VICTIMS = "the running gangs are protected from it, are already stopping, or would not free enough resources"
+
+
+def preemption_check(exam: Examination) -> Check:
+    """Report the gangs that are being preempted for the item, or explain why there are none."""
+    detail = "" if exam.is_brief else _why_no_preemption(exam) + _last_preemption_text(exam)
+    own = own_preemption(exam)
+    if own is not None:
+        victims = [exam.visibility.attempt(exam.state, who) for who in own.victims if exam.state.is_live(who)]
+        when = time_until_text(own.start_at_ms, exam.now_ms)
+        verb = "is" if len(victims) == 1 else "are"
+        who = f"{counted(len(victims), 'gang')} {verb} being preempted for it ({some(victims)})"
+        detail = f"{who}, so it starts {when}"
+        return Check(name="preemption", verdict="wait", detail=detail, facts={"victim_count": len(victims)})
+    return Check(name="preemption", verdict="pass", detail=detail)
+
+
+def _last_preemption_text(exam: Examination) -> str:
+    """Say for which gang and by which rule the item was last preempted, or return "" if it was not."""
+    key = exam.live.row.id, exam.subject.name, exam.subject.number
+    if key not in exam.state.ready_queue.preempted_for:
+        return ""
+    gang, project, rule = exam.state.ready_queue.preempted_for[key]
+    sight = exam.visibility
+    gang = gang + sight.project_suffix(project) if sight.project(project) else "another tenant's gang"
+    text = f"it was last preempted for {gang} ({RULE_NAMES[rule]})"
+    exam.findings.note("preemption", text)
+    return f"; {text}"
+
+
+def _why_no_preemption(exam: Examination) -> str:
+    state, policy, block = exam.state, exam.state.policy, exam.block
+    if policy.preempt == "off":
+        return "preemption is disabled"
+    if block is None and exam.places is not None:
+        return "not needed"
+    if not may_preempt(state, exam.shape, exam.live):
+        return f"cannot preempt other gangs: {_why_no_victims(exam)}"
+    if len(state.allocations) > MAX_ACTIVE_ATTEMPTS:
+        return f"not checked, because more than {MAX_ACTIVE_ATTEMPTS:,} attempts are active"
+    if block is None and exam.reservation is None and exam.recovery is None and not exam.kept:
+        return "it would not fit on the usable nodes even if all running gangs were preempted"
+    if _starts_soon(exam):
+        return f"not yet: enough resources should become free within {duration_text(policy.patience_ms)}"
+    candidate = candidate_of(state, exam.lane, exam.entry)
+    is_dirty = state.ready_queue.is_dirty
+    with quota_set_aside(state, exam.kept):
+        plan = plan_preemption(state, candidate, exam.domains, block, exam.now_ms)
+        is_too_early = plan == (None, None) and bool(next_unprotected_ms(state, exam.now_ms))
+        if is_too_early:
+            plan = plan_preemption(state, candidate, exam.domains, block, exam.now_ms + policy.min_runtime_ms)
+    state.ready_queue.is_dirty = is_dirty  # an explanation must not trigger a scheduling cycle
+    exam.can_preempt_later = plan != (None, None)
+    if plan.yields_to is not None:
+        text = f"held back: preempting would delay {exam.visibility.entry(state, plan.yields_to.entry)}"
+        exam.findings.note("preemption", text)
+        return text
+    if plan.found is None:
+        return NO_VICTIMS
+    exam.findings.preempts = "after-min-runtime" if is_too_early else "in-its-turn"
+    return VICTIMS_TOO_YOUNG if is_too_early else WILL_PREEMPT
+
+
+def _why_no_victims(exam: Examination) -> str:
+    is_lent = any(lends(level, exam.shape.asked) for level in exam.tenant.chain())
+    reason = (
+        "its tenant would exceed its nominal quota" if is_lent else "no other tenant is borrowing its tenant's quota"
+    )
+    return reason + (", and its project has no lower-priority work" if exam.state.policy.preempt == "all" else "")
+
+
+def _starts_soon(exam: Examination) -> bool:
+    """Return whether the item is expected to start without preemption before its patience runs out."""
+    state = exam.state
+    deadline_ms = patience_deadline_ms(state, exam.lane, exam.entry, exam.now_ms)
+    if exam.block is None or deadline_ms <= exam.now_ms:
+        return exam.reservation is not None and exam.reservation.start_at_ms <= deadline_ms
+    with state.allocations.trial():  # discard the end times computed here, so that they do not affect scheduling
+        return bool(
+            defer_preemption_until_ms(
+                state, exam.shape, exam.tenant, exam.domains, exam.block, exam.now_ms, deadline_ms
+            )
+        )

@@ -1,0 +1,65 @@
+"""The `space` check of `ffd why`: whether a pending item fits on the resources that are free now."""
+
+from __future__ import annotations
+
+from ffd.core._explain.examination import Examination
+from ffd.core._explain.recovery import other_hold_text
+from ffd.core._explain.shortfall import (
+    holders_on,
+    nearest,
+)
+from ffd.core._scheduler.fit.placement import find_places
+from ffd.core._scheduler.pending_item import time_until_text
+from ffd.core._scheduler.retry_placement import suspect_text, suspect_to_avoid
+from ffd.core._text import counted, some
+from ffd.core.model import Place
+from ffd.core.pages import Check
+
+
+def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
+    state, subject = exam.state, exam.subject
+    if exam.is_brief and not state.recovering:
+        if state.capacity.version in (exam.shape.blocked_at, exam.lane.blocked_at):
+            return Check(name="space", verdict="wait", detail="")  # a cycle already found that it does not fit
+        if exam.is_held():
+            return Check(name="space", verdict="pass", detail="")  # a cycle already found that it fits
+    exam.places = free_places(exam)
+    if exam.places is not None:
+        nodes = list(dict.fromkeys(place.node for place in exam.places))
+        facts = {"replicas": len(exam.places), "nodes": nodes[:100]}
+        return Check(name="space", verdict="pass", detail=f"fits now on {some(nodes)}", facts=facts)
+    if fits_on_kept_nodes:
+        exam.findings.is_behind_recovery = True
+        return Check(name="space", verdict="pass", detail="fits only on nodes that are kept for another gang")
+    if exam.is_brief:
+        return Check(name="space", verdict="wait", detail="")
+    near = nearest(state, subject, exam.domains, exam.models(exam.sizes[-1]))
+    exam.findings.short_part, avoided = near.part, []
+    suspect = suspect_to_avoid(state, exam.live, subject.task, subject.number, exam.now_ms)
+    if suspect is not None:
+        avoided.append(suspect_text(suspect))
+    if exam.kept:
+        avoided.append(other_hold_text(state, exam.kept, exam.visibility, exam.now_ms))
+    if state.capacity.withheld and subject.ask.gpu_count:
+        avoided.append(f"quarantined GPUs on {some(sorted(state.capacity.withheld))} accept no work")
+    exam.findings.note("space", *near.notes, *avoided)
+    detail = "; ".join((near.detail + _elastic_text(exam), *avoided))
+    if not exam.holders:
+        exam.holders = holders_on(state, near.nodes, exam.visibility, exam.now_ms)
+    return Check(name="space", verdict="wait", detail=detail, facts=near.facts)
+
+
+def free_places(exam: Examination) -> tuple[Place, ...] | None:
+    ask, gang = exam.subject.ask, exam.subject.task.gang
+    found = (find_places(exam.state.capacity, ask, gang, n, exam.domains, exam.models(n)) for n in exam.sizes)
+    return next(filter(None, found), None)
+
+
+def _elastic_text(exam: Examination) -> str:
+    """Describe when an elastic gang will accept its minimum size, or return "" if that does not apply."""
+    gang, since_ms = exam.subject.task.gang, exam.live.waits_since_ms(exam.subject.name, exam.subject.number)
+    if not gang.min_replicas or exam.subject.is_small or since_ms is None:
+        return ""
+    exam.findings.shrinks_at_ms = since_ms + gang.wait_ms
+    when = time_until_text(exam.findings.shrinks_at_ms, exam.now_ms)
+    return f"; {when} it will accept as few as {counted(gang.min_replicas, 'replica')}"
