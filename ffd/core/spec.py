@@ -337,6 +337,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     written_needs: tuple[str, ...] = ()
     optional_checkpoint: tuple[str, ...] = ()  # the names of the artifacts with that field
     pause_on_nan: bool = False
+    result_types: dict[str, str] = {}  # on a join task, the type in expressions of each of `SubworkflowCopy.results`
 
     @property
     def is_fanout(self) -> bool:
@@ -400,10 +401,18 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     late_params: dict[str, str] = {}  # unprefixed name -> expression, for values that are only known at run time
     label: str = ""  # in a fan-out, identifies the copy by its values instead of its position
     shares_run_dir: bool | None = None  # the field `share_run_dir`, if it is set and the sub-workflow is repeated
+    results: dict[str, str] = {}  # a key such as `loss` or `model.uri` -> expression, which is evaluated on reading
 
     @property
     def is_repeated(self) -> bool:
         return self.has_run_dir or self.shares_run_dir is not None
+
+
+class _Result(msgspec.Struct, frozen=True, gc=False):
+    """A value that a workflow gives to its parent. See `core._document.subworkflow_results`."""
+
+    source: str  # a CEL expression
+    type: OutputType
 
 
 class Code(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -433,6 +442,7 @@ class Spec(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     rules: int = 1  # version of the failure semantics (see `Dag.is_failure_allowed`); new specs use the latest
     subworkflows: tuple[SubworkflowCopy, ...] = ()  # a copy precedes the copies that are nested in it
     code: Code | None = None
+    results: dict[str, _Result] = {}  # the top-level `outputs`; empty in a main workflow, which has no reader for them
 
 
 SEMANTICS_VERSION: Final = 2
@@ -445,6 +455,7 @@ _EMPTY: dict[str, Any] = {}
 _DICT_FIELDS = (
     *("bindings", "with_", "env", "files", "matrix", "outputs", "file_names", "secrets", "request_fields"),
     "role_programs",
+    "result_types",
 )
 _INTERNED_FIELDS = ("resources", "gang", "timeouts")
 INTERN_CACHE_SIZE = 4_096  # maximum number of distinct interned values

@@ -170,10 +170,10 @@ def test_expanded_expression_size_is_limited() -> None:
     text = """
 tasks:
   a: {foreach: "range(70)", use: {tasks: {b: {run: b, outputs: {x: int}}}}}
-  best: {command: ["${{ min(tasks.a.outputs.x) }}"]}
+  best: {command: ["${{ tasks.a.state }}"]}
 """
     assert "refers to too many tasks" in first_error(text)
-    assert spec_of(text.replace("70", "64")).tasks[-1].name == "best"
+    assert spec_of(text.replace("70", "63")).tasks[-1].name == "best"
 
 
 def test_empty_foreach_runs_no_subworkflow() -> None:

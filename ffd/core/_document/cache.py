@@ -156,25 +156,33 @@ def names_used(task: Task) -> frozenset[str]:
     return frozenset(name for source in sources(task) for name in references(source))
 
 
-def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task]) -> bool:
+def requires_same_result(need: Need, task: Task, tasks: Mapping[str, Task], indirect: Sequence[str] = ()) -> bool:
     """Return whether the cached result of `task` becomes invalid whenever its dependency `need` runs again.
 
     This is normally true. The exception is an uncached dependency from which `task` reads only plain output values,
     such as numbers. The cached result then stays valid for as long as those values are unchanged. URIs and artifacts
-    are not plain values, because the data that they point to can change.
+    are not plain values, because the data that they point to can change. `indirect` is as for `outputs_read`.
     """
     parent = tasks[need.task]
     if parent.cache is not None or parent.is_workflow:
         return True
-    outputs = outputs_read(task, parent)
+    outputs = outputs_read(task, parent, indirect)
     return not outputs or any(parent.outputs[name] == "uri" or parent.is_artifact(name) for name in outputs)
 
 
-def outputs_read(task: Task, parent: Task) -> list[str]:
-    """Return the outputs and artifacts of `parent` that the cache key or the `foreach` of `task` uses."""
+def input_sources(task: Task) -> list[str]:
+    """Return the expressions of the task's cache key and of its `foreach`."""
     foreach_sources = task.foreach.expressions if isinstance(task.foreach, Template) else ()
-    names = (name for source in (*sources(task), *foreach_sources) for name in references(source))
-    matches = filter(None, map(_OUTPUT.match, names))
+    return [*sources(task), *foreach_sources]
+
+
+def outputs_read(task: Task, parent: Task, indirect: Sequence[str] = ()) -> list[str]:
+    """Return the outputs and artifacts of `parent` that the cache key or the `foreach` of `task` uses.
+
+    `indirect` has the variables that the task reads through the results of sub-workflows.
+    """
+    names = [name for source in input_sources(task) for name in references(source)]
+    matches = filter(None, map(_OUTPUT.match, [*names, *indirect]))
     return [match[2] for match in matches if match[1] == parent.name and match[2] in parent.outputs]
 
 

@@ -43,6 +43,7 @@ from ffd.core._document.subworkflow import SubworkflowReader
 from ffd.core._document.subworkflow_counting import count_subworkflows
 from ffd.core._document.subworkflow_inlining import Subworkflow, inline_subworkflows
 from ffd.core._document.subworkflow_library import Document, Library, Place
+from ffd.core._document.subworkflow_results import ResultReader
 from ffd.core._document.tasks import TaskReader
 from ffd.core._document.volumes import read_volume
 from ffd.core.spec import SEMANTICS_VERSION, Param, Spec, Task
@@ -205,17 +206,21 @@ class _Compiler:
             self.main_code = MainCode.of(code, self.place.file)
         check_caches(tasks, ("tasks",), self.faults, has_code=self.main_code is not None)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
+        results = ResultReader({} if raw.outputs is UNSET else raw.outputs, self.faults, self.limits)
         subworkflow_reader = self._subworkflow_reader(raw, finals, params)
         subworkflows: dict[str, Subworkflow] = {}
         if subworkflow_reader is not None:
             errors_before = len(self.faults)
-            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, reader.texts.sites)
+            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, [*reader.texts.sites, *results.sites])
             self.by_params |= subworkflow_reader.by_params
             if len(self.faults) > errors_before:
                 return None  # Avoid follow-on errors in expressions that read the sub-workflows' outputs.
         spec = self._spec(raw, default_name, tasks, final_tasks, params)
         self._check_header(raw, reader.texts)
         check_expressions(spec, reader.texts.sites, self.faults, self.limits)
+        with_results = results.add_to(spec)
+        if self.place.trail:  # The results of a main workflow are only checked.
+            spec = with_results
         if subworkflow_reader is not None and not len(self.faults):
             subworkflow_reader.check_deferred_params(spec, subworkflows)
         if subworkflows and not len(self.faults):

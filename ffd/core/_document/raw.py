@@ -276,6 +276,7 @@ class RawDocument(Raw, frozen=True, gc=False, rename={"finally_": "finally"}):
     finally_: Tasks | UnsetType = UNSET
     storage: RawVolume | UnsetType = UNSET
     code: str | RawCode | UnsetType = UNSET
+    outputs: Annotated[dict[str, str], Meta(extra_json_schema={"propertyNames": _NAME})] | UnsetType = UNSET
 
 
 class RawParam(Raw, frozen=True, gc=False):

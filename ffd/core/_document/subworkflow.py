@@ -26,7 +26,7 @@ from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.params import Given, known_values, value_of
 from ffd.core._document.raw import RawTask
 from ffd.core._document.scalars import InvalidScalar
-from ffd.core._document.subworkflow_inlining import Child, Subworkflow, as_cel
+from ffd.core._document.subworkflow_inlining import Child, Subworkflow, as_cel, searched_results
 from ffd.core._document.subworkflow_library import (
     Document,
     Place,
@@ -42,7 +42,7 @@ _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejec
 )  # fmt: skip
 _FIELD_HINTS = {  # Hints for fields that are not allowed with `use`.
     "max_parallel": "set `max_parallel` at the top level of this file to limit the whole workflow's concurrency",
-    "outputs": "declare outputs in the sub-workflow's tasks, and read them as tasks.{name}.outputs.OUTPUT",
+    "outputs": "declare `outputs` at the top level of the sub-workflow, and read them as tasks.{name}.outputs.OUTPUT",
     "approve": "put `approve` on a separate task that this task depends on",
 }
 _WORKFLOW_WIDE_FIELDS = (
@@ -127,7 +127,9 @@ class SubworkflowReader:
         source = repr(raw.use) if document.within else document.place.file
         outputs = _output_producers(children[0].spec)
         shares = None if raw.share_run_dir is UNSET else raw.share_run_dir
-        return Subworkflow(tuple(children) if bindings else (), outputs, task.is_fanout, bindings, source, shares)
+        results = _declared_results(children, outputs)
+        copies = tuple(children) if bindings else ()
+        return Subworkflow(copies, outputs, task.is_fanout, bindings, source, shares, results)
 
     def copies(self, task: Task, raw: RawTask, path: Path) -> Iterator[tuple[Document, Given]]:
         """Yield the sub-workflow and its arguments for each copy that `read` would make, without compiling it."""
@@ -153,7 +155,7 @@ class SubworkflowReader:
             )
             if subworkflow is not None:
                 subworkflows[task.name] = subworkflow
-        outputs = {name: _output_types(entry.outputs) for name, entry in subworkflows.items()}
+        outputs = {name: _output_types(entry) for name, entry in subworkflows.items()}
         for site in sites:
             for name in references(site.source):
                 parent, _, attribute = name.removeprefix("tasks.").partition(".")
@@ -188,15 +190,17 @@ class SubworkflowReader:
         message, hint = "", ""
         if attribute == "attempts":
             message = f"`{parent}` is a sub-workflow, so it has no `attempts`"
+        elif output in subworkflow.results:
+            return False
         elif attribute != "state" and not declared:
             message = f"no task in sub-workflow `{parent}` declares the output {quote(output)}"
-            hint = nearest(output, subworkflow.outputs)
+            hint = nearest(output, [*subworkflow.results, *subworkflow.outputs])
         elif len(declared) > 1:
             message = (
                 f"output {quote(output)} is ambiguous, because several tasks in sub-workflow `{parent}` "
                 f"declare it: {', '.join(declared[:5])}"
             )
-            hint = "give these outputs different names"
+            hint = "declare which one is meant in the sub-workflow's top-level `outputs`, or `return` it in Python"
         if message:
             self.faults.add(site.path, message, hint=hint, text=site.source, template=site.template, code="expression")
         return bool(message)
@@ -392,16 +396,23 @@ def _param_hint(name: str, declared: Iterable[str]) -> str:
     return nearest(name, declared) or f"declared parameters: {', '.join(list(declared)[:10]) or 'none'}"
 
 
-def _output_types(outputs: Mapping[str, list[Task]]) -> dict[str, OutputType]:
-    """Return the types of a sub-workflow's outputs, for type-checking expressions in the parent workflow.
+def _output_types(subworkflow: Subworkflow) -> dict[str, OutputType]:
+    """Return the types of a sub-workflow's outputs, for type-checking expressions in the parent workflow."""
+    searched = {key: result.type for key, result in searched_results(subworkflow).items()}
+    return {**searched, **subworkflow.results}
 
-    `outputs` maps each output name to the tasks that declare it. An output of a fan-out task is a list, with one value
-    per task instance. Outputs have no list type, so such an output gets the type `json`.
+
+def _declared_results(children: list[Child], producers: Mapping[str, list[Task]]) -> dict[str, OutputType]:
+    """Return the types of the declared results, except those that a search by name finds anyway.
+
+    Declaring such a result therefore changes neither the compiled tasks nor their cache keys.
     """
     types: dict[str, OutputType] = {}
-    for output, (task, *_) in outputs.items():
-        kinds = {output: task.outputs[output], **(task.types_of(output) if task.is_artifact(output) else {})}
-        types |= dict.fromkeys(kinds, "json") if task.is_fanout else kinds
+    for key, result in children[0].spec.results.items():
+        name = key.partition(".")[0]
+        found = [f"tasks.{task.name}.outputs.{name}" for task in producers.get(name, ())]
+        if any(found != [child.spec.results[name].source] for child in children):
+            types[key] = result.type
     return types
 
 

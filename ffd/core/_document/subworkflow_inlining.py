@@ -36,9 +36,9 @@ from ffd.core._document.run_dir_sharing import (
     warn_of_unshared_files,
 )
 from ffd.core._document.scalars import NAME
-from ffd.core._expr import LIMITS, ExprError, references, renamed
+from ffd.core._expr import LIMITS, ExprError, declared_type, references, renamed
 from ffd.core._roles import map_roles
-from ffd.core.spec import Need, NeedOutcome, Param, Spec, SubworkflowCopy, Task, Template, Text
+from ffd.core.spec import Need, NeedOutcome, OutputType, Param, Spec, SubworkflowCopy, Task, Template, Text, _Result
 
 Rename = Callable[[str], str]
 _PARAM = re.compile(rb"params\.(\w+)")
@@ -70,6 +70,7 @@ class Subworkflow(NamedTuple):
         bindings: The values of `item` and `matrix.<key>` for each copy.
         source: Identifies the sub-workflow's definition. It is equal for tasks that use the same file.
         shares_run_dir: The task's `share_run_dir`, or None.
+        results: The types of those of the copies' `Spec.results` that are evaluated on reading.
     """
 
     children: tuple[Child, ...]
@@ -78,6 +79,34 @@ class Subworkflow(NamedTuple):
     bindings: Sequence[Mapping[str, Any]] = ()
     source: str = ""
     shares_run_dir: bool | None = None
+    results: Mapping[str, OutputType] = {}
+
+
+def searched_results(subworkflow: Subworkflow) -> dict[str, _Result]:
+    """Return the outputs of a sub-workflow's tasks as results, except those that a declared result hides."""
+    results: dict[str, _Result] = {}
+    for name, (task, *_) in subworkflow.outputs.items():
+        if name in subworkflow.results:
+            continue
+        found = {name: _Result(f"tasks.{task.name}.outputs.{name}", task.outputs[name])}
+        if task.is_artifact(name):
+            for key, kind in task.types_of(name).items():
+                found[key] = _Result(f"tasks.{task.name}.artifacts.{key}", kind)
+        if task.is_fanout:  # Outputs have no list type.
+            found = {key: _Result(result.source, "json") for key, result in found.items()}
+        results.update(found)
+    return results
+
+
+def with_searched_results(subworkflow: Subworkflow) -> Subworkflow:
+    """Declare each unambiguous output as a result, so that a reader needs one variable instead of one for each copy."""
+    searched = searched_results(subworkflow)
+    added = {key: each for key, each in searched.items() if len(subworkflow.outputs[key.partition(".")[0]]) == 1}
+    children = [
+        child._replace(spec=replace(child.spec, results=child.spec.results | added)) for child in subworkflow.children
+    ]
+    types = {key: result.type for key, result in added.items()}
+    return subworkflow._replace(children=tuple(children), results={**subworkflow.results, **types})
 
 
 def inline_subworkflows(
@@ -92,7 +121,7 @@ def inline_subworkflows(
     `used` maps the name of each `use` task to its sub-workflow.
     """
     try:
-        inlined = _inline_all(spec, used, _Rewriter(used, budget or Budget(limits)))
+        inlined = _inline_within_limits(spec, used, budget or Budget(limits))
     except ExprError as error:
         faults.add(("tasks",), error.message, hint=error.hint, code="limit")
         return spec
@@ -153,6 +182,17 @@ def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagno
                 break
 
 
+def _inline_within_limits(spec: Spec, used: Mapping[str, Subworkflow], budget: Budget) -> Spec:
+    """Inline the sub-workflows. If an expression has no room for a variable of each copy, read results instead."""
+    totals = budget.totals.copy()
+    try:
+        return _inline_all(spec, used, _Rewriter(used, budget))
+    except ExprError:
+        budget.totals = totals
+    declared = {name: with_searched_results(subworkflow) for name, subworkflow in used.items()}
+    return _inline_all(spec, declared, _Rewriter(declared, budget))
+
+
 def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -> Spec:
     names.count_growth(spec)
     tasks: list[Task] = []
@@ -172,12 +212,18 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
         shares = subworkflow.shares_run_dir if is_repeated else None
         for child, label in zip(subworkflow.children, _labels(subworkflow), strict=False):
             child_tasks, child_finals, (own, *nested) = _inline_child(child, outer, names, is_repeated and not shares)
-            copies += (replace(own, label=label, shares_run_dir=shares), *nested)
+            own_results = {key: own.results[key] for key in subworkflow.results}
+            copies += (replace(own, label=label, shares_run_dir=shares, results=own_results), *nested)
             tasks += child_tasks
             finals += child_finals
             params += [_prefixed_param(param, child) for param in child.spec.params if param.name not in child.later]
             ends += [Need(child.prefix + name, "not-failed") for name in _exit_tasks(child.spec.tasks)]
-        tasks.append(Task(task.name, "run", (*outer.needs, *ends), outer.when, foreach=(), line=task.line))
+        types = {key: declared_type(kind, fanout=subworkflow.is_fanout) for key, kind in subworkflow.results.items()}
+        needs = (*outer.needs, *ends)
+        tasks.append(Task(task.name, "run", needs, outer.when, foreach=(), line=task.line, result_types=types))
+    results = {
+        key: _Result(_rewrite_expression(each.source, names.of), each.type) for key, each in spec.results.items()
+    }
     finals += [_renamed(task, names.of) for task in spec.finally_tasks]
     # A copy counts for `tasks.T.succeeded` only if it has all the outputs that are read this way.
     required = {
@@ -187,7 +233,12 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
     }
     tasks = [replace(task, outputs=required[task.name]) if task.name in required else task for task in tasks]
     return replace(
-        spec, tasks=tuple(tasks), finally_tasks=tuple(finals), params=tuple(params), subworkflows=tuple(copies)
+        spec,
+        tasks=tuple(tasks),
+        finally_tasks=tuple(finals),
+        params=tuple(params),
+        subworkflows=tuple(copies),
+        results=results,
     )
 
 
@@ -227,7 +278,7 @@ class _Rewriter:
         """Return the expression that replaces the variable `name` after inlining.
 
         For example, `tasks.train.outputs.loss` becomes `tasks.train__fit.outputs.loss` if the task `fit` in the
-        sub-workflow `train` declares that output. Variables that do not refer to a sub-workflow are unchanged.
+        sub-workflow `train` declares that output. Declared results and all other variables are unchanged.
         """
         replacement = self._replacement(name)
         self.budget.add("expanded_bytes", len(replacement) - len(name))
@@ -250,6 +301,8 @@ class _Rewriter:
                 self.succeeded_outputs.setdefault(task, set()).add(variable.split(".")[1])
             return name
         output = attribute.split(".")[1]
+        if output in used.results:
+            return name
         variables = [f"tasks.{child.prefix}{used.outputs[output][0].name}.{attribute}" for child in used.children]
         return f"[{', '.join(variables)}]" if used.is_fanout else variables[0]
 
@@ -261,6 +314,7 @@ class _Rewriter:
         - Its condition is `done`. The task then depends on every task of the sub-workflow.
         - The task is cached, so its cache key must reflect the sub-workflow's results. It then depends on the
           tasks whose outputs it reads. If it reads no outputs, it depends on every task of the sub-workflow.
+          The tasks behind a declared result are found at run time instead (see `same_work.upstream_tasks`).
         """
         dependencies = list(task.needs)
         for used, names, outcome in self._inner_needs(task):
@@ -278,7 +332,7 @@ class _Rewriter:
                 prefixes = (f"tasks.{need.task}.outputs.", f"tasks.{need.task}.artifacts.")
                 read = {name.split(".")[3] for name in names_used(task) if name.startswith(prefixes)}
                 if read and not any(name.startswith(f"tasks.{need.task}.succeeded.") for name in names_used(task)):
-                    names = sorted({used.outputs[output][0].name for output in read})
+                    names = sorted({used.outputs[output][0].name for output in read if output not in used.results})
             yield used, names, "done" if need.outcome == "done" else "not-failed"
 
 
@@ -332,6 +386,8 @@ def _inline_child(
         tasks.append(prefixed)
     finals = [_prefixed_task(task, child.prefix, rename) for task in child.spec.finally_tasks]
     own = SubworkflowCopy(child.prefix, outer.name, tuple(t.name for t in (*tasks, *finals)), has_run_dir, deferred)
+    results = {key: _rewrite_expression(result.source, rename) for key, result in child.spec.results.items()}
+    own = replace(own, results=results)
     return tasks, finals, [own, *(_prefixed_copy(copy, child.prefix, rename) for copy in child.spec.subworkflows)]
 
 
@@ -342,6 +398,7 @@ def _prefixed_copy(copy: SubworkflowCopy, prefix: str, rename: Rename) -> Subwor
         task=prefix + copy.task,
         tasks=tuple(prefix + name for name in copy.tasks),
         late_params={name: _rewrite_expression(source, rename) for name, source in copy.late_params.items()},
+        results={key: _rewrite_expression(source, rename) for key, source in copy.results.items()},
     )
 
 

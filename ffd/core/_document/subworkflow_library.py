@@ -107,7 +107,8 @@ def find_document(
             for ancestor, use_line in trail[files.index(file) :]
         ]
         message = f"workflow files include each other in a cycle: {' -> '.join([*cycle, file])}"
-        faults.add(path, message, hint="remove one of these `use` references", code="cycle")
+        hint = "remove one of these `use` references; to repeat steps, chain a fixed number of tasks that have `when`"
+        faults.add(path, message, hint=hint, code="cycle")
         return None
     parsed = place.library.find(file)
     if parsed is None:

@@ -189,7 +189,9 @@ def output_types(task: Task) -> dict[str, str]:
     kinds = dict(task.outputs)
     for name in filter(task.is_artifact, task.outputs):
         kinds |= task.types_of(name)
-    return {name: declared_type(kind, fanout=task.is_fanout) for name, kind in kinds.items()}
+    types = {name: declared_type(kind, fanout=task.is_fanout) for name, kind in kinds.items()}
+    types.update(task.result_types)
+    return types
 
 
 def _unknown_artifact(task: str, reference: str, outputs: Mapping[str, str]) -> Problem:

@@ -115,6 +115,7 @@ class Dag:
     Attributes:
         tasks: The definitions of all main and `finally` tasks, keyed by name.
         vertices: The graph vertex of each task, keyed by name.
+        copies: For each join task, the copies of its sub-workflow, in item order.
         enclosing: For each task of a sub-workflow, the sub-workflow copies that contain it, outermost first.
         followers: For each task, the tasks that must be placed in the same topology domain (`with`).
         has_bounds: Whether the workflow or any of its tasks sets `max_parallel`.
@@ -129,6 +130,7 @@ class Dag:
         "_requests",
         "_reverse_order",
         "_scope",
+        "copies",
         "enclosing",
         "finally_names",
         "followers",
@@ -150,7 +152,9 @@ class Dag:
         self.finally_names: tuple[str, ...] = self.names[len(spec.tasks) :]
         self.vertices: dict[str, Vertex] = self._vertices()
         self.enclosing: dict[str, list[SubworkflowCopy]] = {}
+        self.copies: dict[str, list[SubworkflowCopy]] = {}
         for copy in spec.subworkflows:
+            self.copies.setdefault(copy.task, []).append(copy)
             for name in copy.tasks:
                 self.enclosing.setdefault(name, []).append(copy)
         self.followers: dict[str, list[Task]] = {}

@@ -28,9 +28,12 @@ from ffd.core._text import utc_text
 from ffd.core._workflow.fanout import binding, item_count
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.skipped_attempts import attempt_numbers
+from ffd.core._workflow.subworkflow_results import required_results, result_sources, results_read
 from ffd.core._workflow.subworkflows import run_state
 from ffd.core._workflow.succeeded_items import succeeded_items
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
+
+_REASON_CHARS = 1_000  # Each result in a chain adds to the start of the message.
 
 
 def _too_long_error(sources: tuple[str, ...]) -> ExprError:
@@ -65,6 +68,7 @@ class ExprContext(Mapping[str, Any]):
         self._index = index
         self._meter = meter
         self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
+        self._results: dict[tuple[str, str], list[Any]] = {}  # see `_copy_results`
 
     def __getitem__(self, name: str) -> Any:
         root, _, rest = name.partition(".")
@@ -174,7 +178,10 @@ class ExprContext(Mapping[str, Any]):
             return max((item.number for item in task.items), default=0)
         if attribute.startswith("succeeded."):
             return self._succeeded(name, attribute.removeprefix("succeeded."))
-        output, _, field = attribute.partition(".")[2].partition(".")
+        key = attribute.partition(".")[2]
+        if key in task.vertex.spec.result_types:
+            return self._result(name, key)
+        output, _, field = key.partition(".")
         try:
             value = output_value(self._live, name, output)
         except KeyError:
@@ -184,10 +191,55 @@ class ExprContext(Mapping[str, Any]):
             raise NoValue(reason) from None
         return _artifact_field(value, field) if field else value
 
+    def _result(self, name: str, key: str) -> Any:
+        """Return a result of the sub-workflow `name`. For a fan-out, return a list with one value per copy."""
+        values = _require_values(self._copy_results(name, key))
+        copies = self._live.dag.copies.get(name)
+        if copies and not copies[0].label:
+            return values[0]
+        return values
+
+    def _copy_results(self, name: str, key: str) -> list[Any]:
+        """Return a result's value in each copy of the sub-workflow `name`, or an `ExprError` where it has none.
+
+        A long chain of sub-workflows can pass a value on, so this uses a stack instead of recursion.
+        """
+        dag = self._live.dag
+        stack = [(name, key)]
+        while stack:
+            result = stack.pop()
+            if result in self._results:
+                continue
+            known = _known_results(self._live, result[0])
+            if result[1] in known:
+                self._results[result] = known[result[1]]
+                continue
+            sources = result_sources(dag, result[0], result[1])
+            missing = [each for each in results_read(dag, sources) if each not in self._results]
+            if missing:
+                stack += [result, *missing]
+                continue
+            meter = Meter()  # The reader's own budget must not depend on whether the values were known.
+            values = [self._value_or_error(dag.tasks[result[0]], source, meter) for source in sources]
+            self._results[result] = known[result[1]] = values
+        return self._results[name, key]
+
+    def _value_or_error(self, join: Task, source: str, meter: Meter) -> Any:
+        try:
+            return evaluate(self._live.dag.program(join, source, once=True, expect="any"), self, meter=meter)
+        except ExprError as error:
+            if error.field:  # An exceeded limit must not silently remove a copy from `succeeded`.
+                raise
+            return ExprError(error.message[-_REASON_CHARS:])
+
     def _succeeded(self, name: str, attribute: str) -> Any:
         """Return the list `tasks.<name>.succeeded.<attribute>`, which has one value per successful item."""
         if name not in self._succeeded_items:
-            self._succeeded_items[name] = succeeded_items(self._live, name)
+            found = succeeded_items(self._live, name)
+            for _, required in required_results(self._live.dag, name):
+                by_copy = self._copy_results(name, required)
+                found = {index: each for index, each in found.items() if not isinstance(by_copy[index], ExprError)}
+            self._succeeded_items[name] = found
         items = self._succeeded_items[name]
         kind, _, key = attribute.partition(".")
         if kind == "index":
@@ -196,6 +248,9 @@ class ExprContext(Mapping[str, Any]):
             task = self._live.dag.tasks[name]
             values = (binding(task, foreach_values(self._live, task), index)[kind] for index in items)
             return [value[key] if key else value for value in values]
+        if key in self._live.dag.tasks[name].result_types:
+            by_copy = self._copy_results(name, key)
+            return _require_values([by_copy[index] for index in items])
         output, _, field = key.partition(".")
         results = [outputs[output] for outputs in items.values()]
         return [_artifact_field(result, field) for result in results] if field else results
@@ -233,6 +288,28 @@ _ROOTS = {
     "matrix": ExprContext._matrix,
     "run": ExprContext._run,
 }
+
+
+def _known_results(live: LiveWorkflow, name: str) -> dict[str, list[Any]]:
+    """Return the memo of a successful sub-workflow's results, so that N readers of N copies need N evaluations."""
+    join = live.tasks[name]
+    if join.row.state != "succeeded":
+        return {}
+    key = f"{name} results"
+    version = (live.row.round, join.row.ended_at_ms)
+    known: tuple[LiveTask, tuple[int, int], dict[str, list[Any]]] | None = live.upstream_artifacts.get(key)
+    if known is None or known[0] is not join or known[1] != version:
+        known = (join, version, {})
+        live.upstream_artifacts[key] = known
+    return known[2]
+
+
+def _require_values(values: list[Any]) -> list[Any]:
+    """Return the results of a sub-workflow's copies, or raise `NoValue` if one of them is an error."""
+    for value in values:
+        if isinstance(value, ExprError):
+            raise NoValue(value.message)
+    return values
 
 
 def foreach_values(live: LiveWorkflow, task: Task) -> list[Any] | tuple[Any, ...] | None:
@@ -292,10 +369,10 @@ def _why_unset(task: LiveTask, name: str, output: str) -> str:
 def output_values(live: LiveWorkflow, name: str) -> dict[str, Any]:
     """Return all outputs of a successful task, with undeclared outputs last.
 
-    For a sub-workflow, return the outputs of its tasks.
+    For a sub-workflow, return its results and the other outputs of its tasks.
     """
     if live.dag.tasks[name].is_workflow:
-        return _subworkflow_outputs(live, name)
+        return _with_results(live, name, _subworkflow_outputs(live, name))
     outputs: dict[str, Any] = {}
     items = live.tasks[name].items
     first_outputs = items[0].outputs or {} if items else {}
@@ -304,6 +381,18 @@ def output_values(live: LiveWorkflow, name: str) -> dict[str, Any]:
             outputs[output] = output_value(live, name, output)
         except KeyError:
             continue
+    return outputs
+
+
+def _with_results(live: LiveWorkflow, name: str, searched: dict[str, Any]) -> dict[str, Any]:
+    """Add a sub-workflow's results to its tasks' outputs. Even a result without a value hides an output of its name."""
+    join = live.dag.tasks[name]
+    context = ExprContext(live, join)
+    outputs = {key: value for key, value in searched.items() if key not in join.result_types}
+    for key in join.result_types:
+        if "." not in key:
+            with suppress(NoValue, ExprError):
+                outputs[key] = context[f"tasks.{name}.outputs.{key}"]
     return outputs
 
 

@@ -24,6 +24,7 @@ from ffd.core._workflow.artifact_changes import SHARED, sharing_group
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.path_claims import UNIQUE_PATH_HINT
 from ffd.core._workflow.s3_inputs import copied_artifacts
+from ffd.core._workflow.subworkflow_results import variables_behind
 from ffd.core.effects import Artifact
 from ffd.core.spec import STORE, STORED_SCHEME, Task, Template
 
@@ -202,7 +203,9 @@ def referenced_tasks(live: LiveWorkflow, task: Task) -> list[str]:
     expanded: dict[str, Task] = {task.name: task}
     readers = [task]
     for _ in range(MAX_HOPS):
-        names = [name.split(".") for reader in readers for name in _variables(reader) if name.startswith("tasks.")]
+        names = [
+            name.split(".") for reader in readers for name in _variables(live, reader) if name.startswith("tasks.")
+        ]
         readers = []
         for parts in names:
             if parts[1] in live.tasks:
@@ -213,10 +216,11 @@ def referenced_tasks(live: LiveWorkflow, task: Task) -> list[str]:
     return sorted(found, key=lambda name: (-live.tasks[name].row.ended_at_ms, name))
 
 
-def _variables(task: Task) -> list[str]:
+def _variables(live: LiveWorkflow, task: Task) -> list[str]:
     foreach = task.foreach.expressions if isinstance(task.foreach, Template) else ()
     expressions = (*sources(task if task.cache is None else replace(task, cache=None)), *foreach)
-    return [name for source in expressions for name in references(source)]
+    direct = [name for source in expressions for name in references(source)]
+    return direct + variables_behind(live.dag, expressions)
 
 
 def _strings(values: list[Any]) -> Iterator[str]:

@@ -21,11 +21,12 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ffd.core._document.cache import outputs_read, requires_same_result, template_sources
+from ffd.core._document.cache import input_sources, outputs_read, requires_same_result, template_sources
 from ffd.core._expr import references
 from ffd.core._roles import role_tasks
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core._workflow.subworkflow_results import results_read, sources_behind, variables_behind
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template, Text, _GangRole
 
 # Every field of `Task` is in one of these groups, except for `gang`, `checkpoint` and `cache`, which count in part.
@@ -37,7 +38,7 @@ GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix")  # decide whether t
 EXECUTION_FIELDS: Final = (
     "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "approve",
     "preemptible", "request_fields", "resources_by_gpus", "stored_on_failure", "written_needs", "optional_checkpoint",
-    "pause_on_nan",
+    "pause_on_nan", "result_types",
 )  # fmt: skip
 
 EDITED_FILES_WARNING: Final = "cache.files"  # the key in `Item.warnings` that marks a result of edited files
@@ -115,16 +116,25 @@ def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
     """Return the sorted names of the upstream tasks whose rerun would change the work of `task`.
 
     A dependency without items, such as a skipped task, passes on its own dependencies. In `fetch -> augment -> train`,
-    `train` therefore depends on `fetch` when `augment` is skipped.
+    `train` therefore depends on `fetch` when `augment` is skipped. Reading a sub-workflow's result is like reading
+    the variables in its expression.
     """
     found: dict[str, None] = {}
+    indirect: dict[str, list[str]] = {}  # by task, the variables that are read through results
+    for variable in variables_behind(live.dag, input_sources(task)):
+        if variable.startswith("tasks."):
+            indirect.setdefault(variable.split(".")[1], []).append(variable)
     stack = [(need, True) for need in task.needs]
+    stack += [(Need(name), False) for name in indirect if name in live.tasks]
     while stack:
         need, is_direct = stack.pop()
         parent = live.tasks[need.task]
         if parent.vertex.spec.resolves_python:
             continue  # only the lock's content matters, and its checksum is in the task's `env`
-        if need.task in found or not (requires_same_result(need, task, live.dag.tasks) or _passes_path(parent, task)):
+        if need.task in found:
+            continue
+        variables = indirect.get(need.task, [])
+        if not (requires_same_result(need, task, live.dag.tasks, variables) or _passes_path(parent, task, variables)):
             continue
         found[need.task] = None
         if not parent.items and not (is_direct and _depends_on_inner_task(live.dag, task, need)):
@@ -133,16 +143,18 @@ def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
 
 
 def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
-    """Return whether `need` is a sub-workflow, and the compiler has made `task` depend on its relevant tasks."""
+    """Return whether `need` is a sub-workflow, whose relevant tasks are in the `needs` or results of `task`."""
     if not dag.tasks[need.task].is_workflow:
         return False
+    if any(name == need.task for name, _ in results_read(dag, input_sources(task))):
+        return True
     inner = re.compile(rf"{need.task}(_\d+)?{SUBWORKFLOW_SEPARATOR}")
     return any(inner.match(other.task) for other in task.needs)
 
 
-def _passes_path(parent: LiveTask, task: Task) -> bool:
+def _passes_path(parent: LiveTask, task: Task, indirect: list[str]) -> bool:
     """Return whether `task` reads an output of `parent` that looks like a path, whose data may have changed."""
-    outputs = outputs_read(task, parent.vertex.spec)
+    outputs = outputs_read(task, parent.vertex.spec, indirect)
     values = [item.outputs.get(output) for item in parent.items if item.outputs for output in outputs]
     while values:
         value = values.pop()
@@ -217,12 +229,20 @@ def _work(name: str, inputs: Inputs, reads_params: bool) -> Any:
         late = copies[-1].late_params if copies else {}
         sdk_params = visible_params(inputs.dag, inputs.params, name), late
         sources += late.values()
+        for need in task.needs:
+            results = inputs.dag.tasks[need.task].result_types
+            sources += [f"tasks.{need.task}.outputs.{result}" for result in results if "." not in result]
     shape = gang_templates(task)
     sources += (source for text in shape.values() if isinstance(text, Template) for source in text.expressions)
     return program(task, name), shape, templates, sdk_params, _params_in(sources, inputs)
 
 
 def _params_in(sources: Iterable[str], inputs: Inputs) -> dict[str, Any]:
-    """Return the values of the params that the expressions in `sources` use."""
-    names = (name for source in sources if source for name in references(source))
-    return {name: inputs.params.get(name.removeprefix("params.")) for name in names if name.startswith("params.")}
+    """Return the values of the params that `sources` use, and the expressions of the results that they read."""
+    expressions = [source for source in sources if source]
+    results = sources_behind(inputs.dag, expressions)
+    for behind in results.values():
+        expressions += behind
+    names = (name for source in expressions for name in references(source))
+    values = {name: inputs.params.get(name.removeprefix("params.")) for name in names if name.startswith("params.")}
+    return {**values, **{f"tasks.{result}": behind for result, behind in results.items()}}

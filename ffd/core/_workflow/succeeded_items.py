@@ -23,14 +23,17 @@ from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 
 
 def succeeded_items(live: LiveWorkflow, name: str) -> dict[int, dict[str, Any]]:
-    """Return the outputs of each item that succeeded with all declared outputs, keyed by index in ascending order."""
+    """Return the outputs of each item that succeeded with all declared outputs, keyed by index in ascending order.
+
+    The caller must still check a sub-workflow's declared results, because they are expressions.
+    """
     task = live.tasks[name]
     spec = task.vertex.spec
     if spec.is_workflow:
         candidates = _succeeded_copies(live, name)
     else:
         candidates = {index: item.outputs or {} for index, item in enumerate(task.items) if item.state == "succeeded"}
-    declared = {output.partition(".")[0] for output in spec.outputs}
+    declared = {output.partition(".")[0] for output in spec.outputs if output not in spec.result_types}
     return {index: outputs for index, outputs in candidates.items() if declared <= outputs.keys()}
 
 

@@ -24,6 +24,7 @@ DOCUMENT: Samples = {
     "on_exit": ({"z": {"run": "true"}}, {"finally_tasks"}),
     "storage": ({"claim": "data", "mount": "/data"}, {"tasks"}),
     "code": (".", {"code"}),
+    "outputs": ({"n": "${{ params.n }}"}, set()),  # only a sub-workflow keeps them
 }
 TASK: Samples = {
     "needs": (["other"], {"needs"}),

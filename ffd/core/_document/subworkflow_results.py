@@ -1,0 +1,120 @@
+"""Compile a workflow's top-level `outputs`, which are the results that it gives to a parent workflow.
+
+    outputs:                                         `Spec.results`
+      loss: ${{ tasks.test.outputs.error }}          loss          tasks.test.outputs.error
+      model: ${{ tasks.fit.artifacts.weights }}      model         tasks.fit.outputs.weights
+                                                     model.uri     tasks.fit.artifacts.weights.uri
+                                                     model.size    tasks.fit.artifacts.weights.size
+                                                     model.sha256  tasks.fit.artifacts.weights.sha256
+
+An expression with a whole artifact is repeated for each field, so it can also choose among artifacts. A name that is
+not declared is *searched*: it means the output of the only task that has it. `_workflow.subworkflow_results` has the
+run-time part.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from ffd.core._document.diagnostics import Diagnostics, quote
+from ffd.core._document.interpolation import Site, TextReader
+from ffd.core._document.limits import DocumentLimits
+from ffd.core._document.scalars import InvalidScalar, check_name
+from ffd.core._document.subworkflow_inlining import as_cel
+from ffd.core._expr import ExprError, Scope, compile_expr, references
+from ffd.core.spec import OutputType, Spec, Template, _Result
+
+_STRING: Final = r""""(?:[^"\\]|\\.)*"?|'(?:[^'\\]|\\.)*'?"""
+_WHOLE_ARTIFACT: Final = re.compile(
+    _STRING + r"|(?<![\w.])(?P<owner>tasks\.\w+\.(?:succeeded\.)?)artifacts\.(?P<name>\w+)\b(?!\s*\.)"
+)
+_OUTPUT_TYPES: Final[dict[str, OutputType]] = {"int": "int", "float": "float", "string": "string", "bool": "bool"}
+
+
+class ResultReader:
+    """A compiler for the `outputs` of one workflow file.
+
+    Attributes:
+        sites: The expression of each result, with the `uri` in place of each whole artifact.
+    """
+
+    def __init__(self, outputs: Mapping[str, str], faults: Diagnostics, limits: DocumentLimits) -> None:
+        self.sites: list[Site] = []
+        self._faults = faults
+        self._limits = limits
+        self._sources: dict[str, str] = {}
+        if len(outputs) > limits.outputs_count:
+            message = f"the workflow declares more than {limits.outputs_count} outputs (limit outputs_count)"
+            faults.add(("outputs",), message, code="limit")
+            return
+        for name, value in outputs.items():
+            self._read(name, value)
+
+    def _read(self, name: str, value: str) -> None:
+        path = ("outputs", name)
+        try:
+            check_name(name, "output")
+        except InvalidScalar as error:
+            self._faults.add(path, error.message, hint=error.hint, key=True)
+        if "${{" not in value:
+            hint = "say where the result comes from, as in ${{ tasks.train.outputs.loss }}"
+            self._faults.add(path, f"expected an expression, got {quote(value)}", hint=hint)
+            return
+        text = TextReader(self._faults, self._limits).text("", value, path)
+        if isinstance(text, Template):
+            source = as_cel({"$cel": text.parts}, {}).strip()
+        else:
+            source = as_cel(text, {})
+        self._sources[name] = source
+        self.sites.append(Site("", path, _with_field(source, "uri"), "any", False, 1))
+
+    def add_to(self, spec: Spec) -> Spec:
+        """Type-check the results, and return `spec` with them. Its sub-workflows must not be inlined yet."""
+        if not self._sources:
+            return spec
+        scope = Scope.of_spec(spec)
+        final_names = {task.name for task in spec.finally_tasks}
+        results: dict[str, _Result] = {}
+        for name, source in self._sources.items():
+            try:
+                results.update(self._compile(name, source, scope))
+            except ExprError as error:
+                self._faults.add(("outputs", name), error.message, hint=error.hint, code="expression")
+                continue
+            for variable in references(results[name].source):
+                if variable.startswith("tasks.") and variable.split(".")[1] in final_names:
+                    message = f"a result cannot read `{variable}`, because `finally` tasks run after the parent's tasks"
+                    self._faults.add(("outputs", name), message, hint="move that task to `tasks`")
+        return replace(spec, results=results)
+
+    def _compile(self, name: str, source: str, scope: Scope) -> dict[str, _Result]:
+        uri_source = _with_field(source, "uri")
+        if uri_source == source:
+            return {name: self._typed(source, scope)}
+        results = {f"{name}.uri": self._typed(uri_source, scope), name: self._typed(_with_field(source, ""), scope)}
+        for field in ("size", "sha256"):
+            with suppress(ExprError):  # An external artifact has only a URI.
+                results[f"{name}.{field}"] = self._typed(_with_field(source, field), scope)
+        return results
+
+    def _typed(self, source: str, scope: Scope) -> _Result:
+        program = compile_expr(source, scope, limits=self._limits.expressions)
+        return _Result(source, _OUTPUT_TYPES.get(program.type, "json"))
+
+
+def _with_field(source: str, field: str) -> str:
+    """Replace each whole artifact in an expression with its `field`, or with its JSON object if `field` is empty."""
+
+    def substitute(match: re.Match[str]) -> str:
+        if not match["owner"]:
+            return match[0]
+        if field:
+            return f"{match[0]}.{field}"
+        return f"{match['owner']}outputs.{match['name']}"
+
+    return _WHOLE_ARTIFACT.sub(substitute, source)

@@ -1,0 +1,78 @@
+"""Find the expressions behind the results of sub-workflows.
+
+    tasks.trial.outputs.loss   ->   [tasks.trial_0__test.outputs.error, tasks.trial_1__test.outputs.error]
+
+A task reads a result as one variable of the join task, here `trial`. No value is stored: `ExprContext` evaluates each
+copy's expression, which may read further results. Code that asks what a task reads must follow the same expressions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from ffd.core._expr import references
+from ffd.core._workflow.dag import Dag
+
+
+def result_of(dag: Dag, variable: str) -> tuple[str, str] | None:
+    """Return the join task and the key of the result that a variable reads, or None if it reads something else."""
+    root, _, rest = variable.partition(".")
+    name, _, attribute = rest.partition(".")
+    kind, _, key = attribute.removeprefix("succeeded.").partition(".")
+    task = dag.tasks.get(name)
+    if root == "tasks" and kind in ("outputs", "artifacts") and task is not None and key in task.result_types:
+        return name, key
+    return None
+
+
+def result_sources(dag: Dag, name: str, key: str) -> list[str]:
+    """Return the expression of a result in each copy of the sub-workflow `name`."""
+    return [copy.results[key] for copy in dag.copies.get(name, ())]
+
+
+def results_read(dag: Dag, sources: Iterable[str]) -> list[tuple[str, str]]:
+    """Return (join task, key) for the results that the expressions read directly."""
+    found: dict[tuple[str, str], None] = {}
+    for source in sources:
+        for variable in references(source):
+            result = result_of(dag, variable)
+            if result is not None:
+                found[result] = None
+            if ".succeeded." in variable:  # The required results decide which copies are listed.
+                found.update(dict.fromkeys(required_results(dag, variable.split(".")[1])))
+    return list(found)
+
+
+def required_results(dag: Dag, name: str) -> list[tuple[str, str]]:
+    """Return the results that a copy must have to be listed in `tasks.<name>.succeeded`."""
+    task = dag.tasks.get(name)
+    if task is None:
+        return []
+    return [(name, key) for key in task.outputs if key in task.result_types and "." not in key]
+
+
+def sources_behind(dag: Dag, sources: Iterable[str]) -> dict[str, list[str]]:
+    """Return the expressions of all results that `sources` read, also through other results, keyed by `TASK.KEY`."""
+    found: dict[str, list[str]] = {}
+    if not dag.copies:
+        return found
+    pending = results_read(dag, sources)
+    while pending:
+        name, key = pending.pop()
+        if f"{name}.{key}" not in found:
+            expressions = result_sources(dag, name, key)
+            found[f"{name}.{key}"] = expressions
+            pending += results_read(dag, expressions)
+    return found
+
+
+def variables_behind(dag: Dag, sources: Sequence[str]) -> list[str]:
+    """Return the variables of `sources`, with each result replaced by those that it reads, or [] without results."""
+    variables: list[str] = []
+    results = sources_behind(dag, sources)
+    if not results:
+        return variables
+    for expressions in (sources, *results.values()):
+        for source in expressions:
+            variables += [name for name in references(source) if result_of(dag, name) is None]
+    return variables
