@@ -47,6 +47,12 @@ def _with_cause(summary: str, cause: Cause | None) -> str:
     return f"{summary}: {text}" if text else summary
 
 
+def _retry_text(e: ev.ItemBackedOff) -> str:
+    if e.needs_usual_model:
+        return f"{_attempt_label(e)} ran out of GPU memory, and returns to its usual GPU model without using a retry"
+    return f"{_attempt_label(e)} will be retried"
+
+
 def _attempt_label(event: Any) -> str:
     return _label(event.attempt.task, event.attempt.item, event.attempt.attempt)
 
@@ -169,7 +175,7 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.ProgressMade: lambda e: f"{_attempt_label(e)} had made progress, so the retry backoff starts over",
     ev.RecoveryStarted: lambda e: f"{_attempt_label(e)} keeps its nodes for the next attempt",
     ev.RecoveryEnded: lambda e: f"{_attempt_label(e)} no longer keeps its nodes: {e.why}",
-    ev.ItemBackedOff: lambda e: f"{_attempt_label(e)} will be retried",
+    ev.ItemBackedOff: _retry_text,
     ev.ItemReady: lambda e: f"{_attempt_label(e)} ready again",
     ev.RequestsComputed: lambda e: f"resource requests were computed for items of {e.task}",
     ev.ItemQueued: lambda e: f"{_attempt_label(e)} is now within the max_parallel limit and is waiting for resources",

@@ -327,6 +327,8 @@ class _BatchWaiting(Waiting, frozen=True, gc=False):
     needed_ms: int = 0  # the time that nodes must have left
     held_nodes: tuple[str, ...] = ()  # kept for a recovering gang; `gang_count` is 0 if it needs no others now
     images: tuple[str, ...] = ()
+    timeout_ms: int = 0  # the longest `timeout.run`, if all of the gangs have one
+    accepts_substitutes: bool = False  # whether any GPU model will do (see `_cluster.substitute_gpus`)
 
 
 AnyEffect = Launch | Stop | Settled | CheckArtifacts | SetTimer | ClearTimers | Forget | Again

@@ -431,7 +431,7 @@ class Ledger:
             return
         a = e.attempt
         item = self.replayed.workflows[a.workflow].tasks[a.task].items[a.item]
-        if item.avoided is None or not item.avoided.suspect:
+        if not e.needs_usual_model and (item.avoided is None or not item.avoided.suspect):
             yield f"S26 {a.label()} used no retry, although its item suspects no node"
         counts = self._attempt_counts[(a.workflow, a.task, a.item), self._round[a.workflow]]
         counts.requeued += 1

@@ -6,12 +6,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from ffd.core import events as ev
+from ffd.core._cluster.substitute_gpus import is_other_model, is_out_of_gpu_memory, is_substitute, leaves_model_open
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._queue.groups import NEVER
 from ffd.core._quota.admission import permanent_quota_block
 from ffd.core._resources import amounts
 from ffd.core._role_request import ask_of
 from ffd.core._scheduler.end_times import FOREVER_MS
+from ffd.core._scheduler.node_expiry import node_needs
 from ffd.core._scheduler.proposal import Proposal
 from ffd.core._scheduler.recovery_holds import (
     MAX_BACKOFF_MS,
@@ -62,6 +64,21 @@ def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause:
     if progress_at_ms(item, attempt, state.policy, state.now_ms):
         return False
     return can_run_without(state, task, (item.avoided.suspect,))
+
+
+def has_outgrown_other_model(state: State, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> bool:
+    """Return whether an attempt ran out of GPU memory on a model that ffd chose in place of the task's usual one."""
+    if not state.capacity.batch_pools or not is_out_of_gpu_memory(cause):
+        return False
+    live = state.workflows[attempt_id.workflow]
+    task = live.spec_of(attempt_id.task, attempt_id.item)
+    fit = node_needs(state, live, task).fit
+    if fit is None or task.gang.topology_with or not leaves_model_open(task):
+        return False
+    known = state.capacity.nodes.get(cause.node)  # The allocation may have ended while no daemon was running.
+    if known is not None and is_substitute(known.node):
+        return True
+    return any(is_other_model(model, fit) for model in attempt.models)
 
 
 def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> int:

@@ -32,7 +32,7 @@ from ffd.core._resources import add_amounts, amounts_on
 from ffd.core._role_request import RoleRequest, ask_of, groups_of, parts_of
 from ffd.core._roles import role_tasks
 from ffd.core._scheduler.fit.role_pools import PoolLayout, PoolPart, layout_on
-from ffd.core._scheduler.node_expiry import estimate_ms, node_needs
+from ffd.core._scheduler.node_expiry import accepts_substitutes, estimate_ms, node_needs
 from ffd.core._scheduler.pending_item import PendingItem
 from ffd.core._scheduler.queue_order import head_of, in_order
 from ffd.core._scheduler.recovery_holds import RecoveryHold, active_holds
@@ -115,23 +115,28 @@ def _batch_demand(state: State, group: Group) -> list[_BatchWaiting]:
     """Describe a group's gangs that have quota, once for each pool of the batch system that they need."""
     shape = group.lane.kind.shape
     entries = group.entries[: _allowed_count(state, group.tenant, shape, len(group.entries))]
-    by_kind: dict[str, _BatchWaiting] = {}
+    by_kind: dict[tuple[str, bool], _BatchWaiting] = {}
     for (workflow, index), count in Counter([(entry[ENTRY_WORKFLOW], entry[ENTRY_TASK]) for entry in entries]).items():
         live = state.workflows[workflow]
         task = replace(live.dag.tasks[live.dag.names[index]], resources=shape.task_resources, gang=shape.gang)
         waiting = _waiting_for(state, live, task, count, shape.is_small)
         if waiting is None or (by_kind and waiting.pool == LOGIN_POOL):  # It cannot start before the gangs ahead of it.
             continue
-        if earlier := by_kind.get(waiting.node_kind):
+        if not all(each.accepts_substitutes for each in by_kind.values()):  # A substitute would idle until those start.
+            waiting = replace(waiting, accepts_substitutes=False)
+        kind = waiting.node_kind, waiting.accepts_substitutes
+        if earlier := by_kind.get(kind):
+            timeouts_ms = waiting.timeout_ms, earlier.timeout_ms
             durations_ms = waiting.duration_ms, earlier.duration_ms
             waiting = replace(
                 waiting,
                 gang_count=count + earlier.gang_count,
                 duration_ms=max(durations_ms) if all(durations_ms) else 0,
+                timeout_ms=max(timeouts_ms) if all(timeouts_ms) else 0,
                 needed_ms=max(waiting.needed_ms, earlier.needed_ms),
                 images=tuple(dict.fromkeys(earlier.images + waiting.images)),
             )
-        by_kind[waiting.node_kind] = waiting
+        by_kind[kind] = waiting
     return list(by_kind.values())
 
 
@@ -150,6 +155,8 @@ def _waiting_for(state: State, live: LiveWorkflow, task: Task, count: int, is_sm
         node_kind=fit.pool.node.name,
         needed_ms=needed_ms,
         images=tuple([each.image for each in role_tasks(task) if each.image]),
+        timeout_ms=task.timeouts.run_ms,
+        accepts_substitutes=accepts_substitutes(live, task, fit),
     )
 
 

@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from typing import NamedTuple
 
 from ffd.core._cluster.batch_pools import LOGIN_POOL, POOL_LABEL, BatchFit, batch_fit, max_gpus_count, needed_ms
+from ffd.core._cluster.substitute_gpus import is_one_node_job, is_other_model, is_substitute, leaves_model_open
 from ffd.core._queue.groups import (
     ENTRY_TASK,
     ENTRY_WORKFLOW,
@@ -25,12 +26,14 @@ from ffd.core._queue.groups import (
     Shape,
 )
 from ffd.core._quota.tenant_rules import capped_duration_ms
+from ffd.core._resources import MODEL_PREFIX
 from ffd.core._role_request import ask_of
 from ffd.core._scheduler.backfill import Reservation, reserve
 from ffd.core._scheduler.pending_item import time_until_text
 from ffd.core._state.apply import State
 from ffd.core._text import counted, duration_text
 from ffd.core._workflow.live import LiveWorkflow
+from ffd.core.model import Node
 from ffd.core.spec import Task
 
 MAX_SEARCHES = 4  # Each new search excludes the nodes that expired too early for the previous result.
@@ -61,6 +64,26 @@ def estimate_ms(state: State, live: LiveWorkflow, task: Task) -> int:
     return capped_duration_ms(live.tenant, state.duration_estimates.duration_ms(live.series, task))
 
 
+def accepts_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
+    """Return whether a task's job may have any GPU model (see `_cluster.substitute_gpus`)."""
+    if live.tasks[task.name].row.needs_usual_model:
+        return False
+    if task.gang.topology_with or live.dag.followers.get(task.name):  # One of them could not return alone.
+        return False
+    if any(resource.startswith(MODEL_PREFIX) for resource in live.tenant.quota_resources):
+        return False
+    return leaves_model_open(task) and is_one_node_job(task, fit)
+
+
+def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
+    """Return whether a task must stay off a node's GPUs although its request allows any model."""
+    if is_substitute(node):
+        return leaves_model_open(task) and not accepts_substitutes(live, task, fit)
+    if live.tasks[task.name].row.needs_usual_model:
+        return is_other_model(node.gpu_type, fit) and leaves_model_open(task)
+    return False
+
+
 @contextmanager
 def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
     """Temporarily close the expiring nodes that do not meet the task's needs, and yield whether there are any."""
@@ -75,6 +98,8 @@ def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms:
             reasons[node.name] = "is not the login node" if needs_login_node else "only builds Python environments"
         elif needs.max_gpus_count is not None and node.gpu_count > needs.max_gpus_count:
             reasons[node.name] = f"has {counted(node.gpu_count, 'GPU')}, which the task would keep billed"
+        elif needs.fit is not None and _has_wrong_model(node, live, task, needs.fit):
+            reasons[node.name] = "does not have the task's usual GPU model"
         elif ends_at_ms <= now_ms + needs.left_ms:
             verb = "needs" if capacity.batch_pools else "takes"
             note = f", but the task {verb} {duration_text(needs.left_ms)}" if needs.left_ms else ""

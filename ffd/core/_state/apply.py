@@ -380,8 +380,11 @@ class State(TenantState):
             self._invalidate_end_times(live, task.name, is_first=sample_count == 1)
 
     def _item_backed_off(self, e: ev.ItemBackedOff, at_ms: TimestampMs) -> None:
-        _, _, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
+        _, task, item = self._transition_item(e.attempt, "ItemBackedOff", at_ms)
         item.retry_at_ms = e.retry_at_ms
+        if e.needs_usual_model:
+            task.row.needs_usual_model = True
+            self._dirty_tasks[(e.attempt.workflow, e.attempt.task)] = task.row
         if e.is_free:
             return
         if e.infra:

@@ -1,0 +1,113 @@
+"""Test which tasks may get another GPU model from a batch system, and how they return to the usual one."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL, is_out_of_gpu_memory
+from ffd.core._scheduler.demand import demand
+from ffd.core.commands import SetQuota
+from ffd.core.model import AttemptId, Cause, Node, _BatchPool
+from ffd.core.reports import InventoryReported, ReplicaExited, _BatchPoolsReported
+from ffd.core.spec import Gang, Resources
+from ffd.testing._builders import gpus, spec, submit, task
+from ffd.testing._cluster import Cluster
+
+DAY_MS = 86_400_000
+USUAL = Node("usual", "H100", 8, gpu_memory_bytes=80 << 30, cpu_millis=32_000, slot_count=32)
+OTHER = replace(USUAL, name="other", gpu_type="A100")
+SUBSTITUTE = replace(OTHER, labels={SUBSTITUTE_LABEL: "H100"})
+POOLS = _BatchPoolsReported((_BatchPool("main", USUAL, 3, DAY_MS), _BatchPool("main", OTHER, 1, DAY_MS)))
+OUT_OF_MEMORY = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.50 GiB."
+
+
+def lend(world, *nodes):
+    world.send(POOLS, InventoryReported(tuple(replace(node, ends_at_ms=world.now_ms + DAY_MS) for node in nodes)))
+
+
+def started(tasks, *nodes):
+    world = Cluster(())
+    lend(world, *nodes)
+    world.send(submit(spec(*tasks)))
+    return world
+
+
+def fail(world, number, tail):
+    world.send(ReplicaExited(AttemptId(1, "a", 0, number), 0, 1, tail=tail))
+    world.run(1)
+
+
+def accepting(world):
+    return [(each.gang_count, each.accepts_substitutes) for each in demand(world.state)]
+
+
+@pytest.mark.parametrize(
+    ("resources", "gang", "accepts"),
+    [
+        (gpus(1), Gang(), True),
+        (gpus(4), Gang(2), True),
+        (gpus(8), Gang(2), False),
+        (gpus(1), Gang(4, min_replicas=2), False),
+        (gpus(1, "H100"), Gang(), False),
+        (Resources(gpu_count=1, gpu_memory_bytes=1 << 30), Gang(), False),
+        (Resources(), Gang(), False),
+    ],
+)
+def test_only_a_one_node_task_without_a_model_or_gpu_memory_accepts_substitutes(resources, gang, accepts):
+    assert accepting(started([task("a", resources=resources, gang=gang)])) == [(1, accepts)]
+
+
+@pytest.mark.parametrize(("resource", "accepts"), [("gpus", True), ("gpus/A100", False)])
+def test_a_quota_for_a_model_rules_out_substitutes(resource, accepts):
+    world = started([task("a", resources=gpus(1))])
+    world.send(SetQuota(tenant="default", changes={resource: {"nominal": 8_000}}))
+    assert accepting(world) == [(1, accepts)]
+
+
+def test_a_multi_node_gang_stays_off_the_substitutes_of_other_tasks():
+    world = started([task("a", resources=gpus(8), gang=Gang(2))], SUBSTITUTE, replace(SUBSTITUTE, name="second"))
+    assert world.state.allocation_count == 0
+
+
+@pytest.mark.parametrize("node", [SUBSTITUTE, replace(SUBSTITUTE, gpu_type="H100"), OTHER])
+def test_a_task_that_runs_out_of_gpu_memory_returns_to_its_usual_model_once(node):
+    world = started([task("a", resources=gpus(8))], node)
+    fail(world, 1, OUT_OF_MEMORY)
+    assert world.ledger.compare(world.state) == [], "the stored rows differ"
+    assert world.state.workflows[1].tasks["a"].items[0].user_failures == 0
+    assert accepting(world) == [(1, False)]
+    lend(world, node, USUAL)
+    fail(world, 2, OUT_OF_MEMORY)
+    assert [(each.state, each.cause.node) for each in world.of(ev.ItemEnded)] == [("failed", "usual")]
+
+
+def test_no_substitute_is_requested_for_a_task_that_waits_behind_a_returned_one():
+    world = started([task("a", resources=gpus(8))], SUBSTITUTE)
+    fail(world, 1, OUT_OF_MEMORY)
+    world.send(submit(spec(task("b", resources=gpus(8)))))
+    assert accepting(world) == [(2, False)]
+
+
+@pytest.mark.parametrize(("resources", "tail"), [(gpus(8), "KeyError: 'lr'"), (gpus(8, "A100"), OUT_OF_MEMORY)])
+def test_other_failures_on_a_substitute_are_not_free(resources, tail):
+    world = started([task("a", resources=resources)], SUBSTITUTE)
+    fail(world, 1, tail)
+    assert world.states()["a"] == "failed"
+
+
+@pytest.mark.parametrize(
+    ("tail", "expected"),
+    [
+        ("torch.OutOfMemoryError: HIP out of memory.", True),
+        ("RuntimeError: CUDA error: out of memory", True),
+        ("failed to allocate 4.00GiB: CUDA_ERROR_OUT_OF_MEMORY", True),
+        ("RuntimeError: CUDA error: CUBLAS_STATUS_ALLOC_FAILED when calling `cublasCreate(handle)`", True),
+        ("XlaRuntimeError: RESOURCE_EXHAUSTED: Out of memory while trying to allocate 8 bytes.", True),
+        ("using cuda\njava.lang.OutOfMemoryError: Java heap space", False),
+        ("RESOURCE_EXHAUSTED: Quota exceeded", False),
+    ],
+)
+def test_the_errors_that_mean_too_little_gpu_memory(tail, expected):
+    assert is_out_of_gpu_memory(Cause("error", tail=tail)) == expected
