@@ -1,7 +1,7 @@
 """The public workload traces that some benchmarks need, and where to get them.
 
-The traces are not in the repository, because some of their licenses do not allow it. FFD_BENCH_DATA names the directory
-that contains them. docs/reference/benchmark-data.md describes the file formats.
+The traces are not in the repository, because some of their licenses do not allow it. `bench.convert` writes them to the
+directory that FFD_BENCH_DATA names. docs/reference/benchmark-data.md credits their authors.
 """
 
 from __future__ import annotations
@@ -14,9 +14,16 @@ DATA = Path(os.environ.get("FFD_BENCH_DATA", Path(__file__).resolve().parents[1]
 
 
 class Dataset(NamedTuple):
-    """A trace: its address, and the paths of its files in the data directory."""
+    """A public trace.
+
+    Attributes:
+        source: The URL of its git repository.
+        revision: The commit that the documented results use.
+        files: The paths of the converted files in the data directory.
+    """
 
     source: str
+    revision: str
     files: tuple[str, ...]
 
     def explain_missing(self) -> str:
@@ -26,14 +33,14 @@ class Dataset(NamedTuple):
             return ""
         return (
             f"skipped: {DATA} lacks {', '.join(missing)}\n"
-            f"  Download the data from {self.source}\n"
-            "  Convert it as described in docs/reference/benchmark-data.md, and set FFD_BENCH_DATA to its directory."
+            f"  Run `.venv/bin/python -m bench.convert`, which makes the data from a clone of {self.source}"
         )
 
 
 OPENB_TRACES = ("default", "cpu100", "gpushare60", "gpuspec20", "multigpu30")
 OPENB = Dataset(
     "https://github.com/hkust-adsl/kubernetes-scheduler-simulator",
+    "8f3d6417353c5083c6d56617f255fadd8dc306bc",
     (
         "gpu/openb_node_list_gpu_node.csv.gz",
         "gpu/openb_published.csv.gz",
@@ -41,8 +48,17 @@ OPENB = Dataset(
     ),
 )
 PHILLY = Dataset(
-    "https://github.com/msr-fiddle/philly-traces", ("gang/philly_2017_10.csv.gz", "gang/philly_2017_10_reference.json")
+    "https://github.com/siasosp23/artifacts",
+    "aaf7a0de7b6cb5eab06ea020467ede5d2fd18e70",
+    ("gang/philly_2017_10.csv.gz", "gang/philly_2017_10_reference.json"),
 )
-KUEUE = Dataset("https://github.com/kubernetes-sigs/kueue (test/performance/scheduler)", ("gang/kueue_perf.json",))
-WFINSTANCES = Dataset("https://github.com/wfcommons/WfInstances", ("dag/wfinstances.jsonl.gz",))
-WFINSTANCES_WITH_BOUNDS = Dataset(WFINSTANCES.source, (*WFINSTANCES.files, "dag/wfinstances_reference.json"))
+KUEUE = Dataset(
+    "https://github.com/kubernetes-sigs/kueue",
+    "ff69552e79ad21652c36caa97038382e55625cf7",
+    ("gang/kueue_perf.json",),
+)
+WFINSTANCES = Dataset(
+    "https://github.com/wfcommons/WfInstances",
+    "f085867f2f9d0b266835295605a6db2c434fe69b",
+    ("dag/wfinstances.jsonl.gz", "dag/wfinstances_reference.json"),
+)

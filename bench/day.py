@@ -28,7 +28,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from bench.data import WFINSTANCES
+from bench.data import PHILLY, WFINSTANCES
 from bench.scheduling.dag import executions
 from bench.scheduling.philly import GPUS, MS, jobs, reference
 from bench.scheduling.reference import Job
@@ -295,7 +295,7 @@ def rows(name: str, policy: Policy, day: list[Submission], nodes_count: int, hea
 
 
 def main(*args: str) -> None:
-    if message := WFINSTANCES.explain_missing():
+    if message := WFINSTANCES.explain_missing() or PHILLY.explain_missing():
         print(message)
         return
     divisor = int(args[0]) if args else 1

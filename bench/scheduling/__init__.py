@@ -4,7 +4,7 @@
     ./dev bench scheduling 3 4      run only benchmarks 3 and 4
     ./dev bench scheduling 4:72     run benchmark 4 for one cluster size (or 4:any for the default topology)
 
-Each module describes its method. Set FFD_BENCH_DATA to the directory that contains the public workload traces.
+Each module describes its method. `bench.convert` makes the input files from public traces.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ DATASETS = {
     "gangs": data.PHILLY,
     "backfill": data.PHILLY,
     "sharing": data.PHILLY,
-    "dag": data.WFINSTANCES_WITH_BOUNDS,
+    "dag": data.WFINSTANCES,
     "kueue": data.KUEUE,
 }
 

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from functools import cache
 from statistics import fmean
 
-from bench.scheduling.philly import NODES_COUNT, jobs, reference, replay
-from bench.scheduling.reference import queue_times
+from bench.scheduling.philly import jobs, reference, replay
+from bench.scheduling.reference import NODES_COUNT, queue_times
 from bench.scheduling.rows import Row, at_most, expect_zero, info_row
 from ffd.core._policy import Policy
 
@@ -34,8 +34,8 @@ def run(*cases: str) -> Iterator[Row]:
 def _baseline(node_count: int) -> tuple[float, float]:
     """Return the reference's mean wait in seconds, for all jobs and for large gangs."""
     if node_count == NODES_COUNT:
-        published = reference()["pooled"]["backfill"]
-        return published["queue_mean_s"], published["by_gpus"]["9+"]["queue_mean_s"]
+        stored = reference()["pooled"]["backfill"]
+        return stored["queue_mean_s"], stored["by_gpus"]["9+"]["queue_mean_s"]
     waits = queue_times(list(jobs()), node_count, "backfill")
     return fmean(waits), fmean(wait for wait, job in zip(waits, jobs(), strict=True) if job.gpus > LARGE)
 

@@ -4,7 +4,7 @@ A gang with up to 8 GPUs runs on one node. A larger gang uses the `compact` topo
 puts the remainder on the best-fitting other node. With `default_topology`, a job instead sets no topology and has
 replicas of up to 8 GPUs. Each job declares its exact duration as `timeout.run`.
 
-The trace is not in the repository. Set FFD_BENCH_DATA to the directory that contains the traces.
+The trace is not in the repository. See `bench.convert`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 
 from bench.data import DATA
-from bench.scheduling.reference import GPUS, Job
+from bench.scheduling.reference import GPUS, NODES_COUNT, Job
 from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import effects as ef
 from ffd.core import events as ev
@@ -35,7 +35,6 @@ from ffd.plugins._support.simulated_task import Behaviour
 
 FILE = DATA / "gang" / "philly_2017_10.csv.gz"
 REFERENCE = DATA / "gang" / "philly_2017_10_reference.json"
-NODES_COUNT = 80
 MS = 1_000
 
 
@@ -51,7 +50,7 @@ def jobs() -> tuple[Job, ...]:
 
 @cache
 def reference() -> Any:
-    """Load the published results and each tenant's guaranteed node count."""
+    """Load the reference results and each tenant's guaranteed node count."""
     return json.loads(REFERENCE.read_text())
 
 

@@ -1,7 +1,7 @@
 """A brute-force gang scheduler for identical nodes, used to cross-check scheduler benchmarks 3 and 4.
 
-It exactly reproduces the published FIFO, SJF and backfill results in `philly_2017_10_reference.json`, which helps
-locate the error when ffd's results differ. To stay independent, this module must not use any ffd code.
+`bench.convert` stores its FIFO, SJF and backfill results in `philly_2017_10_reference.json`.
+To stay independent, this module must not use any ffd code.
 """
 
 from __future__ import annotations
@@ -10,8 +10,9 @@ from bisect import insort
 from heapq import heappop, heappush
 from typing import NamedTuple
 
+NODES_COUNT = 80  # The size of the cluster on which the Philly trace is replayed.
 GPUS = 8  # Per node.
-WINDOW_COUNT = 256  # The published backfill policy considers this many jobs after the first blocked job.
+WINDOW_COUNT = 256  # The backfill policy considers this many jobs after the first blocked job.
 
 
 class Job(NamedTuple):

@@ -1,7 +1,7 @@
 """Scheduler benchmark 5: check that no tenant waits longer in the shared cluster than in a private partition.
 
 This property is known as the sharing incentive. Each partition has the size of the tenant's guaranteed share. Its wait
-is the better of the published FIFO and backfill results, since both use submission order, as ffd does within a tenant.
+is the better of the reference FIFO and backfill results, since both use submission order, as ffd does within a tenant.
 A job's wait is its end time minus its submission time and duration, so it includes time lost to preemption.
 """
 
@@ -18,12 +18,12 @@ POOLED_TARGET_S = 5_180
 
 
 def run() -> Iterator[Row]:
-    trace, published = jobs(), reference()
+    trace, stored = jobs(), reference()
     for checkpoint in (False, True):
         result = replay(Policy(), shares=True, checkpoint=checkpoint)
         label = "5 checkpoints" if checkpoint else "5 no checkpoints"
         excesses = []
-        for tenant, partition in published["private"].items():
+        for tenant, partition in stored["private"].items():
             if partition["jobs"] < MIN_JOBS:
                 continue
             private_s = min(partition[policy]["queue_mean_s"] for policy in ("fifo", "backfill"))
@@ -35,7 +35,7 @@ def run() -> Iterator[Row]:
         yield at_most(f"{label}: pooled mean wait", result.mean_s(), POOLED_TARGET_S)
         lost = f"{result.lost_gpu_s / 3600:,.0f} GPU hours {'checkpointed' if checkpoint else 'lost'}"
         yield info_row(f"{label}: preempted", f"{result.preempted_count:,}", lost)
-    pooled = published["private"]["e13805"]["pooled_queue_mean_s"]
+    pooled = stored["private"]["e13805"]["pooled_queue_mean_s"]
     yield info_row(
         "5 e13805 under pooled FIFO, backfill, SJF", " ".join(f"{pooled[p]:,.0f}" for p in ("fifo", "backfill", "sjf"))
     )
