@@ -56,7 +56,7 @@ class Examination:
         self.block: QuotaBlock | None = None  # the quota that the item waits for
         self.holders: tuple[HolderPage, ...] = ()  # the attempts that use what it needs
         self.ahead: QueuePosition | None = None
-        self.places: tuple[Place, ...] | None = None  # where it fits now
+        self.fits_on: tuple[Place, ...] | None = None  # where it fits now
         self.reservation: Reservation | None = None  # its actual or forecast reservation
         self.is_own = False  # whether the scheduler's reservation for this resource request goes to the item
         self.can_preempt_later = False

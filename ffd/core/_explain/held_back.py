@@ -40,7 +40,7 @@ def held_back(exam: Examination) -> Check:
     is due to start. It must also wait if the reservation no longer lets other gangs use those resources.
     """
     state, subject = exam.state, exam.subject
-    assert exam.places is not None
+    assert exam.fits_on is not None
     candidate = candidate_of(state, exam.lane, exam.entry)
     # A reservation serves whichever gang with its request is first in line, not only the one it was made for.
     reservations = [
@@ -52,16 +52,16 @@ def held_back(exam: Examination) -> Check:
     holds = binding_holds(state, exam.lane, exam.live.row.priority)
     starving = [hold.reservation for hold in holds]
     others += starving
-    delayed = conflicts(state, others, exam.places, subject.ask)
+    delayed = conflicts(state, others, exam.fits_on, subject.ask)
     duration_ms = exam.lane.kind.duration_ms
     ends_at_ms = exam.now_ms + duration_ms if duration_ms else FOREVER_MS
     delayed = [other for other in delayed if ends_at_ms > other.start_at_ms or forbids_backfill(state, other)]
-    size = len(exam.places)
+    size = len(exam.fits_on)
     if (
         not delayed
         or find_unreserved_places(state, others, exam.shape, size, exam.domains, exam.models(size)) is not None
     ):
-        requested = amounts_on(subject.ask, size, state.models_of(exam.places, subject.ask))
+        requested = amounts_on(subject.ask, size, state.models_of(exam.fits_on, subject.ask))
         block = reserved_quota_block(state, others, exam.tenant, requested)
         block = block or held_quota_block(state, holds, exam.tenant, requested, ends_at_ms)
         if block is None and (block := kept_quota_block(state, exam.kept, exam.tenant, requested)) is not None:

@@ -50,7 +50,7 @@ def _why_no_preemption(exam: Examination) -> str:
     state, policy, block = exam.state, exam.state.policy, exam.block
     if policy.preempt == "off":
         return "preemption is disabled"
-    if block is None and exam.places is not None:
+    if block is None and exam.fits_on is not None:
         return "not needed"
     if not may_preempt(state, exam.shape, exam.live):
         return f"cannot preempt other gangs: {_why_no_victims(exam)}"

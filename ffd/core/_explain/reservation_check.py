@@ -37,7 +37,7 @@ def reservation_check(exam: Examination) -> Check:
     If the item could start now, check whether it would delay another gang's reservation. Otherwise, describe the
     item's own reservation or explain why it has none.
     """
-    if exam.block is None and exam.places is not None:
+    if exam.block is None and exam.fits_on is not None:
         return held_back(exam)
     if exam.findings.is_behind_recovery:
         return held_for_recovery(exam)

@@ -23,10 +23,10 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
             return Check(name="space", verdict="wait", detail="")  # a cycle already found that it does not fit
         if exam.is_held():
             return Check(name="space", verdict="pass", detail="")  # a cycle already found that it fits
-    exam.places = free_places(exam)
-    if exam.places is not None:
-        nodes = list(dict.fromkeys(place.node for place in exam.places))
-        facts = {"replicas": len(exam.places), "nodes": nodes[:100]}
+    exam.fits_on = free_places(exam)
+    if exam.fits_on is not None:
+        nodes = list(dict.fromkeys(place.node for place in exam.fits_on))
+        facts = {"replicas": len(exam.fits_on), "nodes": nodes[:100]}
         return Check(name="space", verdict="pass", detail=f"fits now on {some(nodes)}", facts=facts)
     if fits_on_kept_nodes:
         exam.findings.is_behind_recovery = True
