@@ -8,6 +8,9 @@ within all such nominal quotas. The strength of this guarantee depends on the re
     PODS        only a quota of pods
     NONE        no quota, or usage above a nominal quota
 
+There is one exception, so that borrowing idle CPUs does not cost a tenant its GPUs. A gang that is within a GPU quota,
+but above the nominal quota of another resource, is SECONDARY.
+
 Two gangs are compared where their paths in the tenant tree part. A pending gang may reclaim from a running gang whose
 guarantee is strictly weaker there. For example:
 
@@ -42,9 +45,11 @@ Claims = dict[Tenant, int]
 def claims_of(project: Tenant, requested: Amounts) -> Claims:
     """Return the guarantees that a pending gang of `project` would have once it had started."""
     claims: Claims = {}
+    if not project.has_quota:
+        return claims
     strength = NONE
-    for level in project.chain() if project.has_quota else ():
-        strength = _strength_at(level, level.usage, requested, strength, is_pending=True)
+    for level in project.chain():
+        strength = _strength_at(project, level, level.usage, requested, strength, is_pending=True)
         if strength and level.parent is not None:
             claims[level.parent] = strength
     return claims
@@ -56,13 +61,13 @@ def guarantee_below(ancestor: Tenant | None, project: Tenant, usage: Amounts) ->
     for level in project.chain():
         if level is ancestor:
             break
-        strength = _strength_at(level, level.usage, usage, strength, is_pending=False)
+        strength = _strength_at(project, level, level.usage, usage, strength, is_pending=False)
     return strength
 
 
 def covers(tenant: Tenant, used: Amounts, requested: Amounts) -> bool:
     """Return whether the tenant's own nominal quotas would fully guarantee `requested` on top of `used`."""
-    return _strength_at(tenant, used, requested, NONE, is_pending=True) == FULL
+    return _strength_at(tenant, tenant, used, requested, NONE, is_pending=True) == FULL
 
 
 def common_ancestor(first: Tenant, second: Tenant) -> Tenant:
@@ -74,14 +79,45 @@ def common_ancestor(first: Tenant, second: Tenant) -> Tenant:
     raise AssertionError("the tenants have different roots")
 
 
-def _strength_at(level: Tenant, used: Amounts, usage: Amounts, inherited: int, *, is_pending: bool) -> int:
+def _is_within_gpu_quota(project: Tenant, top: Tenant, usage: Amounts, *, is_pending: bool) -> bool:
+    """Return whether the tenants from `project` up to `top` would cover a gang if they had only their GPU quotas."""
+    is_within = False
+    for level in project.chain():
+        for resource, quota in level.row.quotas.items():
+            if not resource.startswith("gpus") or not usage.get(resource):
+                continue
+            total = level.usage.get(resource, 0)
+            if is_pending:
+                total += usage[resource]
+            is_within = total <= quota.nominal
+            if not is_within:
+                break
+        if level is top:
+            break
+    return is_within
+
+
+def _strength_at(
+    project: Tenant, level: Tenant, used: Amounts, usage: Amounts, inherited: int, *, is_pending: bool
+) -> int:
+    """Return the guarantee that `level` gives to a gang of `project`, given the one `inherited` from its child."""
     strength = inherited
     for resource, quota in level.row.quotas.items():
         amount = usage.get(resource, 0)
         if not amount:
             continue
-        if used.get(resource, 0) + (amount if is_pending else 0) > quota.nominal:
+        total = used.get(resource, 0)
+        if is_pending:
+            total += amount
+        is_gpu_quota = resource.startswith("gpus")
+        if total > quota.nominal:
+            if not is_gpu_quota and _is_within_gpu_quota(project, level, usage, is_pending=is_pending):
+                return SECONDARY
             return NONE
-        is_main_resource = resource.startswith("gpus") or "gpus" not in usage
-        strength = max(strength, PODS if resource == "pods" else FULL if is_main_resource else SECONDARY)
+        if resource == "pods":
+            strength = max(strength, PODS)
+        elif is_gpu_quota or "gpus" not in usage:
+            strength = FULL
+        else:
+            strength = max(strength, SECONDARY)
     return strength
