@@ -71,7 +71,7 @@ class Loop:
         running: The replica count of each running attempt.
     """
 
-    def __init__(self, node_count: int = NODES_COUNT, shares: int = 16) -> None:
+    def __init__(self, node_count: int = NODES_COUNT, shares: int = 16, *, has_quotas: bool = True) -> None:
         self.state = State(UNBOUNDED, Policy())
         self.now_ms = 0
         self.running: dict[AttemptId, int] = {}
@@ -82,7 +82,9 @@ class Loop:
         quota: dict[str, int | None] = {"nominal": nominal, "borrow_max": None if shares == 1 else 0}
         commands: list[Any] = []
         for project in projects():
-            commands += [SetTenant(tenant=project), SetQuota(tenant=project, changes={"gpus": quota})]
+            commands.append(SetTenant(tenant=project))
+            if has_quotas:
+                commands.append(SetQuota(tenant=project, changes={"gpus": quota}))
         self.step([InventoryReported(inventory(node_count)), *commands])
 
     def step(self, inputs: Iterable[Any]) -> float:

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from bench.scheduling.load import DAY, SECOND, SIZES, Loop, document, projects, quantile_ms, submit
+from bench.scheduling.review import review_rows
 from bench.scheduling.rows import Row, at_least, at_most, info_row
 from ffd.core.spec import Spec
 
@@ -47,6 +48,7 @@ def run() -> Iterator[Row]:
     )
     yield _step_time_row("1,000,000", loop, 300)
     yield from blocked_queue_rows()
+    yield from review_rows()
     loop = Loop(shares=1)
     loop.fill()
     add_pending(loop, 10_000)

@@ -19,6 +19,7 @@ from ffd.core._quota.tenant_tree import ONE_WORKFLOW, Tenant, TenantTree
 from ffd.core._resources import amounts_on
 from ffd.core._role_request import ask_of, by_rank, split
 from ffd.core._scheduler.cycle import plan
+from ffd.core._scheduler.review import has_unreviewed_changes
 from ffd.core._state.apply import State
 from ffd.core._workflow.dag import is_met
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
@@ -380,7 +381,8 @@ def _check_queue(state: State) -> Iterator[str]:
                         yield f"L2 {live.row.handle}/{name}[{number}] is ready but appears in the queue {count} times"
     if not state.wants_cycle():
         proposal = plan(state, state.now_ms)
-        if proposal is not None and not (proposal.victims and _is_any_stopping(state)):
+        will_search_again = _is_any_stopping(state) or has_unreviewed_changes(state)
+        if proposal is not None and not (proposal.victims and will_search_again):
             victims = [victim.label() for victim in proposal.victims]
             action = f"preempt {victims} for" if victims else "admit"
             yield f"L2 a scheduling cycle would {action} {proposal.attempt.label()}, but no cycle was requested"

@@ -71,7 +71,7 @@ def test_fair_share_preemption_respects_nominal_quota() -> None:
 
 
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds([*range(30), 76888539], fresh=300, quick=3)], ids=["seeds"])
+@pytest.mark.parametrize("seeds", [effort.seeds([*range(30), 76888539, 61200312], fresh=300, quick=3)], ids=["seeds"])
 def test_preemption_by_all_rules_comes_to_rest(seeds: list[int]) -> None:
     """With jobs that never end, no preemption may happen long after the last submission (invariant L7)."""
     for seed in seeds:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import pytest
-from support import effort
 from support.core.guarantee_worlds import (
     DAY,
     HOUR,
@@ -21,35 +18,35 @@ from support.core.reclaim_check import (
     PATIENCE,
     SLACK,
     check_reclaim,
+    check_reclaim_rate,
 )
 
 from ffd.core._policy import Policy
 
 
 @pytest.mark.scaled
-@pytest.mark.parametrize("has_roles", [False, True], ids=["equal", "roles"])
 @pytest.mark.parametrize(
-    ("seeds", "has_faults"),
+    ("fixed", "fresh", "has_faults", "has_roles"),
     [
-        pytest.param(effort.seeds(range(20), fresh=120), False, id="no faults"),
-        pytest.param(effort.seeds(range(8), fresh=50), True, id="faults"),
+        pytest.param(range(20), 120, False, False, id="no faults-equal"),
+        pytest.param(range(10), 60, False, True, id="no faults-roles"),
+        pytest.param(range(8), 50, True, False, id="faults-equal"),
+        pytest.param(range(4), 25, True, True, id="faults-roles"),
     ],
 )
 def test_gang_starts_whenever_the_reference_finds_victims(
-    seeds: Sequence[int], has_faults: bool, has_roles: bool
+    fixed: range, fresh: int, has_faults: bool, has_roles: bool
 ) -> None:
-    seeds = seeds[: (len(seeds) + 1) // 2] if has_roles else seeds  # These take longer.
-    assert sum(check_reclaim(seed, has_faults, has_roles) for seed in seeds) >= len(seeds) // (8 if has_faults else 5)
+    check_reclaim_rate(fixed, fresh=fresh, has_faults=has_faults, has_roles=has_roles)
 
 
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds(range(8), fresh=50)], ids=["seeds"])
-def test_restarted_and_paused_jobs_do_not_delay_reclaim(seeds: Sequence[int]) -> None:
-    assert sum(check_reclaim(seed, True, False, RESTARTS) for seed in seeds) >= len(seeds) // 8
+def test_restarted_and_paused_jobs_do_not_delay_reclaim() -> None:
+    check_reclaim_rate(range(8), fresh=50, has_faults=True, kinds=RESTARTS)
 
 
 def test_gang_with_roles_reclaims_small_victims_before_the_large_one_that_ends_the_borrowing() -> None:
-    assert check_reclaim(168, has_faults=False, has_roles=True)
+    assert check_reclaim(168, has_faults=False, has_roles=True) == "started"
 
 
 def own(amount: int, resource: str = "gpus") -> dict[str, tuple[int, int | None]]:
@@ -112,6 +109,37 @@ def test_cpu_only_tasks_yield_to_guaranteed_gpus_unless_they_are_guaranteed_too(
         cluster.submit(0, Job("etl", gpus=0, cpus=16, run_ms=12 * HOUR))
     assert wait_of(cluster, HOUR, Job("a", gpus=8, cpus=16)) == wait_ms
     assert len(preempted(cluster)) == (0 if wait_ms else 1)
+
+
+@pytest.mark.parametrize(
+    "quotas",
+    [
+        {"org/a": own(8) | own(32, "cpus")},
+        {"org/a": own(32, "cpus") | own(8, "gpus/H100")},
+        {"org/a": own(8) | own(1, "pods")},
+        {"org/a": own(8), "org": own(32, "cpus")},
+        {"org/a": own(8) | own(32, "cpus"), "org": own(32, "cpus")},
+    ],
+    ids=["cpus", "model", "pods", "parent", "both"],
+)
+def test_gpu_quota_counts_while_another_resource_is_borrowed(quotas: Quotas) -> None:
+    cluster = SharedCluster(pool(2), quotas, check=1)
+    cluster.submit(0, Job("org/a", gpus=0, cpus=40))
+    for _ in range(2):
+        cluster.submit(1_000, Job("b", gpus=8, cpus=8))
+    assert wait_of(cluster, HOUR, Job("org/a", gpus=4, cpus=8)) == 0
+    assert wait_of(cluster, 3 * DAY, Job("org/a", gpus=8, cpus=8)) == 2 * DAY, "this one would borrow GPUs"
+
+
+@pytest.mark.parametrize(
+    ("quota", "gpus", "wait_ms"),
+    [(own(32, "cpus"), 0, 0), (own(4), 1, 0), (own(32, "cpus"), 1, 2 * DAY), (own(1, "pods"), 1, 2 * DAY)],
+    ids=["full without GPUs", "full", "partial", "weak"],
+)
+def test_only_full_cover_reclaims_cpus_from_a_gang_within_its_gpu_quota(quota: dict, gpus: int, wait_ms: int) -> None:
+    cluster = SharedCluster(pool(1), {"a": own(4) | own(32, "cpus"), "b": quota}, check=1)
+    cluster.submit(0, Job("a", gpus=4, cpus=60))
+    assert wait_of(cluster, HOUR, Job("b", gpus=gpus, cpus=32)) == wait_ms
 
 
 def test_operator_caps_the_grace_period_of_a_victim() -> None:

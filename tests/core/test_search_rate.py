@@ -6,9 +6,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from support import effort
 from support.core.preemption_timeline import quota, timeline
-from support.core.reclaim_check import check_reclaim
+from support.core.reclaim_check import check_reclaim_rate
 
 from ffd.core import events as ev
 from ffd.core._limits import Limits
@@ -118,9 +117,6 @@ def test_clock_that_is_set_back_does_not_suspend_preemption() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("has_faults", [False, True])
 @pytest.mark.scaled
-@pytest.mark.parametrize("seeds", [effort.seeds(range(8), fresh=100, quick=8)], ids=["seeds"])
-def test_quota_is_reclaimed_without_any_burst(
-    seeds: list[int], has_faults: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_quota_is_reclaimed_without_any_burst(has_faults: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search_rate, "BURST_COUNT", 1)
-    assert sum(check_reclaim(seed, has_faults, has_roles=False) for seed in seeds)
+    check_reclaim_rate(range(8), fresh=100, has_faults=has_faults)

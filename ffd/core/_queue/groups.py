@@ -196,18 +196,19 @@ class Shape:
         self.has_bottleneck = False
         self.bottleneck_at = (NEVER, NEVER)
         self.kinds_count = 0
-        self.failed_searches: dict[tuple[str, int], int] = {}
+        self.failed_searches: dict[tuple[object, int], int] = {}
         self.deferred_searches: dict[tuple[str, int], tuple[int, int, int]] = {}
         self.failed_search_versions = (NEVER, NEVER, NEVER)
 
-    def has_search_failed(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> bool:
+    def has_search_failed(self, who: tuple[object, int], now: tuple[int, int, int], stamp: int) -> bool:
         """Return whether a search for preemption victims has already failed, and nothing relevant has changed since.
 
         Such a search would fail again, so the caller can skip it. Changes are detected by comparing counters with the
         values that were saved when the search failed.
 
         Args:
-            who: The (tenant path, priority) of the pending gang that wants to preempt.
+            who: The (tenant path, priority) of the pending gang that wants to preempt, or its (lane, priority) for a
+                failure that applies to only one lane.
             now: Three change counters, not a time. They count the changes to GPU allocations, to the node inventory and
                 to tenant settings.
             stamp: The change counter for all allocations, with or without GPUs. It is ignored if the failure did not
@@ -223,7 +224,7 @@ class Shape:
         until_ms, *versions = self.deferred_searches.get(who, (0, NEVER, NEVER))
         return now_ms < until_ms and tuple(versions) == now[1:]
 
-    def record_failed_search(self, who: tuple[str, int], now: tuple[int, int, int], stamp: int) -> None:
+    def record_failed_search(self, who: tuple[object, int], now: tuple[int, int, int], stamp: int) -> None:
         if self.failed_search_versions != now:
             self.failed_searches, self.failed_search_versions = {}, now
         self.failed_searches[who] = stamp

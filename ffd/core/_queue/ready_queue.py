@@ -39,6 +39,7 @@ class ReadyQueue:
         branches: Each tenant's parts of the queue (see `Branch`), by tenant path and then by `Kind.key`.
         admitted: How many gangs each project has started, used for priority aging.
         admitted_count: How many gangs have started in total since the state was loaded.
+        max_priority: An upper bound on the priorities of the pending gangs, if the queue is in fair-share order.
         stamp: A counter that increases when an item is admitted or removed, or when reservations change. An increase
             makes the scheduler reconsider the items that reservations held back.
         small: The `item_key` of each elastic gang that has waited long enough to accept fewer replicas.
@@ -65,7 +66,8 @@ class ReadyQueue:
         borrowers: A cache of whether any work below a tenant is borrowing.
         borrowers_at: The versions of the allocations and the tenant settings for which `borrowers` is valid.
         review_at_ms: The earliest time for the next review of all lanes (see `_scheduler.review`).
-        reviewed_version: The `Allocations.version` that the last review saw.
+        reviewed_version: The `Allocations.version` that the last review saw, or `NEVER` to request a review.
+        reviewed_stamp: The `stamp` that the last review saw.
         timer_at_ms: The deadline of the timer that wakes the scheduler, or `NEVER` if it is not set.
     """
 
@@ -79,6 +81,7 @@ class ReadyQueue:
         self.branches: dict[str, dict[Hashable, Branch]] = {}
         self.admitted: dict[str, int] = {}
         self.admitted_count = 0
+        self.max_priority = 0
         self.stamp = 0
         self.small: set[tuple[int, int, int]] = set()  # membership tests only
         self.is_dirty = False
@@ -105,6 +108,7 @@ class ReadyQueue:
         self.borrowers_at = (NEVER, NEVER)
         self.review_at_ms = NEVER
         self.reviewed_version = NEVER
+        self.reviewed_stamp = NEVER
         self.timer_at_ms = NEVER
 
     def lane(
@@ -159,8 +163,10 @@ class ReadyQueue:
         """
         self._save_level(lane, entries[0][ENTRY_RANK])
         lane.push(entries, truth)
+        self.max_priority = max(self.max_priority, -entries[0][ENTRY_RANK])
         lane.kind.held_at = (NEVER, NEVER)  # A different item may now be first.
         self.preemption_checks[lane] = None
+        self.reviewed_version = NEVER
         self.is_dirty = True
         lane.branch.offer()
 
@@ -183,11 +189,15 @@ class ReadyQueue:
         Dry runs of the queue cannot be nested.
         """
         assert not self.journal.is_open
-        journal, counts, flags = self.journal, dict(self.admitted), (self.admitted_count, self.is_dirty)
+        journal = self.journal
+        admitted = dict(self.admitted)
+        admitted_count = self.admitted_count
+        was_dirty = self.is_dirty
         journal.is_open = True
         for field in ("holds", "preemption_checks", "recovery_holds", "recovery_planned_at"):
             journal.save_attribute(self, field)
-        self.holds, self.preemption_checks = dict(self.holds), dict(self.preemption_checks)
+        self.holds = dict(self.holds)
+        self.preemption_checks = dict(self.preemption_checks)
         try:
             yield
         finally:
@@ -195,7 +205,9 @@ class ReadyQueue:
             undo, journal.undo = journal.undo, []
             for action in reversed(undo):
                 action()
-            self.admitted, (self.admitted_count, self.is_dirty) = counts, flags
+            self.admitted = admitted
+            self.admitted_count = admitted_count
+            self.is_dirty = was_dirty
             self.stamp += 1  # Invalidate the `Kind.held_at` values set during the dry run.
             self.drop_empty()
 
@@ -228,6 +240,9 @@ class ReadyQueue:
         """
         self.cycle_count += 1
         overdue = [lane for lane, until_ms in self.preemption_deferred.items() if until_ms <= now_ms]
+        if not self.journal.is_open:
+            for lane in overdue:
+                lane.kind.shape.failed_searches.clear()  # A victim may have reached its minimum run time.
         for lane in (
             *overdue,
             *(lane for lane, failed_version in self.preemption_failed.items() if failed_version != version),
@@ -256,12 +271,22 @@ class ReadyQueue:
             if lane.branch.lane is lane:
                 lane.branch.offer()
 
+    def is_reviewed(self, allocations_version: int) -> bool:
+        """Return whether the queue and the allocations are unchanged since the last review."""
+        return self.reviewed_version == allocations_version and self.reviewed_stamp == self.stamp
+
+    def mark_reviewed(self, allocations_version: int) -> None:
+        self.reviewed_version = allocations_version
+        self.reviewed_stamp = self.stamp
+
     def recheck_preemption(self) -> None:
         """Make the next cycle recheck whether any pending gang may preempt, after tenant settings or nodes changed."""
         self.preemption_checks.update(dict.fromkeys(self.lanes.values()))
+        self.reviewed_version = NEVER
 
     def recheck_preemption_for(self, tenant: Tenant) -> None:
         """Make the next cycle recheck whether a tenant's pending gangs may preempt, after a priority change."""
+        self.reviewed_version = NEVER
         for branch in self.branches.get(tenant.path, {}).values():
             if branch.lane is not None:
                 self.preemption_checks[branch.lane] = None

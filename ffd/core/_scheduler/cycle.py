@@ -669,18 +669,13 @@ class Cycle:
             if forecast is None:
                 return None
             until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
-        reservation = None
-        if not until_ms:
-            with quota_set_aside(state, self._ahead.recovery_holds(lane)):
-                reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
-            if yields_to is not None:
-                self._search_budget.record_yield(lane)
-            until_ms = next_unprotected_ms(state, self._now_ms) if reservation is None else 0
+        if until_ms:
+            self._search_budget.wait(lane, workflow, until_ms)
+            return None
+        with quota_set_aside(state, self._ahead.recovery_holds(lane)):
+            reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
         if reservation is None:
-            if until_ms:
-                self._search_budget.wait(lane, workflow, until_ms)
-            else:
-                self._search_budget.record_failure(lane, workflow, block)
+            self._record_no_victims(lane, workflow, block, has_yielded=yields_to is not None)
             return None
         self._search_budget.record_success(lane)
         self.needs_rerun = self.needs_rerun or shape in state.reservations
@@ -689,6 +684,22 @@ class Cycle:
         if lane.count > 1:
             self._search_budget.check_again(lane, workflow, self._now_ms + 1)
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
+
+    def _record_no_victims(
+        self, lane: Lane, workflow: LiveWorkflow, block: QuotaBlock | None, *, has_yielded: bool
+    ) -> None:
+        """Record a failed search for victims. `has_yielded` means that only a reservation was in the way."""
+        budget = self._search_budget
+        if has_yielded:
+            budget.record_yield(lane)
+        unprotected_ms = next_unprotected_ms(self._state, self._now_ms)
+        if has_yielded or self._has_excluded_nodes or self._state.ready_queue.holds:
+            budget.record_lane_failure(lane, workflow)
+            budget.check_again(lane, workflow, unprotected_ms)
+        elif unprotected_ms:
+            budget.wait(lane, workflow, unprotected_ms)
+        else:
+            budget.record_failure(lane, workflow, block)
 
 
 def _other_models(

@@ -1,7 +1,8 @@
 """Limit the searches for preemption victims, in each scheduling cycle and in each second.
 
 A search is expensive and usually fails. A cycle therefore runs only a few searches, and at most one for each
-combination of tenant, resource request and priority. It skips searches that are known to fail.
+combination of tenant, resource request and priority. It skips searches that are known to fail. A failure that may
+depend on the gang's duration, such as one caused by a reservation, counts only for the gang's own lane.
 
 For example, if six different gangs could preempt, the first four get a search and the other two wait for the next
 cycle. If a search for a GPU gang fails, the failure is cached until allocations, nodes or quotas change. That gang then
@@ -54,12 +55,15 @@ class VictimSearchBudget:
 
         If so, deduct one search from the budget.
         """
-        state, shape, search_key = self._state, lane.kind.shape, (live.tenant, lane.kind.shape, live.row.priority)
-        cache_key, versions = (live.tenant.path, live.row.priority), self._versions()
+        state = self._state
+        shape = lane.kind.shape
+        search_key = (live.tenant, shape, live.row.priority)
+        cache_key = (live.tenant.path, live.row.priority)
+        versions = self._versions()
         if state.policy.preempt == "off":
             return False
         self._postponed.pop(lane, None)
-        if self._uses_cache and shape.has_search_failed(cache_key, versions, state.allocations.version):
+        if self._uses_cache and self._has_failed(lane, live):
             self.failed.add(*search_key)
             return False
         if search_key in self._searched or (self._uses_cache and shape.is_search_deferred(cache_key, versions, now_ms)):
@@ -79,6 +83,15 @@ class VictimSearchBudget:
             self._rate.charge(now_ms)
             lane.has_preempted = False
         return True
+
+    def _has_failed(self, lane: Lane, live: LiveWorkflow) -> bool:
+        """Return whether a search is known to fail, either for all similar gangs of the tenant or for this lane."""
+        shape = lane.kind.shape
+        versions = self._versions()
+        stamp = self._state.allocations.version
+        if shape.has_search_failed((live.tenant.path, live.row.priority), versions, stamp):
+            return True
+        return shape.has_search_failed((lane, live.row.priority), versions, stamp)
 
     def record_success(self, lane: Lane) -> None:
         """Record that the last search led to a preemption, so that it does not count against the rate limit."""
@@ -139,6 +152,15 @@ class VictimSearchBudget:
         self._cache_failure(lane.kind.shape, live, is_without_room=True)
         if block is not None and self._uses_cache:
             self._state.ready_queue.preemption_failed[lane] = self._state.capacity.version
+
+    def record_lane_failure(self, lane: Lane, live: LiveWorkflow) -> None:
+        """Record a failed search that could succeed for the same request in another lane, such as a shorter gang."""
+        shape = lane.kind.shape
+        priority = live.row.priority
+        self.failed.add(live.tenant, shape, priority)
+        self._searched.pop((live.tenant, shape, priority), None)
+        if self._uses_cache:
+            shape.record_failed_search((lane, priority), self._versions(), self._state.allocations.version)
 
     def record_yield(self, lane: Lane) -> None:
         """Record that only a reservation keeps a gang from preempting, so that it tries again if the queue changes."""

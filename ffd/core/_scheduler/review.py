@@ -1,15 +1,23 @@
 """Review all pending gangs about once a minute, so that the scheduler's guarantees do not depend on the queue order.
 
-A cycle skips most of the queue: once a request does not fit, it ignores all equal requests. One of those may meanwhile
-have become entitled to preempt, or may be starving. The review finds these gangs. It costs time for each lane, so it
-does not run in every step.
+Within a minute of any change, every lane that may preempt is due for a fresh search for victims. All other triggers of
+a search only make it happen sooner. For example, on a cluster with one node:
+
+    10:00:00   A gang with priority 500 preempts one with priority 100.
+    10:00:05   A gang with priority 900 arrives. It finds no victim, because the only running gang is already stopping.
+    10:00:30   The gang with priority 500 starts. The cycle skips the urgent gang, which is known to be blocked.
+    10:01:00   The review requests a new search, and the urgent gang preempts.
+
+The review also finds the starving gangs. It costs time for each lane, so it does not run in every step, and it sets no
+timer while nothing changes.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
-from ffd.core._queue.groups import NEVER
+from ffd.core._queue.groups import NEVER, Lane
 from ffd.core._scheduler.precedence import is_any_reserved_to_borrow
 from ffd.core._scheduler.preemption import may_preempt_other_projects
 from ffd.core._scheduler.starvation import update_holds
@@ -36,24 +44,56 @@ def review_if_due(state: State) -> None:
     queue.rescued = {attempt: None for attempt in queue.rescued if attempt in state.allocations}
     queue.preempted_for = {key: value for key, value in queue.preempted_for.items() if key[0] in state.workflows}
     update_holds(state)
-    if not _has_unreviewed_changes(state):
-        return
-    queue.reviewed_version = state.allocations.version
-    may_be_held_back = is_any_reserved_to_borrow(state)
-    for lane in queue.lanes.values():
+    if has_unreviewed_changes(state):
+        queue.mark_reviewed(state.allocations.version)
+        _request_searches(state)
+
+
+def _request_searches(state: State) -> None:
+    """Request a search for each lane that may preempt by any rule, and forget the results of its earlier searches."""
+    queue = state.ready_queue
+    is_shared = not state.is_fair  # A lane then mixes projects, so only its first gang can tell.
+    is_contested = state.tenancy.has_quotas or state.policy.fair_share_preemption
+    may_be_held_back = is_contested and is_any_reserved_to_borrow(state)
+    outranking = _lanes_above_running_work(state)
+    lanes: Iterable[Lane] = outranking
+    if is_shared or is_contested or state.recovering:
+        lanes = queue.lanes.values()
+    for lane in lanes:
         shape = lane.kind.shape
-        tenant = lane.branch.tenant
-        fits = may_be_held_back and shape.blocked_at != state.capacity.version
-        is_shared = not state.is_fair  # The lane mixes projects, so only its first gang can tell.
-        if (
-            is_shared
-            or may_preempt_other_projects(state, shape, tenant)
-            or (fits and best_claims(state, shape, tenant))
-        ):
+        is_due = is_shared or lane in outranking or shape.owner is not None
+        if not is_due and is_contested:
+            is_due = may_preempt_other_projects(state, shape, lane.branch.tenant)
+        if not is_due and may_be_held_back and shape.blocked_at != state.capacity.version:
+            is_due = bool(best_claims(state, shape, lane.branch.tenant))
+        if is_due:
+            shape.failed_searches.clear()
+            shape.deferred_searches.clear()
             queue.preemption_checks[lane] = None
         elif lane not in queue.preemption_deferred:
             lane.entitled_at_ms = NEVER
-    queue.is_dirty = queue.is_dirty or bool(queue.preemption_checks)
+    if queue.preemption_checks:
+        queue.is_dirty = True
+
+
+def _lanes_above_running_work(state: State) -> dict[Lane, None]:
+    """Return the lanes whose project runs work below the lane's highest priority."""
+    queue = state.ready_queue
+    lanes: dict[Lane, None] = {}
+    if state.policy.preempt != "all" or not state.is_fair:
+        return lanes
+    for project in state.allocations.tenants():
+        if not state.allocations.has_lower_priority(queue.max_priority, project):
+            continue
+        lowest_priority = min([live.row.priority for _, _, live in state.allocations.of(project)])
+        for branch in queue.branches.get(project, {}).values():
+            lane = branch.lane
+            if lane is None:
+                continue
+            for rank in lane.levels:  # A rank is a negated priority.
+                if -rank > lowest_priority:
+                    lanes[lane] = None
+    return lanes
 
 
 def review_at_expiry(state: State, item: Item) -> None:
@@ -69,17 +109,19 @@ def review_at_expiry(state: State, item: Item) -> None:
             queue.avoidance_ends_ms = min(queue.avoidance_ends_ms or until_ms, until_ms)
 
 
-def _has_unreviewed_changes(state: State) -> bool:
-    """Return whether gangs may have become entitled to preempt in other projects since the last review."""
-    policy = state.policy
-    is_possible = policy.preempt != "off" and (state.tenancy.has_quotas or policy.fair_share_preemption)
-    return is_possible and state.ready_queue.reviewed_version != state.allocations.version
+def has_unreviewed_changes(state: State) -> bool:
+    """Return whether gangs may have become able to preempt since the last review."""
+    if state.policy.preempt == "off":
+        return False
+    return not state.ready_queue.is_reviewed(state.allocations.version)
 
 
 def next_check_ms(state: State) -> int | None:
     """Return the time at which the scheduler must run again even if no input arrives, or None."""
     queue = state.ready_queue
-    times = [queue.recovery_check_ms] if queue.recovery_holds else []
+    times: list[int] = []
+    if queue.recovery_holds:
+        times.append(queue.recovery_check_ms)
     if not queue.lanes:
         return min(times, default=None)
     times += queue.preemption_deferred.values()
@@ -87,6 +129,8 @@ def next_check_ms(state: State) -> int | None:
         times.append(queue.avoidance_ends_ms)
     if queue.preemption_checks:
         times.append(state.now_ms + RETRY_MS)
-    if _has_unreviewed_changes(state):
+    if has_unreviewed_changes(state):
         times.append(queue.review_at_ms)
-    return max(min(times), state.now_ms + 1) if times else None
+    if not times:
+        return None
+    return max(min(times), state.now_ms + 1)

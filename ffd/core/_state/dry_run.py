@@ -39,6 +39,10 @@ class DryRun:
 
     def __enter__(self) -> Self:
         state = self.state
+        queue = state.ready_queue
+        if queue.is_reviewed(state.allocations.version):
+            # A dry run advances the change counters, but is no reason for a review.
+            self._stack.callback(self._mark_reviewed)
         for trial in (
             state.allocations.trial(),
             state.capacity.trial(),
@@ -63,6 +67,9 @@ class DryRun:
         for undo in reversed(self._undo):
             undo()
         self._stack.close()
+
+    def _mark_reviewed(self) -> None:
+        self.state.ready_queue.mark_reviewed(self.state.allocations.version)
 
     def admit(self, attempt: AttemptId, places: tuple[Place, ...]) -> None:
         """Allocate the nodes and GPUs in `places` to an attempt until the dry run ends."""

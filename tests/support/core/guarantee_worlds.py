@@ -19,8 +19,12 @@ from ffd._simulate.engine import UNBOUNDED, World
 from ffd.core import events as ev
 from ffd.core._decision import Decision
 from ffd.core._policy import Policy
+from ffd.core._queue.groups import ENTRY_WORKFLOW
 from ffd.core._role_request import by_rank
+from ffd.core._scheduler.preemption import may_preempt
+from ffd.core._scheduler.queue_order import head_of
 from ffd.core._state.apply import State
+from ffd.core._views.why import explain
 from ffd.core.commands import Restart, Resume, SetQuota
 from ffd.core.model import Node, Rows
 from ffd.core.reports import InventoryReported, Recovered, ReplicaExited, _CheckpointFound
@@ -180,6 +184,24 @@ class SharedCluster:
                 "the scheduler does not come to rest"
             )
 
+    def about_to_preempt(self) -> list[Job]:
+        """List the jobs that are first in their lanes and of which `ffd why` says that they will preempt."""
+        state = self.world.state
+        jobs = []
+        for lane in list(state.ready_queue.lanes.values()):
+            head = head_of(state, lane)
+            if head is None:
+                continue
+            workflow = head.entry[ENTRY_WORKFLOW]
+            live = state.workflows[workflow]
+            if not may_preempt(state, lane.kind.shape, live):
+                continue  # `ffd why` makes the same check, but takes much longer.
+            (name,) = live.tasks
+            page = explain(state, workflow, name, 0, self.world.now_ms)
+            if any("it will preempt" in check.detail for check in page.checks):
+                jobs.append(self.world.tags[workflow])
+        return jobs
+
     def inject_fault(self, rng: Random, kinds: tuple[str, ...] = FAULTS) -> None:
         """Restart the daemon, or fail or restart a job, preferably one on several nodes. Needs `has_faults`."""
         self._faults_count += 1
@@ -295,13 +317,23 @@ class Reference:
     def guarantee(self, job: Job, usage: Counter[str], depth: int, *, is_pending: bool) -> int:
         """Rate from 0 to 3 how firmly the quotas of the job's tenants at `depth` and below cover the job."""
         best = 0
+        is_borrowing = False  # something other than GPUs, in this tenant or above it
         for tenant in ancestry(job.project)[depth:]:
             limits = {name: quota[0] for name, quota in self.quotas.get(tenant, {}).items() if name in usage}
             used = self.used.get(tenant, Counter())
-            if any(used[name] + usage[name] * is_pending > nominal for name, nominal in limits.items()):
+            exceeded = [name for name, nominal in limits.items() if used[name] + usage[name] * is_pending > nominal]
+            if any(name.startswith("gpus") for name in exceeded):
                 break
+            is_borrowing = is_borrowing or bool(exceeded)
+            if is_borrowing:
+                if any(name.startswith("gpus") for name in limits):
+                    best = max(best, 2)
+                continue
+            strengths = {"pods": 1}
+            if "gpus" in usage:
+                strengths["cpus"] = 2
             for name in limits:
-                best = max(best, 1 if name == "pods" else 2 if name == "cpus" and "gpus" in usage else 3)
+                best = max(best, strengths.get(name, 3))
         return best
 
     def outranks(self, job: Job, model: str, other: Job, usage: Counter[str]) -> bool:
@@ -353,7 +385,7 @@ class Reference:
     def _slots(job: Job, gpus: int, cpus: int) -> int:
         return max(0, min(gpus // job.gpus, cpus // job.cpus if job.cpus else NODE_GPUS))
 
-    def can_reclaim(self, job: Job, rng: Random, *, multi_node_first: bool = False) -> bool:
+    def can_reclaim(self, job: Job, rng: Random) -> bool:
         """Search for victims that `job` may preempt one after another, and without which it fits."""
         for model in (
             [job.model] if job.model else sorted({node.gpu_type for node in self.cluster.nodes if node.gpu_count})
@@ -364,8 +396,6 @@ class Reference:
             if not self._try(job, model, candidates, is_checked=False):
                 continue
             for victims in self._orders(candidates, model, rng):
-                if multi_node_first:
-                    victims.sort(key=lambda victim: len({node.name for node in victim.nodes}) < 2)
                 if self._try(job, model, victims):
                     return True
         return False

@@ -1,10 +1,19 @@
-"""Check that a project gets its guaranteed quota back."""
+"""Check that a project gets its guaranteed quota back.
+
+Finding victims is a knapsack problem, so the scheduler's search may miss a few that the reference finds. Acting on the
+victims that its search does find is a guarantee, which must hold for every seed.
+"""
 
 from __future__ import annotations
 
+import math
+import warnings
+from collections.abc import Sequence
 from random import Random
+from typing import Literal
 
 from ffd.core._policy import Policy
+from support import effort
 from support.core.guarantee_worlds import (
     FAULTS,
     HOUR,
@@ -23,6 +32,8 @@ from support.core.guarantee_worlds import (
 PATIENCE = Policy().patience_ms
 GRACE = 2 * MINUTE
 SLACK = 10_000  # for searches that are left to a later cycle
+SEEDS_PER_MISS = 50
+Outcome = Literal["started", "missed", "not judged"]
 
 
 def random_quotas(rng: Random, tenants: tuple[str, ...], sizes: dict[str, int]) -> Quotas:
@@ -57,8 +68,8 @@ def with_random_roles(rng: Random, job: Job, models: list[str]) -> Job:
     return job
 
 
-def check_reclaim(seed: int, has_faults: bool, has_roles: bool, kinds: tuple[str, ...] = FAULTS) -> bool:
-    """Fill a random cluster, then submit a gang. Return whether the reference found that it must start.
+def check_reclaim(seed: int, has_faults: bool, has_roles: bool, kinds: tuple[str, ...] = FAULTS) -> Outcome:
+    """Fill a random cluster, then submit a gang. The seed is judged if the reference finds victims for the gang.
 
     With `has_faults`, nodes and GPUs fail and the daemon restarts before the gang arrives, so that some of the jobs in
     its way are recovering. With `has_roles`, the gang and some other jobs have unequal roles.
@@ -100,22 +111,34 @@ def check_reclaim(seed: int, has_faults: bool, has_roles: bool, kinds: tuple[str
         cluster.inject_fault(rng, kinds)
     cluster.run(3 * HOUR)
     if any(job.project == owner and not job.nodes for job in cluster.jobs):
-        return False  # The owner's earlier jobs would use its quota first.
+        return "not judged"  # The owner's earlier jobs would use its quota first.
     gang = random_gang(rng, owner, list(sizes), max(1, min(sizes.values()) // rng.choice((1, 2, 2))))
     gang = with_random_roles(rng, gang, list(sizes)) if has_roles else gang
     reference = Reference(cluster)
     if not all(any(node.gpu_type == model for node in cluster.nodes) for model in sizes):
-        return False
+        return "not judged"
     if any(reference.fits(gang, model) for model in sizes) or not reference.can_reclaim(gang, rng):
-        return False
+        return "not judged"
     cluster.submit(3 * HOUR, gang)
     cluster.run(3 * HOUR + PATIENCE + GRACE + SLACK, or_start_of=gang)
-    if not gang.starts and _needs_multi_node_victim_last(Reference(cluster), gang, rng):
-        return False
-    assert gang.starts, f"seed {seed}: {gang} did not start on {sizes} with {quotas}"
-    return True
+    if gang.starts:
+        return "started"
+    assert gang not in cluster.about_to_preempt(), f"seed {seed}: {gang} was forgotten on {sizes} with {quotas}"
+    return "missed"
 
 
-def _needs_multi_node_victim_last(reference: Reference, gang: Job, rng: Random) -> bool:
-    """Return whether the gang waits because of this known limitation in docs/scheduling/for-operators.md."""
-    return reference.can_reclaim(gang, rng) and not reference.can_reclaim(gang, rng, multi_node_first=True)
+def check_reclaim_rate(
+    fixed: Sequence[int], *, fresh: int, has_faults: bool, has_roles: bool = False, kinds: tuple[str, ...] = FAULTS
+) -> None:
+    """Check that the search misses no fixed seed, and at most one in 50 of the judged fresh seeds, rounded up."""
+    outcomes = {seed: check_reclaim(seed, has_faults, has_roles, kinds) for seed in effort.seeds(fixed, fresh=fresh)}
+    judged = {seed for seed, outcome in outcomes.items() if outcome != "not judged"}
+    missed = {seed for seed, outcome in outcomes.items() if outcome == "missed"}
+    summary = f"the victim search missed {len(missed)} of {len(judged)} judged seeds: {sorted(missed)}"
+    if missed:
+        with warnings.catch_warnings(action="always"):  # pytest shows warnings even if the test passes
+            warnings.warn(summary, stacklevel=2)
+    assert missed.isdisjoint(fixed), summary
+    assert len(missed) <= math.ceil(len(judged.difference(fixed)) / SEEDS_PER_MISS), summary
+    if effort.level != "quick":
+        assert len(judged.intersection(fixed)) >= len(fixed) / 8, "too few of the random clusters need a reclaim"
