@@ -29,7 +29,8 @@ if TYPE_CHECKING:
         should_stop,
         stop_reason,
     )
-    from ffd.sdk._authoring.builder import File, step, task, workflow
+    from ffd.sdk._authoring.builder import File, step, task
+    from ffd.sdk._authoring.workflows import workflow
     from ffd.sdk.run_calls import RunFailed
     from ffd.sdk.runs import Daemon, Run, Task, connect, run, runs, submit
 
@@ -79,7 +80,9 @@ def __getattr__(name: str) -> object:
         raise ImportError("ffd needs Python 3.9 or newer")
     if name == "aio":
         value: object = importlib.import_module("ffd.aio")
-    elif name in ("File", "step", "task", "workflow"):
+    elif name == "workflow":
+        value = importlib.import_module("ffd.sdk._authoring.workflows").workflow
+    elif name in ("File", "step", "task"):
         value = getattr(importlib.import_module("ffd.sdk._authoring.builder"), name)
     else:
         value = getattr(importlib.import_module("ffd.sdk.runs" if name in _WORKFLOW_CLIENT_NAMES else "ffd.sdk"), name)

@@ -2229,6 +2229,12 @@ RENAMED: dict[str, dict[str, str]] = {
         "store_artifacts": "ffd._runner.artifacts.store:store_artifacts",
     },
     "ffd.sdk._authoring.builder": {
+        "Assumptions": "ffd.sdk._authoring.assumptions:Assumptions",
+        "KINDS": "ffd.sdk._authoring.placeholders:KINDS",
+        "Workflow": "ffd.sdk._authoring.workflows:Workflow",
+        "assumptions": "ffd.sdk._authoring.assumptions:assumptions",
+        "formatted": "ffd.sdk._authoring.placeholders:formatted",
+        "workflow": "ffd.sdk._authoring.workflows:workflow",
         "asyncio": "asyncio:",
         "checking_operators": "ffd.sdk._authoring.operator_hooks:checking_operators",
         "cuts": "ffd.sdk._authoring.partial_text:cuts",

@@ -10,7 +10,7 @@ import json
 import os
 import re
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Union
+from typing import Any, Protocol, Union
 from urllib.parse import quote
 
 from ffd._portable.subworkflow_files import decode_text, used_files
@@ -32,7 +32,13 @@ _STOP_POLL_S = 0.5
 OPTION_DEFAULTS: dict[str, Any] = {"project": "", "priority": None, "labels": {}}  # options that could be params
 _CODE_KEY = re.compile(r"""\bcode["']?\s*:""")  # a workflow without a match has no `code` field
 Page = dict[str, Any]
-Source = Union[str, bytes, "os.PathLike[str]", Mapping[str, Any]]
+
+
+class _PythonWorkflow(Protocol):
+    def source_text(self) -> tuple[str, str]: ...
+
+
+Source = Union[str, bytes, "os.PathLike[str]", Mapping[str, Any], _PythonWorkflow]
 
 
 class RunFailed(FfdError):

@@ -309,9 +309,9 @@ def test_a_plain_call_during_a_build_gets_one_warning_before_it_runs(load, capsy
 
 @pytest.mark.parametrize("body", ["child(3)", "ffd.step('c', use=child)"])
 def test_a_workflow_in_another_one_gets_a_hint_that_works(load, body):
-    with pytest.raises(AuthoringError, match=r"\.document\(\)"):
+    with pytest.raises(AuthoringError, match=r"\.step\("):
         load("(x: int)", body).w.document()
-    document = load("(x: int)", "ffd.step('c', use=child.document(), with_={'x': 3})").w.document()
+    document = load("(x: int)", "child.step(3)").w.document()
     assert compile_source(json.dumps(document).encode()).faults == ()
 
 

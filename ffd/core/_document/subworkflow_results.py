@@ -25,9 +25,8 @@ from ffd.core._document.diagnostics import Diagnostics, quote
 from ffd.core._document.interpolation import Site, TextReader
 from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.scalars import InvalidScalar, check_name
-from ffd.core._document.subworkflow_inlining import as_cel
 from ffd.core._expr import ExprError, Scope, compile_expr, references
-from ffd.core.spec import OutputType, Spec, Template, _Result
+from ffd.core.spec import OutputType, Spec, _Result
 
 _STRING: Final = r""""(?:[^"\\]|\\.)*"?|'(?:[^'\\]|\\.)*'?"""
 _WHOLE_ARTIFACT: Final = re.compile(
@@ -65,11 +64,9 @@ class ResultReader:
             hint = "say where the result comes from, as in ${{ tasks.train.outputs.loss }}"
             self._faults.add(path, f"expected an expression, got {quote(value)}", hint=hint)
             return
-        text = TextReader(self._faults, self._limits).text("", value, path)
-        if isinstance(text, Template):
-            source = as_cel({"$cel": text.parts}, {}).strip()
-        else:
-            source = as_cel(text, {})
+        source = TextReader(self._faults, self._limits).expression(value, path)
+        if not source:
+            return
         self._sources[name] = source
         self.sites.append(Site("", path, _with_field(source, "uri"), "any", False, 1))
 

@@ -83,12 +83,23 @@ def _metrics(task: LiveTask, launch: Launch) -> dict[str, Any] | None:
     return {**metrics, "outputs": metric_outputs(task.vertex.spec)} if metrics else None
 
 
+def _artifact_uri(value: Any) -> str:
+    """Return the URI in an artifact's JSON object, as `ffd.step(use=...)` passes it on, or "" for any other value."""
+    if isinstance(value, dict) and isinstance(value.get("uri"), str):
+        return str(value["uri"])
+    return ""
+
+
 def _input_uris(path: str, text: str, project: str) -> str | list[str]:
-    """Parse the evaluated value of an input, which is a URI or a JSON list of URIs."""
+    """Parse the evaluated value of an input, which is a URI or a JSON list of URIs. An artifact stands for its URI."""
     try:
-        value: Any = msgspec.json.decode(text, type=list) if text.startswith("[") else text
+        value: Any = msgspec.json.decode(text) if text.startswith(("[", "{")) else text
     except msgspec.DecodeError:
         value = text
+    if isinstance(value, list):
+        value = [_artifact_uri(each) or each for each in value]
+    else:
+        value = text = _artifact_uri(value) or text
     for uri in value if isinstance(value, list) else [value]:
         if not isinstance(uri, str):
             got = msgspec.json.encode(uri).decode()[:SHOWN_CHARS]

@@ -16,14 +16,11 @@ Every task of such a workflow imports this module, so the modules that only buil
 
 from __future__ import annotations
 
-import ast
 import functools
 import inspect
-import json
 import os
 import re
 import sys
-import textwrap
 import types
 import typing
 from collections.abc import Callable, Mapping
@@ -32,9 +29,8 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ffd._portable.task_fields import merge_fields
-from ffd.sdk._authoring.assumptions import Assumptions, assumptions, user_frame
+from ffd.sdk._authoring.assumptions import user_frame
 from ffd.sdk._authoring.placeholders import (
-    KINDS,
     AuthoringError,
     ListOf,
     Placeholder,
@@ -44,7 +40,6 @@ from ffd.sdk._authoring.placeholders import (
     cel,
     depends_on_run,
     element_kind,
-    formatted,
     kind_of,
     plain,
     value_of,
@@ -53,11 +48,10 @@ from ffd.sdk.lines import notice
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.typed_calls import TypedCall
-    from ffd.sdk.runs import Run
 
 INPUTS_DIR, OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"  # in the task's private working directory
 _SCALARS: Mapping[Any, str] = {int: "int", float: "float", str: "string", bool: "bool"}
-_PARAM_TYPES: Mapping[Any, str] = {**_SCALARS, list: "list", tuple: "list", dict: "map"}
+PARAM_TYPES: Mapping[Any, str] = {**_SCALARS, list: "list", tuple: "list", dict: "map"}
 UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))  # the origins of Optional[int] and `int | None`
 # An argument's annotation -> the kinds of value that it accepts.
 _ACCEPTED: Mapping[Any, tuple[type, ...]] = {int: (int, bool), float: (float, int, bool), str: (str,), bool: (bool,)}
@@ -72,16 +66,21 @@ class File(str):
     """
 
 
-class _Draft(NamedTuple):
+class Draft(NamedTuple):
     """The workflow that is being built."""
 
     function: Callable[..., Any]
     root: str  # the directory of the code snapshot
     tasks: dict[str, tuple[int, dict[str, Any]]]  # name -> (line, fields)
     warnings: set[str]  # those that were printed
+    steps: list[Step]
+    callers: tuple[str, ...]  # the names of the workflows that are being built, from the main one to this one
+    code: Any  # the field `code`
+    # The documents of the sub-workflows that were built meanwhile, each with the constructor of its step.
+    documents: list[tuple[dict[str, Any], Callable[[str, dict[str, Any]], Step]]]
 
 
-_draft: ContextVar[_Draft] = ContextVar("ffd_draft")
+active_draft: ContextVar[Draft] = ContextVar("ffd_draft")
 
 
 def step(name: str, **fields: Any) -> Step:
@@ -89,15 +88,17 @@ def step(name: str, **fields: Any) -> Step:
 
     Write `with_` for `with`. `needs` takes steps or names.
     """
-    draft = _current_draft()
+    draft = current_draft()
     if name in draft.tasks:
         raise AuthoringError(f"the workflow already has a task {name!r}", hint='use .options(name="...") to rename one')
+    make_step = next((make for document, make in draft.documents if document is fields.get("use")), Step)
     fields = _plain_fields(_with_role_results(fields), name)
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code is not draft.function.__code__:
         frame = frame.f_back
     draft.tasks[name] = (frame.f_lineno if frame else 0, fields)
-    return Step(name, fields)
+    draft.steps.append(make_step(name, fields))
+    return draft.steps[-1]
 
 
 class _FunctionRole(dict):  # type: ignore[type-arg]
@@ -145,8 +146,8 @@ def _separate_files(name: str, role: dict[str, Any], taken: Mapping[str, Any]) -
 def _plain_fields(keywords: Mapping[str, Any], task: str) -> dict[str, Any]:
     """Convert keyword arguments to the fields of a workflow file."""
     fields = {key.rstrip("_"): value for key, value in keywords.items()}
-    if isinstance(fields.get("use"), Workflow):
-        raise AuthoringError(f"`use` of {task} is a workflow function", hint="pass its .document() instead")
+    if hasattr(fields.get("use"), "source_text"):
+        raise AuthoringError(f"`use` of {task} is a workflow function", hint="add it with its own .step(...)")
     needs = fields.get("needs")
     if isinstance(needs, dict):
         fields["needs"] = {_name_of(need): outcome for need, outcome in needs.items()}
@@ -174,8 +175,8 @@ def _name_of(need: Any) -> Any:
     return need._name if isinstance(need, Step) else need
 
 
-def _current_draft() -> _Draft:
-    if (draft := _draft.get(None)) is None:
+def current_draft() -> Draft:
+    if (draft := active_draft.get(None)) is None:
         raise AuthoringError("tasks can be added only inside a function that is decorated with @ffd.workflow")
     return draft
 
@@ -185,7 +186,7 @@ def warn(message: str) -> None:
 
     It bypasses the `warnings` module, which many training programs silence or turn into errors.
     """
-    printed, frame = _current_draft().warnings, user_frame()[0]
+    printed, frame = current_draft().warnings, user_frame()[0]
     if message not in printed:
         printed.add(message)
         notice(f"warning: {os.path.relpath(frame.f_code.co_filename)}:{frame.f_lineno}: {message}")
@@ -204,7 +205,7 @@ class TaskFunction:
             raise AuthoringError(
                 f"{name}(...) would run the function now", hint=f"add it as a task with {name}.step(...)"
             )
-        if _draft.get(None) is not None:
+        if active_draft.get(None) is not None:
             warn(
                 f"{name}(...) runs now on this machine, without the task's resources or environment; "
                 f"to add it as a task, write {name}.step(...)"
@@ -235,8 +236,7 @@ class TaskFunction:
         They override the decorator's fields as a task overrides `defaults`: maps are merged. None removes a key.
         """
         name = getattr(self._function, "__name__", "a task")
-        merged = merge_fields(_plain_fields(self._fields, name), _plain_fields(fields, name))
-        return TaskFunction(self._function, _without_none(merged))
+        return TaskFunction(self._function, merged_options(self._fields, fields, name))
 
     def step(self, /, *args: Any, **kwargs: Any) -> Step:
         """Add a task that calls the function with these arguments."""
@@ -252,32 +252,8 @@ class TaskFunction:
 
         The lists may be parameters, and one may be an output. `fixed` has the arguments that all calls share.
         """
-        fan_out: dict[str, Any] = {}
-        arguments, call = dict(fixed or {}), self._typed_call()
-        if not lists or arguments.keys() & lists.keys():
-            raise AuthoringError("map() needs at least one list, and its name must not be in `fixed`")
-        for name, values in lists.items():
-            if not isinstance(values, (Placeholder, list, tuple, range)):
-                hint = f"pass a list, or move it to fixed={{{name!r}: ...}}"
-                raise AuthoringError(f"`{name}` in map() is {type(values).__name__}, not a list", hint=hint)
-            if not isinstance(values, (Placeholder, range)):
-                lists[name] = [call.prepare_argument(name, each, self._is_typed) for each in values]
-        computed = [name for name, values in lists.items() if depends_on_run(values)]
-        from_outputs = [name for name in computed if _READS_TASKS.match(cel(lists[name]))]
-        if len(from_outputs) > 1:
-            raise AuthoringError("only one list in map() can depend on outputs")
-        for name, values in lists.items():
-            kind = element_kind(values)
-            if name in computed and isinstance(values, list) and any(isinstance(each, str) for each in values):
-                kind = str if all(isinstance(each, str) for each in values) else None  # f-strings are joined
-            if name not in (from_outputs or computed[:1]):
-                fan_out.setdefault("matrix", {})[name] = Value(cel(values)) if name in computed else values
-                arguments[name] = Value(f"matrix.{name}", _is_file(values), kind)
-            elif self._is_typed and _is_file(values):  # The index selects both a file and its name.
-                count = f"size({cel(values)})" if isinstance(values, Placeholder) else len(values)
-                fan_out["foreach"], arguments[name] = Value(f"range({count})"), Value(f"{cel(values)}[item]", True)
-            else:
-                fan_out["foreach"], arguments[name] = Value(cel(values)), Value("item", _is_file(values), kind)
+        prepare = functools.partial(self._typed_call().prepare_argument, is_typed=self._is_typed)
+        fan_out, arguments = map_fields(fixed, lists, prepare, keeps_names=self._is_typed)
         name, fields = self._call((), arguments, fan_out)
         return step(name, **fields)
 
@@ -285,7 +261,7 @@ class TaskFunction:
         self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fan_out: Mapping[str, Any]
     ) -> tuple[str, dict[str, Any]]:
         """Return the name and the fields of a task that calls the function."""
-        function, draft = self._function, _current_draft()
+        function, draft = self._function, current_draft()
         from ffd.sdk._authoring.call_targets import target_of
 
         target = target_of(function, self._is_same_task, draft.function.__globals__, draft.root)
@@ -301,23 +277,13 @@ class TaskFunction:
         fields.pop("typed", None)
         for name, value in list(arguments.items()):
             value = call.prepare_argument(name, value, is_typed)
-            value = as_strings(value) if _expects_strings(hints.get(name), value) else value
             if holds_files(hints.get(name)):
                 arguments[name] = f"{INPUTS_DIR}/{name}"
                 inputs[arguments[name]] = value
                 if is_typed:
                     arguments.update(call.file_name_argument(name, value, draft.tasks))
-            elif _is_file(value):
-                raise AuthoringError(f"`{name}` receives a file", hint="annotate it as ffd.File or list[ffd.File]")
-            elif _accepts(hints.get(name), kind := kind_of(value)):
-                arguments[name] = plain(value, f"`with` of {own_name}")
             else:
-                expected = inspect.formatannotation(hints[name])
-                given = "list" if isinstance(kind, ListOf) else kind.__name__
-                raise AuthoringError(
-                    f"the argument `{name}` of {own_name} is annotated as {expected}, but receives {given}",
-                    hint="pass a value of that type, or change the annotation",
-                )
+                arguments[name] = json_argument(own_name, name, hints.get(name), value)
         results = {} if "outputs" in fields else call.stored_results() if is_typed else _results_of(function, hints)
         if results and not is_typed:
             call.warn_of_results()
@@ -376,6 +342,64 @@ def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
     return TaskFunction(function, fields) if function else lambda function: TaskFunction(function, fields)
 
 
+def merged_options(fields: Mapping[str, Any], options: Mapping[str, Any], task: str) -> dict[str, Any]:
+    """Override a task's fields with the keywords of `options(...)`."""
+    return _without_none(merge_fields(_plain_fields(fields, task), _plain_fields(options, task)))
+
+
+def map_fields(
+    fixed: Mapping[str, Any] | None, lists: dict[str, Any], prepare: Callable[[str, Any], Any], *, keeps_names: bool
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the `foreach` and `matrix` for the `map` of a task or a workflow, and the arguments of one item.
+
+    `prepare` converts an element of the named list. `keeps_names` says whether the items receive the names of files.
+    """
+    fan_out: dict[str, Any] = {}
+    arguments = dict(fixed or {})
+    if not lists or arguments.keys() & lists.keys():
+        raise AuthoringError("map() needs at least one list, and its name must not be in `fixed`")
+    for name, values in lists.items():
+        if not isinstance(values, (Placeholder, list, tuple, range)):
+            hint = f"pass a list, or move it to fixed={{{name!r}: ...}}"
+            raise AuthoringError(f"`{name}` in map() is {type(values).__name__}, not a list", hint=hint)
+        if not isinstance(values, (Placeholder, range)):
+            lists[name] = [prepare(name, each) for each in values]
+    computed = [name for name, values in lists.items() if depends_on_run(values)]
+    from_outputs = [name for name in computed if _READS_TASKS.match(cel(lists[name]))]
+    if len(from_outputs) > 1:
+        raise AuthoringError("only one list in map() can depend on outputs")
+    for name, values in lists.items():
+        kind = element_kind(values)
+        if name in computed and isinstance(values, list) and any(isinstance(each, str) for each in values):
+            kind = str if all(isinstance(each, str) for each in values) else None  # f-strings are joined
+        if name not in (from_outputs or computed[:1]):
+            fan_out.setdefault("matrix", {})[name] = Value(cel(values)) if name in computed else values
+            arguments[name] = Value(f"matrix.{name}", contains_file(values), kind)
+        elif keeps_names and contains_file(values):  # The index selects both a file and its name.
+            count = f"size({cel(values)})" if isinstance(values, Placeholder) else len(values)
+            fan_out["foreach"], arguments[name] = Value(f"range({count})"), Value(f"{cel(values)}[item]", True)
+        else:
+            fan_out["foreach"], arguments[name] = Value(cel(values)), Value("item", contains_file(values), kind)
+    return fan_out, arguments
+
+
+def json_argument(function: str, name: str, hint: Any, value: Any) -> Any:
+    """Check an argument of a task or a workflow whose annotation `hint` is not a file, and return it for `with`."""
+    if _expects_strings(hint, value):
+        value = as_strings(value)
+    if contains_file(value):
+        raise AuthoringError(f"`{name}` receives a file", hint="annotate it as ffd.File or list[ffd.File]")
+    kind = kind_of(value)
+    if not _accepts(hint, kind):
+        expected = inspect.formatannotation(hint)
+        given = "list" if isinstance(kind, ListOf) else kind.__name__
+        raise AuthoringError(
+            f"the argument `{name}` of {function} is annotated as {expected}, but receives {given}",
+            hint="pass a value of that type, or change the annotation",
+        )
+    return plain(value, f"`with` of {function}")
+
+
 def local_files(hint: Any, path: str) -> Any:
     """Return the `File` or the `list[File]` that the task wrapper has fetched to `path`."""
     if hint is File:
@@ -384,9 +408,9 @@ def local_files(hint: Any, path: str) -> Any:
     return [File(os.path.abspath(f"{path}/{index}")) for index in range(count)]
 
 
-def _is_file(value: Any) -> bool:
+def contains_file(value: Any) -> bool:
     if isinstance(value, (list, tuple, dict)):
-        return any(map(_is_file, value.values() if isinstance(value, dict) else value))
+        return any(map(contains_file, value.values() if isinstance(value, dict) else value))
     return isinstance(value, Placeholder) and value_of(value).is_file
 
 
@@ -429,7 +453,7 @@ def _is_json(hint: Any) -> bool:
     origin = typing.get_origin(hint) or hint
     if origin in UNIONS:
         return all(map(_is_json, typing.get_args(hint)))
-    is_known = origin in _PARAM_TYPES or origin in (Any, type(None))
+    is_known = origin in PARAM_TYPES or origin in (Any, type(None))
     return is_known or not isinstance(origin, type) or hasattr(origin, "__total__")
 
 
@@ -461,122 +485,3 @@ def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[
         if each is not File and (not _is_json(each) or _mentions_file(each) or (origin is dict and not is_typed_dict)):
             raise AuthoringError(f"ffd cannot store the output `{name}` of {function.__name__}, {each}", hint=hint)
     return results
-
-
-class Workflow:
-    """A function that `@ffd.workflow` has decorated. Pass it to `ffd.submit`, or call `submit`."""
-
-    def __init__(self, function: Callable[..., Any], fields: Mapping[str, Any]) -> None:
-        self.__doc__ = function.__doc__
-        self._function, self._fields = function, {"name": function.__name__, "code": ".", **fields}
-
-    def __call__(self, *args: Any, **kwargs: Any) -> typing.NoReturn:
-        name = self._function.__name__
-        nested = f'ffd.step("{name}", use={name}.document(), with_={{...}})'
-        hint = f"write {name}.submit(...)" if _draft.get(None) is None else f"add it as a sub-workflow with {nested}"
-        raise AuthoringError(f"the workflow {name} cannot be called", hint=hint)
-
-    def submit(self, /, *args: Any, **kwargs: Any) -> Run:
-        """Submit the workflow. The arguments are those of `ffd.submit`, so keywords set parameters."""
-        from ffd.sdk.runs import submit
-
-        return submit(self, *args, **kwargs)  # type: ignore[arg-type]
-
-    def document(self) -> dict[str, Any]:
-        """Return the equivalent workflow file as a dict."""
-        document: dict[str, Any] = json.loads(self.source_text()[0])
-        return document
-
-    def source_text(self) -> tuple[str, str]:
-        """Build the document. Return it as JSON, and its name for error messages, `FILE:FUNCTION`."""
-        return self._build("")
-
-    def _build(self, code_dir: str) -> tuple[str, str]:
-        """Do the work of `source_text`. `code_dir` is the directory that is sent in place of `code`, or ""."""
-        from ffd.sdk._authoring.call_targets import warn_of_unsent_modules
-        from ffd.sdk._authoring.operator_hooks import checking_operators
-        from ffd.sdk._authoring.partial_text import cuts, refuse_cut_placeholders
-        from ffd.sdk._authoring.string_watch import is_project_file, watching_strings
-
-        function, code = self._function, self._fields["code"]
-        path = function.__code__.co_filename
-        directory = code.get("path", ".") if isinstance(code, dict) else code
-        root = os.path.realpath(os.path.join(os.path.dirname(path), directory))
-        # A directory that does not contain the file is taken to be another copy of `code`.
-        if code_dir and os.path.realpath(path).startswith(os.path.join(os.path.realpath(code_dir), "")):
-            root = os.path.realpath(code_dir)
-        draft = _Draft(function, root, {}, set())
-        params, values = _params_of(function)
-        token, formatted_token = _draft.set(draft), formatted.set({})
-        assumptions_token, cuts_token = assumptions.set(Assumptions(draft.tasks)), cuts.set({})
-        try:
-            operators = checking_operators(lambda file: file == path or is_project_file(file, root))
-            with operators, watching_strings(formatted.get()):
-                function(**values)
-            refuse_cut_placeholders([fields for _, fields in draft.tasks.values()])
-            assumptions.get().add_checks({"params": params, **self._fields})
-        finally:
-            _draft.reset(token)
-            formatted.reset(formatted_token)
-            assumptions.reset(assumptions_token)
-            cuts.reset(cuts_token)
-        if not draft.tasks:
-            raise AuthoringError(f"{function.__name__} adds no task", hint="add tasks with .step(...) or .map(...)")
-        warn_of_unsent_modules(function, root)
-        header = plain({**({"params": params} if params else {}), **self._fields}, "a workflow field")
-        dump = functools.partial(json.dumps, ensure_ascii=False)
-        line = function.__code__.co_firstlineno
-        pieces = ["{", "\n" * (line - 1), dump(header)[1:-1], ', "tasks": {']
-        for name, (task_line, fields) in sorted(draft.tasks.items(), key=lambda entry: entry[1][0]):
-            pieces += ["\n" * (task_line - line), f"{dump(name)}: {dump(fields)}", ", "]
-            line = max(line, task_line)
-        return "".join([*pieces[:-1], "}}\n"]), f"{path}:{function.__name__}"
-
-
-def workflow(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
-    """Mark a function as a workflow. Its parameters become the workflow's, and the keywords are workflow fields.
-
-    `code` is relative to the function's file, and is "." by default.
-    """
-    return Workflow(function, fields) if function else lambda function: Workflow(function, fields)
-
-
-def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Value]]:
-    """Return the declaration and the placeholder of each parameter of a workflow function."""
-    hints, params, values = hints_of(function), {}, {}
-    for name, parameter in inspect.signature(function).parameters.items():
-        is_required = parameter.default is parameter.empty
-        hint = hints.get(name, None if is_required else type(parameter.default))
-        hint = str if hint is type(None) else _without_optional(hint)
-        if parameter.default is None:
-            _check_optional(function, name, hint)
-        kind = "string" if hint is File else _PARAM_TYPES.get(typing.get_origin(hint) or hint)
-        if kind is None:
-            advice = "annotate it as int, float, str, bool, list, dict or ffd.File, or as one of these | None"
-            raise AuthoringError(f"the parameter `{name}` of {function.__name__} has no supported type", hint=advice)
-        params[name] = {"type": kind, **({"required": True} if is_required else {"default": parameter.default})}
-        values[name] = Value(f"params.{name}", holds_files(hint), KINDS.get(kind))
-    return params, values
-
-
-def _without_optional(hint: Any) -> Any:
-    """Return `T` for `T | None`, and any other annotation as it is."""
-    others = [each for each in typing.get_args(hint) if each is not type(None)]
-    return others[0] if typing.get_origin(hint) in UNIONS and len(others) == 1 else hint
-
-
-def _check_optional(function: Callable[..., Any], name: str, hint: Any) -> None:
-    """Refuse the uses of an optional parameter that cannot work. A placeholder cannot detect `is None` by itself."""
-    if holds_files(hint):
-        advice = "use list[ffd.File] with the default []"
-        raise AuthoringError(f"the file parameter `{name}` of {function.__name__} cannot be None", hint=advice)
-    try:
-        tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
-    except (OSError, SyntaxError):
-        return
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Compare) and ast.unparse(node) in (f"{name} is None", f"{name} is not None"):
-            raise AuthoringError(
-                f"`{name}` has no value until the workflow runs, so `{ast.unparse(node)}` cannot be decided yet",
-                hint=f"write when=({name} != None), or test it inside the task",
-            )

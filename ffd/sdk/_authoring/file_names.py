@@ -4,36 +4,70 @@
     use.step(table=make.step())           inputs: {ffd-inputs/table: "${{ tasks.make.artifacts.result.uri }}"}
                                           with: {table-filename: "${{ tasks.make.outputs.result_filename }}"}
 
-Because the name is an argument, it is part of the receiving task's cache key.
+Because the name is an argument, it is part of the receiving task's cache key. A sub-workflow passes names on as
+further parameters and results.
 """
 
 from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from typing import Any
 
 OUTPUT_SUFFIX = "_filename"
 ARGUMENT_SUFFIX = "-filename"  # No Python parameter can have such a name.
-_ARTIFACT = re.compile(r"tasks\.(\w+)\.(succeeded\.)?artifacts\.(\w+)\.uri")
+# The URI of an artifact, or an output that may be a file of a sub-workflow, unless a key of it is read.
+_FILE = re.compile(r'tasks\.(\w+)\.(succeeded\.)?(?:artifacts\.(\w+)\.uri|outputs\.(\w+)\b(?!\.|\[.*"uri"\]|\["))')
+_PARAM = re.compile(r"\bparams\.(\w+)")
+
+# The file parameters of the sub-workflow that is being built whose names its parent passes.
+named_params: ContextVar[Sequence[str]] = ContextVar("ffd_named_params", default=())
 
 
 def names_of(uris: Any, tasks: Mapping[str, tuple[int, dict[str, Any]]]) -> Any:
     """Turn the template for a file's URI, or a list of them, into one for its name. An unknown name stays a URI."""
 
-    def replace(match: re.Match[str]) -> str:
-        task, part, output = match[1], match[2] or "", match[3] + OUTPUT_SUFFIX
-        is_named = task in tasks and output in tasks[task][1].get("outputs", ())
+    def of_output(match: re.Match[str]) -> str:
+        task, part, artifact, other = match.groups("")
+        fields = tasks.get(task, (0, {}))[1]
+        output = (artifact or other) + OUTPUT_SUFFIX
+        if isinstance(fields.get("use"), dict):
+            names = fields["use"].get("outputs", ())
+            if (artifact or other) not in names:
+                names = searched_names([fields])
+            is_named = output in names
+        else:
+            is_named = bool(artifact) and output in fields.get("outputs", ())
         return f"tasks.{task}.{part}outputs.{output}" if is_named else match[0]
+
+    def of_param(match: re.Match[str]) -> str:
+        if match[1] in named_params.get():
+            return match[0] + OUTPUT_SUFFIX
+        return match[0]
 
     if isinstance(uris, list):
         return [names_of(each, tasks) for each in uris]
-    return _ARTIFACT.sub(replace, uris) if isinstance(uris, str) else uris
+    if isinstance(uris, str):
+        return _PARAM.sub(of_param, _FILE.sub(of_output, uris))
+    return uris
 
 
-def link_as(path: str, name_or_uri: str) -> str:
+def searched_names(tasks: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the name of each output and artifact of the tasks, and of the tasks in their inline sub-workflows."""
+    names: list[str] = []
+    for fields in tasks:
+        names += [*fields.get("outputs", ()), *fields.get("artifacts", ())]
+        if isinstance(fields.get("use"), dict):
+            names += searched_names(fields["use"].get("tasks", {}).values())
+    return names
+
+
+def link_as(path: str, name_or_uri: Any) -> str:
     """Return a path to the input `path` that ends in its original name, or `path` itself if that is unknown."""
+    if not isinstance(name_or_uri, str):
+        return path
     name = os.path.basename(name_or_uri.rstrip("/"))
     if name_or_uri.startswith("ffd://") or name in ("", os.curdir, os.pardir):
         return path

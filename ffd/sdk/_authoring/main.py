@@ -11,8 +11,8 @@ from types import TracebackType
 
 # The unused imports load standard modules, such as `email`, before a file beside the workflow can hide them.
 from ffd.sdk._authoring import call_targets, operator_hooks, partial_text, returned_files, string_watch  # noqa: F401
-from ffd.sdk._authoring.builder import Workflow
 from ffd.sdk._authoring.placeholders import AuthoringError
+from ffd.sdk._authoring.workflows import Workflow
 from ffd.sdk._blobs import client  # noqa: F401
 from ffd.sdk._code.import_path import comes_last
 from ffd.sdk._pinning import pin_standard_modules

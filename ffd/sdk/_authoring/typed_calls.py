@@ -101,8 +101,8 @@ class TypedCall:
             return conversion.convert(hint, arguments[name], where, to_json=False)
         files, names = local_files(hint, arguments[name]), arguments[name + ARGUMENT_SUFFIX]
         if hint is File:
-            return File(link_as(files, names if isinstance(names, str) else ""))
-        return [File(link_as(path, names[index] or "")) for index, path in enumerate(files)]
+            return File(link_as(files, names))
+        return [File(link_as(path, names[index])) for index, path in enumerate(files)]
 
     def warn_of_results(self) -> None:
         """Warn of the results that an untyped task will discard."""

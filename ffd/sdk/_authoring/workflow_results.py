@@ -1,0 +1,152 @@
+"""Turn what a workflow function returns into the `outputs` of its document, and give these results to its parent.
+
+return {"loss": test.step(model), "model": model}      outputs:
+                                                         loss: ${{ tasks.test.outputs.result }}
+                                                         model: ${{ tasks.fit.artifacts.result }}
+                                                         model_filename: ${{ tasks.fit.outputs.result_filename }}
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from ffd.sdk._authoring.builder import Draft, contains_file, warn
+from ffd.sdk._authoring.file_names import OUTPUT_SUFFIX, names_of, searched_names
+from ffd.sdk._authoring.partial_text import refuse_cut_placeholders
+from ffd.sdk._authoring.placeholders import AuthoringError, Formatted, ListOf, Step, Value, cel, kind_of
+
+_NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
+_ARTIFACT = re.compile(r"(tasks\.\w+\.(?:succeeded\.)?artifacts\.\w+)\.uri((?:\[[^+]*\])?)")
+_ONE_EXPRESSION = re.compile(r"\$\{\{((?:(?!\$\{\{).)*)\}\}", re.DOTALL)
+_VARIABLE = re.compile(r"\b(?:params|tasks)\.[\w.]+")
+_EXPRESSION_BYTES, _VARIABLES_COUNT = 4_096, 64  # the daemon's limits for one expression
+
+
+class Results:
+    """What a parent can read from a workflow. The values are placeholders inside that workflow.
+
+    Attributes:
+        declared: The results that the function returned.
+        ignored: The reason for each returned value that a document cannot express.
+        searched: The outputs of its tasks, which the daemon finds by name.
+    """
+
+    def __init__(self) -> None:
+        self.declared: dict[str, Value] = {}
+        self.ignored: dict[str, str] = {}
+        self.searched: dict[str, Value] = {}
+
+    def outputs(self, tasks: Mapping[str, tuple[int, dict[str, Any]]]) -> dict[str, str]:
+        """Return the document's `outputs`, including the names of files."""
+        sources: dict[str, str] = {}
+        for name, value in self.declared.items():
+            sources[name] = value.source
+            artifact = _ARTIFACT.fullmatch(value.source)
+            if artifact:
+                sources[name] = artifact[1] + artifact[2]
+            file_name = names_of(value.source, tasks)
+            if file_name != value.source:
+                sources.setdefault(name + OUTPUT_SUFFIX, file_name)
+        return {name: "${{ " + source + " }}" for name, source in sources.items()}
+
+
+def results_of(returned: Any, draft: Draft) -> Results:
+    """Describe the workflow `draft`, whose function has returned."""
+    results = Results()
+    for step in draft.steps:
+        if isinstance(step, WorkflowStep):
+            results.searched.update(step._results.searched)
+        elif "use" not in step._fields:
+            results.searched.update(_named_values(step))
+    for name, value in _named_values(returned).items():
+        try:
+            results.declared[name] = _as_result(name, value)
+        except AuthoringError as error:
+            results.ignored[name] = error.message
+    if returned is not None and "result" not in results.declared:
+        results.ignored.setdefault("result", "what it returns has no such name")
+    return results
+
+
+def _named_values(returned: Any) -> dict[str, Any]:
+    """Return the entries of a dict, the outputs of a step, or any other value as `result`."""
+    if returned is None:
+        return {}
+    if isinstance(returned, dict):
+        return returned
+    if not isinstance(returned, Step):
+        return {"result": returned}
+    fields = returned._fields
+    if isinstance(fields.get("use"), dict):
+        fields = fields["use"]
+    return {name: returned[name] for name in (*fields.get("outputs", ()), *fields.get("artifacts", ()))}
+
+
+def _as_result(name: Any, value: Any) -> Value:
+    if not isinstance(name, str) or not _NAME.fullmatch(name):
+        raise AuthoringError("a result's name must consist of lower-case letters, digits and _")
+    if isinstance(value, Formatted):
+        return Value(cel(value), kind=str)
+    if isinstance(value, str) and (written := _ONE_EXPRESSION.fullmatch(value)):
+        return Value(written[1].strip())
+    source = cel(value)
+    refuse_cut_placeholders([source])
+    if len(source.encode()) > _EXPRESSION_BYTES or len(set(_VARIABLE.findall(source))) > _VARIABLES_COUNT:
+        raise AuthoringError("the value is too large for one expression")
+    elements = value if isinstance(value, (list, tuple)) else [value]
+    return Value(source, bool(elements) and all(map(contains_file, elements)), kind_of(value))
+
+
+def are_redundant(outputs: Mapping[str, str], tasks: Mapping[str, dict[str, Any]]) -> bool:
+    """Return whether a search by name finds all the results anyway."""
+    if any("use" in fields for fields in tasks.values()):
+        return False
+    searched = searched_names(tasks.values())
+    for name, text in outputs.items():
+        is_alias = re.fullmatch(rf"\$\{{\{{ tasks\.\w+\.(outputs|artifacts)\.{name} \}}\}}", text)
+        if not is_alias or searched.count(name) != 1:
+            return False
+    return True
+
+
+class WorkflowStep(Step):
+    """A sub-workflow that was added to the workflow. Its results keep their types, and its files stay files."""
+
+    def __init__(self, name: str, fields: Mapping[str, Any], results: Results, part: str = "") -> None:
+        super().__init__(name, fields, part)
+        self._results = results
+
+    def __getattr__(self, name: str) -> Any:
+        if not name.startswith("_") and name in self._results.declared:
+            return self[name]
+        if name == "succeeded" and not self._part:
+            return WorkflowStep(self._name, self._fields, self._results, "succeeded.")
+        return super().__getattr__(name)
+
+    def __getitem__(self, name: str) -> Value:
+        results, fields = self._results, self._fields
+        if name in results.ignored:
+            reason = results.ignored[name]
+            warn(f"{self._name} does not return `{name}`, so ffd looks for a task with that output; {reason}")
+        inner = results.declared.get(name, results.searched.get(name))
+        if inner is None:
+            return self._argument_or_output(name)
+        prefix = f"tasks.{self._name}.{self._part}"
+        kind = inner.kind
+        if "matrix" in fields or "foreach" in fields:
+            kind = ListOf(kind)
+        if _ARTIFACT.fullmatch(inner.source):
+            return Value(f"{prefix}artifacts.{name}.uri", inner.is_file, kind)
+        return Value(f"{prefix}outputs.{name}", inner.is_file, kind)
+
+    def _argument_or_output(self, name: str) -> Value:
+        """Return a list of `map` under `succeeded`, or else leave it to the daemon to find the name."""
+        document = self._fields["use"]
+        is_output = name in document.get("outputs", ()) or name in searched_names(document["tasks"].values())
+        argument = self._fields.get("with", {}).get(name)
+        if self._part and not is_output and argument in ("${{ item }}", f"${{{{ matrix.{name} }}}}"):
+            fan_out = {key: value for key, value in self._fields.items() if key != "use"}
+            return Step(self._name, fan_out, self._part)[name]
+        return super().__getitem__(name)

@@ -1,0 +1,281 @@
+"""Build the document of a workflow function, to submit it or to include it in another workflow.
+
+    trial.map(k=[5, 10])          trial: {use: {...}, matrix: {k: [5, 10]}, with: {k: "${{ matrix.k }}"}}
+
+`builder` adds the tasks. Running tasks import this module too, so it imports what only a build needs on first use.
+"""
+
+from __future__ import annotations
+
+import ast
+import contextlib
+import functools
+import inspect
+import json
+import os
+import textwrap
+import typing
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, overload
+
+from ffd.sdk._authoring.assumptions import Assumptions, assumptions
+from ffd.sdk._authoring.builder import (
+    PARAM_TYPES,
+    UNIONS,
+    Draft,
+    File,
+    active_draft,
+    current_draft,
+    hints_of,
+    holds_files,
+    json_argument,
+    map_fields,
+    merged_options,
+    step,
+)
+from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, Step, Value, formatted, plain
+
+if TYPE_CHECKING:
+    from ffd.sdk._authoring.workflow_results import Results
+    from ffd.sdk.runs import Run
+
+_RECURSION_LEVELS = 12  # Python code may end a recursion by itself. By default, the daemon accepts fewer levels.
+
+
+class Workflow:
+    """A function that `@ffd.workflow` has decorated. Submit it, or add it to another workflow like a task."""
+
+    def __init__(self, function: Callable[..., Any], fields: Mapping[str, Any]) -> None:
+        self.__doc__ = function.__doc__
+        self._function, self._fields = function, {"name": function.__name__, "code": ".", **fields}
+
+    def __call__(self, *args: Any, **kwargs: Any) -> typing.NoReturn:
+        name = self._function.__name__
+        hint = f"write {name}.submit(...)"
+        if active_draft.get(None) is not None:
+            hint = f"add it as a sub-workflow with {name}.step(...)"
+        raise AuthoringError(f"the workflow {name} cannot be called", hint=hint)
+
+    def submit(self, /, *args: Any, **kwargs: Any) -> Run:
+        """Submit the workflow. The arguments are those of `ffd.submit`, so keywords set parameters."""
+        from ffd.sdk.runs import submit
+
+        return submit(self, *args, **kwargs)
+
+    def options(self, **fields: Any) -> WorkflowCall:
+        """Set fields of the task that `step` or `map` adds, such as `name`, `when`, `needs` or `max_parallel`."""
+        return WorkflowCall(self, {}).options(**fields)
+
+    def step(self, /, *args: Any, **kwargs: Any) -> Step:
+        """Add the workflow as a sub-workflow with these arguments. The step's outputs are what the function returns."""
+        return self.options().step(*args, **kwargs)
+
+    def map(self, /, fixed: Mapping[str, Any] | None = None, **lists: Any) -> Step:
+        """Add one copy of the workflow for each combination of the values in `lists`, as `map` does for a task."""
+        return self.options().map(fixed, **lists)
+
+    def document(self) -> dict[str, Any]:
+        """Return the equivalent workflow file as a dict."""
+        from ffd.sdk._authoring.workflow_results import Results, WorkflowStep, are_redundant
+
+        draft = self._new_draft("")
+        header, results = self._run(draft, is_read=True)
+        document: dict[str, Any] = json.loads(_as_json(header, draft))
+        if results.declared and are_redundant(document["outputs"], document["tasks"]):
+            del document["outputs"]  # Daemons before 0.5.0 refuse the field.
+        parent = active_draft.get(None)
+        if parent is not None:  # The outputs of `ffd.step(use=...)` have no types, so it needs only the warnings.
+            untyped = Results()
+            untyped.ignored = results.ignored
+            parent.documents.append((document, functools.partial(WorkflowStep, results=untyped)))
+        return document
+
+    def source_text(self) -> tuple[str, str]:
+        """Build the document to submit. Return it as JSON, and its name for error messages, `FILE:FUNCTION`."""
+        return self._build("")
+
+    def _build(self, code_dir: str) -> tuple[str, str]:
+        """Do the work of `source_text`. `code_dir` is the directory that is sent in place of `code`, or ""."""
+        draft = self._new_draft(code_dir)
+        header, _ = self._run(draft, is_read=False)
+        return _as_json(header, draft), f"{self._function.__code__.co_filename}:{self._function.__name__}"
+
+    def _include(self, parent: Draft, named_files: Sequence[str]) -> dict[str, Any]:
+        """Build the document for a `use` in `parent`, whose code snapshot it shares."""
+        from ffd.sdk._authoring.workflow_results import WorkflowStep
+
+        draft = self._new_draft("")._replace(root=parent.root, warnings=parent.warnings)
+        if draft.code == ".":
+            draft = draft._replace(code=parent.code)
+        header, results = self._run(draft, is_read=True, named_files=named_files)
+        document: dict[str, Any] = json.loads(_as_json(header, draft))
+        parent.documents.append((document, functools.partial(WorkflowStep, results=results)))
+        return document
+
+    def _new_draft(self, code_dir: str) -> Draft:
+        function, code = self._function, self._fields["code"]
+        path = function.__code__.co_filename
+        directory = code.get("path", ".") if isinstance(code, dict) else code
+        root = os.path.realpath(os.path.join(os.path.dirname(path), directory))
+        # A directory that does not contain the file is taken to be another copy of `code`.
+        if code_dir and os.path.realpath(path).startswith(os.path.join(os.path.realpath(code_dir), "")):
+            root = os.path.realpath(code_dir)
+        return Draft(function, root, {}, set(), [], _callers_of(function.__name__), code, [])
+
+    def _run(self, draft: Draft, *, is_read: bool, named_files: Sequence[str] = ()) -> tuple[dict[str, Any], Results]:
+        """Call the function, which adds its tasks to `draft`. Return the document's other fields, and its results.
+
+        Args:
+            is_read: Whether a parent may read the results. Otherwise, the returned value is dropped.
+            named_files: The file parameters that get a second parameter for the file's name.
+        """
+        from ffd.sdk._authoring.call_targets import warn_of_unsent_modules
+        from ffd.sdk._authoring.file_names import OUTPUT_SUFFIX, named_params
+        from ffd.sdk._authoring.operator_hooks import checking_operators
+        from ffd.sdk._authoring.partial_text import cuts, refuse_cut_placeholders
+        from ffd.sdk._authoring.string_watch import is_project_file, watching_strings
+        from ffd.sdk._authoring.workflow_results import Results, results_of
+
+        function, path = self._function, self._function.__code__.co_filename
+        params, values = _params_of(function)
+        params.update({name + OUTPUT_SUFFIX: {"type": "json", "required": True} for name in named_files})
+        header = {**({"params": params} if params else {}), **self._fields, "code": draft.code}
+        results = Results()
+        with contextlib.ExitStack() as stack:
+            stack.callback(active_draft.reset, active_draft.set(draft))
+            stack.callback(formatted.reset, formatted.set({}))
+            stack.callback(assumptions.reset, assumptions.set(Assumptions(draft.tasks)))
+            stack.callback(cuts.reset, cuts.set({}))
+            stack.callback(named_params.reset, named_params.set(named_files))
+            operators = checking_operators(lambda file: file == path or is_project_file(file, draft.root))
+            with operators, watching_strings(formatted.get()):
+                returned = function(**values)
+            refuse_cut_placeholders([fields for _, fields in draft.tasks.values()])
+            assumptions.get().add_checks(header)
+            if is_read and "outputs" not in header:
+                results = results_of(returned, draft)
+            if results.declared:
+                header["outputs"] = results.outputs(draft.tasks)
+        if not draft.tasks:
+            raise AuthoringError(f"{function.__name__} adds no task", hint="add tasks with .step(...) or .map(...)")
+        warn_of_unsent_modules(function, draft.root)
+        return plain(header, "a workflow field"), results
+
+
+class WorkflowCall:
+    """A workflow with the fields of the task that includes it. `Workflow` describes the methods."""
+
+    def __init__(self, included: Workflow, fields: Mapping[str, Any]) -> None:
+        self._included = included
+        self._fields = fields
+        self._name = included._function.__name__
+
+    def options(self, **fields: Any) -> WorkflowCall:
+        return WorkflowCall(self._included, merged_options(self._fields, fields, self._name))
+
+    def map(self, /, fixed: Mapping[str, Any] | None = None, **lists: Any) -> Step:
+        fan_out, arguments = map_fields(fixed, lists, lambda name, value: value, keeps_names=True)
+        return self.options(**fan_out).step(**arguments)
+
+    def step(self, /, *args: Any, **kwargs: Any) -> Step:
+        from ffd.sdk._authoring.file_names import OUTPUT_SUFFIX, names_of
+
+        parent, function = current_draft(), self._included._function
+        signature, hints = inspect.signature(function), hints_of(function)
+        try:
+            bound = signature.bind(*args, **kwargs)
+        except TypeError as error:
+            raise AuthoringError(f"{self._name}{signature}: {error}") from None
+        arguments = dict(self._fields.get("with", {}))
+        for name, value in bound.arguments.items():
+            if holds_files(hints.get(name)):
+                arguments[name] = plain(value, f"`with` of {self._name}")
+            else:
+                arguments[name] = json_argument(self._name, name, hints.get(name), value)
+        named_files = []
+        for name, parameter in signature.parameters.items():
+            if holds_files(hints.get(name)) and name + OUTPUT_SUFFIX not in signature.parameters:
+                named_files.append(name)
+                arguments[name + OUTPUT_SUFFIX] = names_of(arguments.get(name, parameter.default), parent.tasks)
+        fields = {"name": self._name, **self._fields, "use": self._included._include(parent, named_files)}
+        if arguments:
+            fields["with"] = arguments
+        return step(**fields)
+
+
+@overload
+def workflow(function: Callable[..., Any], /, **fields: Any) -> Workflow: ...
+@overload
+def workflow(function: None = None, /, **fields: Any) -> Callable[[Callable[..., Any]], Workflow]: ...
+def workflow(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
+    """Mark a function as a workflow. Its parameters become the workflow's, and the keywords are workflow fields.
+
+    `code` is relative to the function's file, and is "." by default.
+    """
+    return Workflow(function, fields) if function else lambda function: Workflow(function, fields)
+
+
+def _callers_of(name: str) -> tuple[str, ...]:
+    """Return `Draft.callers` for a new build of the workflow `name`, and refuse a recursion that does not end."""
+    parent = active_draft.get(None)
+    if parent is None:
+        return (name,)
+    callers = (*parent.callers, name)
+    if callers.count(name) > _RECURSION_LEVELS:
+        first = callers.index(name)
+        cycle = callers[first : callers.index(name, first + 1) + 1]
+        hint = 'to repeat steps, write `for i in range(N)`, and add each with .options(name=f"...{i}", when=...)'
+        raise AuthoringError(f"the workflow {name} includes itself: {' -> '.join(cycle)}", hint=hint)
+    return callers
+
+
+def _as_json(header: Mapping[str, Any], draft: Draft) -> str:
+    """Return the document as JSON in which each task is on the line of the statement that added it."""
+    dump = functools.partial(json.dumps, ensure_ascii=False)
+    line = draft.function.__code__.co_firstlineno
+    pieces = ["{", "\n" * (line - 1), dump(header)[1:-1], ', "tasks": {']
+    for name, (task_line, fields) in sorted(draft.tasks.items(), key=lambda entry: entry[1][0]):
+        pieces += ["\n" * (task_line - line), f"{dump(name)}: {dump(fields)}", ", "]
+        line = max(line, task_line)
+    return "".join([*pieces[:-1], "}}\n"])
+
+
+def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Value]]:
+    """Return the declaration and the placeholder of each parameter of a workflow function."""
+    hints, params, values = hints_of(function), {}, {}
+    for name, parameter in inspect.signature(function).parameters.items():
+        is_required = parameter.default is parameter.empty
+        hint = hints.get(name, None if is_required else type(parameter.default))
+        hint = str if hint is type(None) else _without_optional(hint)
+        if parameter.default is None:
+            _check_optional(function, name, hint)
+        kind = "string" if hint is File else PARAM_TYPES.get(typing.get_origin(hint) or hint)
+        if kind is None:
+            advice = "annotate it as int, float, str, bool, list, dict or ffd.File, or as one of these | None"
+            raise AuthoringError(f"the parameter `{name}` of {function.__name__} has no supported type", hint=advice)
+        params[name] = {"type": kind, **({"required": True} if is_required else {"default": parameter.default})}
+        values[name] = Value(f"params.{name}", holds_files(hint), KINDS.get(kind))
+    return params, values
+
+
+def _without_optional(hint: Any) -> Any:
+    """Return `T` for `T | None`, and any other annotation as it is."""
+    others = [each for each in typing.get_args(hint) if each is not type(None)]
+    return others[0] if typing.get_origin(hint) in UNIONS and len(others) == 1 else hint
+
+
+def _check_optional(function: Callable[..., Any], name: str, hint: Any) -> None:
+    """Refuse the uses of an optional parameter that cannot work. A placeholder cannot detect `is None` by itself."""
+    if holds_files(hint):
+        advice = "use list[ffd.File] with the default []"
+        raise AuthoringError(f"the file parameter `{name}` of {function.__name__} cannot be None", hint=advice)
+    try:
+        tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
+    except (OSError, SyntaxError):
+        return
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Compare) and ast.unparse(node) in (f"{name} is None", f"{name} is not None"):
+            raise AuthoringError(
+                f"`{name}` has no value until the workflow runs, so `{ast.unparse(node)}` cannot be decided yet",
+                hint=f"write when=({name} != None), or test it inside the task",
+            )

@@ -1,0 +1,167 @@
+"""Test that a Python workflow can be added to another one like a task, and that its parent gets what it returns."""
+
+from __future__ import annotations
+
+import importlib.util
+import os
+import sys
+
+import pytest
+from support.forked_cli import run_ffd
+
+from ffd._source import compile_source
+from ffd.sdk._authoring.placeholders import AuthoringError
+from ffd.testing._builders import nodes, submit
+from ffd.testing._cluster import Behaviour, Cluster
+
+TASKS = """
+import os, pathlib, typing, ffd
+class Fit(typing.TypedDict):
+    loss: float
+@ffd.task
+def choose() -> float: return 0.25
+@ffd.task
+def train(lr: float) -> Fit: return {"loss": 0.75}
+@ffd.task
+def count(lr: float) -> int: return 7
+@ffd.task
+def show(value) -> None: print(value)
+@ffd.task(typed=True)
+def write(name: str) -> ffd.File:
+    pathlib.Path(name).write_text(name.upper())
+    return ffd.File(name)
+@ffd.task(typed=True)
+def read(files: list[ffd.File]) -> str:
+    return " ".join(f"{os.path.basename(each)}={open(each).read()}" for each in files)
+"""
+OUTPUTS = {"choose": {"result": "0.25"}, "train": {"loss": "0.75"}, "count": {"result": "7"}}
+INCLUDED = "ffd.step('trial', use=trial.document())"
+
+
+@pytest.fixture
+def build(tmp_path, monkeypatch, small_heap):
+    def build(trial, main):
+        workflows = f"@ffd.workflow\ndef trial(k: int = 1): {trial}\n@ffd.workflow\ndef main(ks: list = [5, 6]): {main}"
+        (tmp_path / "flow.py").write_text(TASKS + workflows)
+        spec = importlib.util.spec_from_file_location("flow", tmp_path / "flow.py")
+        module = importlib.util.module_from_spec(spec)
+        monkeypatch.setitem(sys.modules, "flow", module)
+        spec.loader.exec_module(module)
+        return module.main.source_text()[0]
+
+    return build
+
+
+def shown(text):
+    compiled = compile_source(text.encode())
+    assert compiled.faults == ()
+    cluster = Cluster(nodes(), lambda attempt, rank: Behaviour(outputs=OUTPUTS.get(attempt.task.split("__")[-1], {})))
+    cluster.send(submit(compiled.spec, params={param.name: param.default for param in compiled.spec.params}))
+    cluster.run()
+    (value,) = (launch.with_["value"] for attempt, launch in cluster.launch_requests.items() if attempt.task == "show")
+    return value
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("call", ["trial.step()", INCLUDED])
+@pytest.mark.parametrize(
+    ("returned", "read", "expected"),
+    [
+        ("train.step(lr).loss", "", 0.75),
+        ("count.step(lr)", "", 7),
+        ("train.step(lr)", ".loss", 0.75),
+        ("{'n': count.step(lr), 'twice': lr.result * 2}", ".twice", 0.5),
+        ("{'n': count.step(lr), 'other': object()}", ".n", 7),
+        ("lr, k, {'a': {'b': None}}", "", [0.25, 1, {"a": {"b": None}}]),
+        ("count.map(lr=[1.0, 2.0])", "", [7, 7]),
+        ("f'{k}'", "", "1"),
+        ("f'{k}-{k}'", "", "1-1"),
+        ("'${{ params.k > 0 ? 3 : 4 }}'", "", 3),
+        ("None", "", 0.25),
+    ],
+)
+def test_the_parent_gets_what_is_returned(build, capsys, call, returned, read, expected):
+    assert shown(build(f"lr = choose.step(); return {returned}", f"show.step({call}{read})")) == expected
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("call", ["trial.step()", INCLUDED])
+@pytest.mark.parametrize("returned", ["object()", "train.step(lr)", "list(range(9_000))", "{1: lr}"])
+def test_a_result_that_was_not_returned_is_searched_with_a_warning(build, capsys, call, returned):
+    assert shown(build(f"lr = choose.step(); return {returned}", f"show.step({call})")) == 0.25
+    assert "trial does not return `result`" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ("trial.step(2).result * 0.5", 4.5),
+        ("trial.map(k=[1, 2])", [8, 9]),
+        ("trial.map(k=ks).result.max()", 13),
+        ("trial.map(k=ks).succeeded.k", [5, 6]),
+        ("trial.map(k=range(2)).succeeded.k", [0, 1]),
+        ("trial.map(k=ks).succeeded", [12, 13]),
+        ("trial.options(name='again').options(when=ks.size() > 0).step(trial.step())", 15),
+    ],
+)
+def test_step_map_and_options(build, value, expected):
+    assert shown(build("return count.step(1.0).result + k", f"show.step({value})")) == expected
+
+
+@pytest.mark.parametrize(
+    ("trial", "main", "message"),
+    [
+        ("choose.step()", "trial.step(j=1)", "unexpected keyword"),
+        ("choose.step()", "trial.step('a')", "annotated as int, but receives str"),
+        ("choose.step()", "trial.step(write.step('a'))", "receives a file"),
+        ("return write.step('a')", "count.step(trial.step())", "receives a file"),
+        ("return choose.step()", "count.step(trial.map(k=ks))", "receives list"),
+        (INCLUDED, "trial.step()", "includes itself: trial -> trial; to repeat steps"),
+        ("main.step()", "trial.step()", "includes itself: main -> trial -> main;"),
+    ],
+)
+def test_mistakes_are_refused_during_the_build(build, trial, main, message):
+    with pytest.raises(AuthoringError, match=message):
+        build(trial, main)
+
+
+def test_a_return_that_changes_no_result_leaves_the_document_as_it_is(build):
+    trial, main = "train.step(choose.step())", f"count.step({INCLUDED}.loss)"
+    assert build(f"return {trial}", f"return {main}") == build(trial, main)
+
+
+FILES = """
+@ffd.workflow
+def silent(): write.step("s.txt")
+@ffd.workflow
+def trial(name: str, data: ffd.File):
+    return {"model": write.step(name), "seen": read.step([data]), "data": data}
+@ffd.workflow
+def best(data: ffd.File):
+    trials = trial.map(name=["a.pt", "b.pt"], fixed={"data": data})
+    return {"last": trials.model[-1], "all": trials.model, "seen": trials.seen[0], "data": trials.data[0]}
+@ffd.workflow
+def outer(data: ffd.File): return best.step(data)
+@ffd.workflow
+def main():
+    found = outer.step(write.step("d.csv"))
+    old = ffd.step("old", use=silent.document())
+    copies = ffd.step("copies", use=silent.document(), foreach=[1])
+    lists = [[found.last, found.data, silent.step(), old, old.result["uri"]], found.all, copies]
+    show.step([found.seen, *(read.options(name=f"read{n}").step(files) for n, files in enumerate(lists))])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_files_keep_their_names_on_the_way_in_and_out(tmp_path):
+    project = tmp_path / "project"
+    project.mkdir()
+    (project / "flow.py").write_text(TASKS + FILES)
+    env = {"PATH": os.defpath, "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
+    env["FFD_STATE"] = str(tmp_path / "state")
+    done = run_ffd("run", "flow.py:main", env=env, cwd=project, merges_stderr=True)
+    assert done.returncode == 0, done.stdout
+    mixed = "b.pt=B.PT d.csv=D.CSV s.txt=S.TXT s.txt=S.TXT 4=S.TXT"
+    expected = ["d.csv=D.CSV", mixed, "a.pt=A.PT b.pt=B.PT", "s.txt=S.TXT"]
+    assert str(expected) in run_ffd("logs", "main/show", env=env, cwd=project).stdout
