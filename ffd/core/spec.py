@@ -17,7 +17,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 NeedOutcome = Literal["success", "not-failed", "failed", "done"]
-TaskKind = Literal["run", "command", "call"]
+TaskKind = Literal["run", "command", "call", "sbatch"]
 _Launcher = Literal["none", "torchrun", "mpi", "ray"]
 OutputType = Literal["string", "int", "float", "bool", "json", "uri"]
 ParamType = Literal["string", "int", "float", "bool", "json", "list", "map", "secret"]
@@ -123,6 +123,10 @@ class Resources(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     def held_gpu_millis(self) -> int:
         """The GPU request of one replica in thousandths of a GPU, excluding MIG slices."""
         return self.gpu_count * self.gpu_millis
+
+
+# What an `sbatch` task requests. Only the node that stands for Slurm's queue has this label and this taint.
+_SBATCH_RESOURCES: Final = Resources(node_labels=(("slurm-queue", "sbatch"),), tolerate=("only sbatch tasks",))
 
 
 class _GangRole(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash=True):
@@ -291,6 +295,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
       variable is set to the value of its expression.
     * `command`: Each entry of `argv` becomes exactly one argument.
     * `call`: `function` has the form "module:function", and `with_` holds its arguments.
+    * `sbatch`: `argv` has the arguments of Slurm's sbatch.
 
     A task with gang roles has the program of its lead role and the `resources` of its largest role. See `core._roles`.
     """

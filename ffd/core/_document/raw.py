@@ -201,7 +201,7 @@ Roles = Annotated[dict[str, RawRole], Meta(extra_json_schema={"propertyNames": _
 
 
 class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
-    """A step in a workflow. It must have exactly one of `run`, `command`, `call`, `use` or `roles`."""
+    """A step in a workflow. It must have exactly one of `run`, `command`, `call`, `sbatch`, `use` or `roles`."""
 
     needs: list[str] | dict[str, Outcome] | UnsetType = UNSET
     when: str | bool | UnsetType = UNSET
@@ -238,6 +238,7 @@ class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
     metrics: RawMetrics | UnsetType = UNSET
     roles: Roles | UnsetType = UNSET
     inherit_env: bool | UnsetType = UNSET
+    sbatch: list[Scalar] | UnsetType = UNSET
 
 
 class RawCode(Raw, frozen=True, gc=False):

@@ -36,7 +36,7 @@ from ffd.core.spec import ARTIFACT, Gang, Task, Template, _GangRole, _Probe, _Ro
 MAX_ROLES: Final = 8  # Kueue admits at most this many kinds of pod together
 MAX_PORTS: Final = 16  # per role
 MAX_RESTARTS: Final = 1_000
-_PROGRAM_FIELDS: Final = ("run", "command", "args", "call", "with")
+_PROGRAM_FIELDS: Final = ("run", "command", "args", "call", "with", "sbatch")
 _OVERRIDES: Final = ("image", "python", "env", "files", "secrets", "resources")
 _GANG_FIELDS: Final = ("replicas", "launcher")
 _SHARED_FIELDS: Final = (*_OVERRIDES, "inputs", "workdir", "inherit_env")  # these shape the program of every role

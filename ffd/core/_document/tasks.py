@@ -24,6 +24,7 @@ from ffd.core._document.metrics import read_metrics
 from ffd.core._document.python_envs import read_python
 from ffd.core._document.raw import RawCache, RawSecret, RawTask, RawVolume, Scalar
 from ffd.core._document.resources import ResourceReader
+from ffd.core._document.sbatch import as_sbatch_task
 from ffd.core._document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
 from ffd.core._document.staging import read_inputs
 from ffd.core._document.volumes import read_volumes
@@ -48,6 +49,7 @@ from ffd.core.spec import (
 )
 
 _EMPTY: dict[str, Any] = {}
+_ACTIONS = ("run", "command", "call", "sbatch", "use")
 _SECRET_HINT = (
     "a secret's name has only lowercase letters, digits, dots and dashes, and no underscores; "
     "never put the secret's value in a workflow file"
@@ -125,7 +127,7 @@ class TaskReader:
             self._warn_max_parallel((*path, "max_parallel"))
         is_plain = raw.resources is UNSET and raw.gang is UNSET
         resources, gang, request_fields = (_RESOURCES, _GANG, _EMPTY) if is_plain else self._request(name, raw, path)
-        return Task(
+        task = Task(
             name,
             kind,
             self._edges(name, raw.needs, path, first_site),
@@ -163,6 +165,9 @@ class TaskReader:
             optional_checkpoint=optional_checkpoint(raw.artifacts),
             pause_on_nan=raw.metrics is not UNSET and raw.metrics.pause_on_nan is True,
         )
+        if kind == "sbatch":
+            return as_sbatch_task(task, raw, path, self.faults)
+        return task
 
     def _with_reserved_entries(self, env: dict[str, Text], name: str, raw: RawTask, path: Path) -> dict[str, Text]:
         """Add the fields that a compiled task keeps in its `env`."""
@@ -204,11 +209,7 @@ class TaskReader:
     def _action(
         self, name: str, raw: RawTask, path: Path
     ) -> tuple[TaskKind, str, dict[str, str], tuple[Text, ...], str, dict[str, Any]]:
-        actions = [
-            field
-            for field, value in (("run", raw.run), ("command", raw.command), ("call", raw.call), ("use", raw.use))
-            if value is not UNSET
-        ]
+        actions = [field for field in _ACTIONS if getattr(raw, field) is not UNSET]
         if len(actions) != 1:
             self._report_action_count(actions, path)
         if raw.args is not UNSET and raw.command is UNSET:
@@ -227,6 +228,9 @@ class TaskReader:
         if raw.use is not UNSET:  # Return a placeholder until the sub-workflow is inlined.
             with_ = _EMPTY if raw.with_ is UNSET else self.texts.deep(name, raw.with_, (*path, "with"))
             return "run", "", _EMPTY, (), "", with_
+        if raw.sbatch is not UNSET:
+            words = [self.texts.text(name, word, (*path, "sbatch", index)) for index, word in enumerate(raw.sbatch)]
+            return "sbatch", "", _EMPTY, tuple(words), "", _EMPTY
         script, bindings = ("", _EMPTY) if raw.run is UNSET else self.texts.script(name, raw.run, (*path, "run"))
         return "run", script, bindings, (), "", _EMPTY
 
@@ -234,6 +238,8 @@ class TaskReader:
         if actions:
             field_names = " and ".join(f"`{field}`" for field in actions)
             message = f"expected only one of `run`, `command`, `call` or `use`, got {field_names}"
+            if "sbatch" in actions:
+                message = f"`sbatch` takes the place of the task's program, got {field_names}"
             self.faults.add((*path, actions[1]), message, key=True)
         elif not self.faults.touches(path):
             hint = "add `run:` with a shell script, or `command:` with a list of arguments"

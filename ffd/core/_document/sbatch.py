@@ -1,0 +1,46 @@
+"""Compile a task with `sbatch`, which submits a job script as a Slurm job of its own.
+
+The compiled task has sbatch's arguments in `argv`. It inherits the environment, which restricts it to the daemon's own
+user. It requests only a slot on the node `sbatch`, which stands for Slurm's queue.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from ffd.core._document.diagnostics import Diagnostics, Path
+from ffd.core._document.raw import RawTask
+from ffd.core.spec import _INHERIT_ENV, _SBATCH_RESOURCES, Task
+
+# The fields that such a task cannot have and does not take from `defaults`, each with what to do instead.
+EXCLUDED_FIELDS: Final = {
+    "resources": "request them with options of sbatch, such as --gres=gpu:1",
+    "gang": "use sbatch's --nodes",
+    "timeout": "use sbatch's --time",
+    "checkpoint": "use sbatch's --signal and --requeue, or `retry`",
+    "preemptible": "Slurm decides which jobs it preempts",
+    "image": "start the container in the script",
+    "python": "activate the environment in the script",
+    "inherit_env": "the job gets your variables, unless you use sbatch's --export",
+    "secrets": "Slurm would store their values and write them to its output files; read them from a file in the script",
+    "files": "write them in the script, or in a task that this one needs",
+    "inputs": "pass a path on the shared file system",
+    "artifacts": "declare them in a task that needs this one",
+    "volumes": "use a path on the shared file system",
+    "template": "pod templates apply only on Kubernetes",
+}
+
+
+def as_sbatch_task(task: Task, raw: RawTask, path: Path, faults: Diagnostics) -> Task:
+    """Report the fields that conflict with `sbatch`, and add those that it implies."""
+    if not task.argv:
+        faults.add((*path, "sbatch"), "expected the arguments of sbatch, such as [job.sh], got an empty list")
+    elif task.argv[0] == "sbatch":
+        faults.add((*path, "sbatch", 0), "expected only the arguments of sbatch", hint="remove the word `sbatch`")
+    for field, hint in EXCLUDED_FIELDS.items():
+        if getattr(raw, field) is not UNSET:
+            faults.add((*path, field), f"`{field}` cannot be combined with `sbatch`", hint=hint, key=True)
+    return replace(task, env={**task.env, _INHERIT_ENV: "1"}, resources=_SBATCH_RESOURCES)

@@ -1,0 +1,56 @@
+"""The `sbatch` field of a task."""
+
+import pytest
+
+from ffd.core._document.compile import compile_document
+from ffd.core._workflow.same_work import program
+from ffd.core.spec import _INHERIT_ENV, _SBATCH_RESOURCES, Template, Timeouts
+
+
+def compiled_task(fields, **workflow):
+    compiled = compile_document({"tasks": {"t": fields}, **workflow})
+    assert not compiled.faults
+    return compiled.spec.tasks[0]
+
+
+def test_the_arguments_are_kept_and_the_environment_is_inherited():
+    task = compiled_task({"sbatch": ["--array=0-9", "job.sh", 3, "${{ item }}"], "foreach": [1]})
+    assert task.argv == ("--array=0-9", "job.sh", "3", Template(("", "item", "")))
+    assert task.env[_INHERIT_ENV] == "1"
+
+
+def test_submitting_a_script_is_other_work_than_running_it():
+    submitted = compiled_task({"sbatch": ["./job.sh"]})
+    run = compiled_task({"command": ["./job.sh"], "inherit_env": True})
+    assert program(submitted, "t") != program(run, "t")
+
+
+def test_only_the_defaults_that_apply_are_taken():
+    defaults = {"resources": {"gpus": 1}, "timeout": "1h", "inherit_env": False, "run": "true", "retry": 2}
+    task = compiled_task({"sbatch": ["job.sh"]}, defaults=defaults)
+    assert (task.resources, task.timeouts, task.retry.max_count) == (_SBATCH_RESOURCES, Timeouts(), 2)
+
+
+def test_a_sub_workflow_keeps_the_field():
+    spec = compile_document({"tasks": {"t": {"use": {"tasks": {"job": {"sbatch": ["job.sh"]}}}}}}).spec
+    [task] = [task for task in spec.tasks if task.kind == "sbatch"]
+    assert (task.argv, task.resources, task.env[_INHERIT_ENV]) == (("job.sh",), _SBATCH_RESOURCES, "1")
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"sbatch": []}, "got an empty list"),
+        ({"sbatch": "job.sh"}, "expected a list"),
+        ({"sbatch": ["sbatch", "job.sh"]}, "only the arguments"),
+        ({"run": "true"}, "`run` and `sbatch`"),
+        ({"roles": {"a": {"run": "true"}}}, "`sbatch`"),
+        ({"resources": {"gpus": 1}}, "`resources` cannot be combined"),
+        ({"timeout": "1h"}, "`timeout` cannot be combined"),
+        ({"inherit_env": False}, "`inherit_env` cannot be combined"),
+        ({"secrets": {"KEY": "key"}}, "`secrets` cannot be combined"),
+    ],
+)
+def test_conflicts_are_refused(fields, message):
+    [fault] = compile_document({"tasks": {"t": {"sbatch": ["job.sh"], **fields}}}).faults
+    assert message in fault.message
