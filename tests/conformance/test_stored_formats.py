@@ -31,6 +31,7 @@ from ffd.core._step import step
 from ffd.core._storage_format import FORMAT
 from ffd.core._views.usage import usage_report
 from ffd.core._views.workflows import attempt_ids
+from ffd.core._workflow.expr_context import output_values
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
 from ffd.core.events import PriorityChanged, SchedulePaused
@@ -461,3 +462,13 @@ def test_format_9_stores_periods_and_a_waiting_deletion(tmp_path: Path) -> None:
 
     asyncio.run(job())
     assert format_of(tmp_path) == 9
+
+
+def test_format_10_stores_the_results_of_a_sub_workflow(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, "10-results")) as store:
+            assert await check(store) == []
+            live = State.load((await store.load(None)).rows).workflows[1]
+            assert output_values(live, "trial") == {"twice": [2, 4]}
+
+    asyncio.run(job())

@@ -9,6 +9,8 @@ import pytest
 
 from ffd._source import compile_source
 from ffd.core import events as ev
+from ffd.core._workflow.expr_context import output_values
+from ffd.core.commands import Retry
 from ffd.core.model import AttemptId
 from ffd.core.spec import Spec
 from ffd.testing._builders import from_yaml, nodes, submit
@@ -123,6 +125,7 @@ def test_a_result_without_a_value_fails_its_reader_with_the_reason() -> None:
         ({"x": expr("tasks.tidy.state")}, "`finally` tasks run after"),
         ({"x": expr("tasks.inner.outputs.loss")}, "ambiguous"),
         ({"x": expr("item")}, "only available"),
+        ({"x": "a${{ 1 }}"}, "single expression"),
         ({"x": "${{ 1"}, "never closed"),
         ({f"x{n}": expr("1") for n in range(2_000)}, "outputs_count"),
     ],
@@ -146,3 +149,44 @@ def test_a_reader_hits_the_cache_as_it_would_without_use(source: str, edited: st
         use = child({"inner": sweep(child(tasks, x=source), [1, 2])}, y="tasks.inner.outputs.x")
         nested.append(spec_of(t={"use": use}, show=reader("tasks.t.outputs.y", cache=True)))
     assert len(launches(run(*nested))) == len(launches(run(*flat)))
+
+
+def test_a_cache_key_covers_a_path_that_is_passed_through_a_sub_workflow() -> None:
+    use = child({"a": LOSS}, both="[params.k, tasks.a.outputs.loss]") | {"params": {"k": ""}}
+    through = {"use": use, "with": {"k": expr("tasks.make.artifacts.model.uri")}}
+    show = reader("tasks.t.outputs.both", cache=True)
+    specs = [spec_of(make=MODEL | {"run": script, "cache": True}, t=through, show=show) for script in "xxy"]
+    assert [launch.attempt.workflow for launch in launches(run(*specs))] == [1, 3]
+
+
+def test_the_chosen_artifact_is_verified_before_its_reader_starts() -> None:
+    (launch,) = launches(run(spec_of(t={"use": NESTED}, show=reader("tasks.t.artifacts.best.uri"))))
+    assert [(each.task, each.name) for each in launch.inputs] == [("t__s_1__a", "model")]
+
+
+@pytest.mark.parametrize(
+    ("source", "k", "expected"), [("params.k", 1, [1]), ("params.k", 2, [1, 2]), ("params.k + 2", 1, [1, 3])]
+)
+def test_a_retry_reruns_the_reader_of_a_changed_result(source: str, k: int, expected: list[int]) -> None:
+    def version(source: str, k: int) -> Spec:
+        use = child({"inner": {"use": child(TWO, x=source), "with": {"k": k}}}, y="tasks.inner.outputs.x")
+        return spec_of(t={"use": use}, show=reader("tasks.t.outputs.y"), last={"run": "x", "needs": ["show"]})
+
+    cluster = run(version("params.k", 1), fails="last")
+    cluster.send(Retry(workflow=1, mended=version(source, k), may_lose=True))
+    cluster.restart()
+    cluster.run()
+    assert shown(cluster) == expected
+
+
+def test_the_sdk_and_the_views_get_the_results_and_not_the_outputs_that_they_hide() -> None:
+    use = child(BRANCHES, loss="tasks.bb.outputs.loss", model="4")
+    cluster = run(spec_of(t={"use": use}, show={"run": "x", "needs": ["t"], "approve": ["group:reviewers"]}))
+    assert output_values(cluster.state.workflows[1], "t") == {"model": 4}
+
+
+@pytest.mark.slow
+def test_a_long_chain_passes_a_value_on() -> None:
+    use = child({"a": LOSS}, k="params.k + 1")
+    chain = {f"t{n + 1}": {"use": use, "with": {"k": expr(f"tasks.t{n}.outputs.k")}} for n in range(250)}
+    assert shown(run(spec_of(t0={"use": use}, **chain, show=reader("tasks.t250.outputs.k")))) == [252]

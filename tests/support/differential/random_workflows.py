@@ -154,6 +154,8 @@ class Workflow:
             for name, step in self.steps.items()
         }
         document = {"name": self.name, "params": params, "fail_fast": self.fail_fast, "tasks": tasks}
+        if len(self.steps) == 2:  # This declares the value that a search finds in the other workflows.
+            document["outputs"] = {"result": "${{ tasks.t1.outputs.v }}"}
         if self.has_finally:
             report = {"run": 'echo "ended=${{ run.state }}" >> "$FFD_OUTPUT"', "outputs": {"ended": "string"}}
             document["finally"] = {"report": report, "undo": {"when": 'run.state != "succeeded"', "run": "true"}}
