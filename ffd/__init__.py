@@ -30,6 +30,7 @@ if TYPE_CHECKING:
         stop_reason,
     )
     from ffd.sdk._authoring.builder import File, step, task
+    from ffd.sdk._authoring.pickled import Pickled
     from ffd.sdk._authoring.workflows import workflow
     from ffd.sdk.run_calls import RunFailed
     from ffd.sdk.runs import Daemon, Run, Task, connect, run, runs, submit
@@ -40,6 +41,7 @@ __all__ = [
     "Context",
     "Daemon",
     "File",
+    "Pickled",
     "Run",
     "RunFailed",
     "Superseded",
@@ -80,6 +82,8 @@ def __getattr__(name: str) -> object:
         raise ImportError("ffd needs Python 3.9 or newer")
     if name == "aio":
         value: object = importlib.import_module("ffd.aio")
+    elif name == "Pickled":
+        value = importlib.import_module("ffd.sdk._authoring.pickled").Pickled
     elif name == "workflow":
         value = importlib.import_module("ffd.sdk._authoring.workflows").workflow
     elif name in ("File", "step", "task"):

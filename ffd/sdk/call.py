@@ -153,6 +153,7 @@ def publish(result: Any, target: str) -> None:
         if len(json_object.encode()) > MAX_OUTPUT_FILE_BYTES:
             notice(
                 f"outputs discarded: {target} returned more than MAX_OUTPUT_FILE_BYTES = {MAX_OUTPUT_FILE_BYTES} bytes"
+                " (pass large values as artifacts, or as ffd.Pickled[T] in a Python workflow)"
             )
         else:
             file.write_object(json_object)

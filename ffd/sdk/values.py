@@ -14,6 +14,7 @@ from ffd.sdk.lines import notice
 MAX_VALUE_BYTES = 1 << 20  # per JSON-encoded output or checkpoint; the daemon's limits may be lower
 MAX_METRICS_COUNT = 64
 _INT_BOUND = 1 << 63
+_PICKLED_HINT = "an @ffd.task can return it as ffd.Pickled[T]"
 
 
 class Progress(NamedTuple):
@@ -42,7 +43,7 @@ def encode(value: object, what: str) -> str:
             f"{what} is {size_bytes} bytes of JSON, which exceeds the limit MAX_VALUE_BYTES = {MAX_VALUE_BYTES}",
             code="limit",
             field="MAX_VALUE_BYTES",
-            hint="write large data to FFD_CHECKPOINT_DIR or a shared volume, and pass its path",
+            hint=f"write large data to FFD_CHECKPOINT_DIR or a shared volume, and pass its path; {_PICKLED_HINT}",
         )
     return text
 
@@ -148,7 +149,8 @@ def _check_serializable(value: object, path: str) -> None:
         raise Refusal(
             f"{path} has the type {type_name}, which is not JSON-serializable",
             field=path,
-            hint="pass None, a bool, a number, a string, a list or a dict; convert arrays and tensors with .tolist()",
+            hint="pass None, a bool, a number, a string, a list or a dict; convert arrays and tensors with .tolist(); "
+            + _PICKLED_HINT,
         )
 
 

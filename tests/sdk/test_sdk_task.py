@@ -157,7 +157,7 @@ def test_an_awaited_call_can_be_cancelled(inside: Daemon) -> None:
 
 
 def test_blocking_and_async_apis_match() -> None:
-    authoring = {"File", "step", "task", "workflow"}  # these build a document and never block
+    authoring = {"File", "Pickled", "step", "task", "workflow"}  # these build a document and never block
     assert set(ffd.__all__) - {"Context", "RunFailed", "Superseded", "aio"} - authoring == set(ffd.aio.__all__)
     for blocking, awaited in ((ffd.Run, ffd.aio.Run), (ffd.Task, ffd.aio.Task), (ffd.Daemon, ffd.aio.Daemon)):
         # `handle` is an instance attribute in the async classes.

@@ -25,7 +25,7 @@ FORBIDDEN = {
     "from ffd import progress": f"{NETWORK} inspect",
     CALL: f"{NETWORK} ffd.sdk._authoring",
     f"{CALL}; ffd.task(print); ffd.workflow(lambda: None)": f"{NETWORK} shutil ffd.sdk._authoring.operator_hooks",
-    f"{CALL}, ffd.sdk._authoring.typed_calls": NETWORK,
+    f"{CALL}, ffd.sdk._authoring.typed_calls": f"{NETWORK} pickle",
     WRAPPER: f"{NOT_IN_WRAPPER} ffd._runner.curves",
     f"{WRAPPER}, ffd._runner.curves.launcher": NOT_IN_WRAPPER,
 }

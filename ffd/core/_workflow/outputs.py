@@ -107,7 +107,9 @@ def _bounded_size(name: str, value: Any, limits: Limits) -> int:
 
 
 def _too_large(prefix: str, size: int, limit: str, maximum: int) -> OutputError:
-    return OutputError(f"{prefix} {size:,} bytes, more than limits.{limit} ({maximum:,})", f"limits.{limit}", "limit")
+    message = f"{prefix} {size:,} bytes, more than limits.{limit} ({maximum:,})"
+    hint = "pass it as an artifact, or as ffd.Pickled[T] in a Python workflow"
+    return OutputError(f"{message}; {hint}", f"limits.{limit}", "limit")
 
 
 def size_bytes(value: Any) -> int:

@@ -26,10 +26,11 @@ import typing
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from types import FrameType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, overload
 
 from ffd._portable.task_fields import merge_fields
 from ffd.sdk._authoring.assumptions import user_frame
+from ffd.sdk._authoring.pickled import PICKLED, PLACES_HINT, holds_pickles, pickle_path
 from ffd.sdk._authoring.placeholders import (
     AuthoringError,
     ListOf,
@@ -40,8 +41,10 @@ from ffd.sdk._authoring.placeholders import (
     cel,
     depends_on_run,
     element_kind,
+    is_pickled,
     kind_of,
     plain,
+    refuse_pickled,
     value_of,
 )
 from ffd.sdk.lines import notice
@@ -53,6 +56,7 @@ INPUTS_DIR, OUTPUTS_DIR = "ffd-inputs", "ffd-outputs"  # in the task's private w
 _SCALARS: Mapping[Any, str] = {int: "int", float: "float", str: "string", bool: "bool"}
 PARAM_TYPES: Mapping[Any, str] = {**_SCALARS, list: "list", tuple: "list", dict: "map"}
 UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))  # the origins of Optional[int] and `int | None`
+_OPTIONAL_PICKLED = ((PICKLED, type(None)), (type(None), PICKLED))
 # An argument's annotation -> the kinds of value that it accepts.
 _ACCEPTED: Mapping[Any, tuple[type, ...]] = {int: (int, bool), float: (float, int, bool), str: (str,), bool: (bool,)}
 _READS_TASKS = re.compile(r'(?:[^"]|"(?:[^"\\]|\\.)*")*?(?<![\w.])tasks\.')  # outside an expression's strings
@@ -263,6 +267,7 @@ class TaskFunction:
         """Return the name and the fields of a task that calls the function."""
         function, draft = self._function, current_draft()
         from ffd.sdk._authoring.call_targets import target_of
+        from ffd.sdk._authoring.pickled_arguments import check_pickled_argument
 
         target = target_of(function, self._is_same_task, draft.function.__globals__, draft.root)
         own_name, hints = target.partition(":")[2], hints_of(function)
@@ -282,13 +287,20 @@ class TaskFunction:
                 inputs[arguments[name]] = value
                 if is_typed:
                     arguments.update(call.file_name_argument(name, value, draft.tasks))
+            elif holds_pickles(hints.get(name)) and value is not None:
+                check_pickled_argument(hints[name], value, f"the argument `{name}` of {own_name}")
+                arguments[name] = f"{INPUTS_DIR}/{name}"
+                inputs[arguments[name]] = value
             else:
                 arguments[name] = json_argument(own_name, name, hints.get(name), value)
+        if "outputs" in fields:
+            _refuse_pickled_results(own_name, hints)
         results = {} if "outputs" in fields else call.stored_results() if is_typed else _results_of(function, hints)
         if results and not is_typed:
             call.warn_of_results()
         files = {name: {"path": f"{OUTPUTS_DIR}/{name}", "store": True} for name in results if results[name] is File}
-        outputs = {name: _SCALARS.get(kind, "json") for name, kind in results.items() if kind is not File}
+        files.update({name: {"path": pickle_path(name), "store": True} for name in results if results[name] is PICKLED})
+        outputs = {name: _SCALARS.get(kind, "json") for name, kind in results.items() if name not in files}
         for key, added in (("with", arguments), ("inputs", inputs), ("outputs", outputs), ("artifacts", files)):
             if added:
                 fields[key] = {**fields.get(key, {}), **added}
@@ -308,14 +320,17 @@ class TaskFunction:
             sys.exit(f"ffd: error: {error}")
 
     def with_files(self, /, **arguments: Any) -> Any:
-        """Call the function in a task, converting between `File` values and the task's inputs and artifacts.
+        """Call the function in a task, converting between `File` or `Pickled` values and its inputs and artifacts.
 
         If the return annotation allows None or a dict, such a value becomes the output `result` too.
         """
         hints = hints_of(self._function)
+        own_name = getattr(self._function, "__name__", "a task")
         for name, path in arguments.items():
             if holds_files(hints.get(name)):
                 arguments[name] = local_files(hints[name], path)
+            elif holds_pickles(hints.get(name)):
+                arguments[name] = load_pickles(hints[name], path, f"the argument `{name}` of {own_name}")
         places = {name: os.path.abspath(path) for name, path in os.environ.items() if name.startswith("FFD_ARTIFACT_")}
         result = self._function(**arguments)
         if inspect.iscoroutine(result):
@@ -324,6 +339,8 @@ class TaskFunction:
             result = asyncio.run(result)
         if _is_open(hints.get("return")) and os.environ.get("FFD_OUTPUT_NAMES", "result") == "result":
             return {"result": result}
+        if PICKLED in result_hints(hints).values():
+            result = store_pickles(result, hints, places, own_name)
         outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
         for name, kind in _results_of(self._function, hints).items():
             path = outputs.pop(name, None) if kind is File else None
@@ -334,6 +351,10 @@ class TaskFunction:
         return outputs
 
 
+@overload
+def task(function: Callable[..., Any], /, **fields: Any) -> Any: ...
+@overload
+def task(function: None = None, /, **fields: Any) -> Callable[[Callable[..., Any]], Any]: ...
 def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
     """Mark a function as a task. The keywords are task fields, such as `resources` or `retry`.
 
@@ -362,6 +383,7 @@ def map_fields(
         if not isinstance(values, (Placeholder, list, tuple, range)):
             hint = f"pass a list, or move it to fixed={{{name!r}: ...}}"
             raise AuthoringError(f"`{name}` in map() is {type(values).__name__}, not a list", hint=hint)
+        refuse_pickled(values, "pass it in `fixed`, and map over a list of its indexes or keys that the task returns")
         if not isinstance(values, (Placeholder, range)):
             lists[name] = [prepare(name, each) for each in values]
     computed = [name for name, values in lists.items() if depends_on_run(values)]
@@ -375,7 +397,7 @@ def map_fields(
         if name not in (from_outputs or computed[:1]):
             fan_out.setdefault("matrix", {})[name] = Value(cel(values)) if name in computed else values
             arguments[name] = Value(f"matrix.{name}", contains_file(values), kind)
-        elif keeps_names and contains_file(values):  # The index selects both a file and its name.
+        elif keeps_names and contains_file(values) and not is_pickled(kind):  # An index selects a file and its name.
             count = f"size({cel(values)})" if isinstance(values, Placeholder) else len(values)
             fan_out["foreach"], arguments[name] = Value(f"range({count})"), Value(f"{cel(values)}[item]", True)
         else:
@@ -387,6 +409,9 @@ def json_argument(function: str, name: str, hint: Any, value: Any) -> Any:
     """Check an argument of a task or a workflow whose annotation `hint` is not a file, and return it for `with`."""
     if _expects_strings(hint, value):
         value = as_strings(value)
+    if contains_file(value) and is_pickled(kind_of(value)):
+        advice = "annotate it as ffd.Pickled[T] or list[ffd.Pickled[T]]"
+        raise AuthoringError(f"the argument `{name}` of {function} receives a pickled result", hint=advice)
     if contains_file(value):
         raise AuthoringError(f"`{name}` receives a file", hint="annotate it as ffd.File or list[ffd.File]")
     kind = kind_of(value)
@@ -408,6 +433,36 @@ def local_files(hint: Any, path: str) -> Any:
     return [File(os.path.abspath(f"{path}/{index}")) for index in range(count)]
 
 
+def load_pickles(hint: Any, path: str | None, where: str) -> Any:
+    """Return the object or the list of objects that the task wrapper has fetched to `path`."""
+    from ffd.sdk._authoring import pickle_files
+
+    if path is None:
+        return None
+    if hint is PICKLED:
+        return pickle_files.load(path, where)
+    files = local_files(hint, path)
+    return [pickle_files.load(file, f"element {index} of {where}") for index, file in enumerate(files)]
+
+
+def store_pickles(result: Any, hints: Mapping[str, Any], places: Mapping[str, str], function: str) -> dict[str, Any]:
+    """Write the pickled results of a function with the annotations `hints`, and return its other results by name."""
+    from ffd.sdk._authoring import pickle_files
+
+    if hints["return"] is PICKLED:
+        result = {"result": result}
+    return pickle_files.store(result, result_hints(hints), places, function)
+
+
+def _refuse_pickled_results(function: str, hints: Mapping[str, Any]) -> None:
+    try:
+        results = result_hints(hints)
+    except AuthoringError:  # A task with its own `outputs` may have annotations that only type checkers resolve.
+        return
+    if PICKLED in results.values():
+        raise AuthoringError(f"`outputs` would replace the pickled results of {function}", hint="remove `outputs`")
+
+
 def contains_file(value: Any) -> bool:
     if isinstance(value, (list, tuple, dict)):
         return any(map(contains_file, value.values() if isinstance(value, dict) else value))
@@ -418,8 +473,8 @@ def holds_files(hint: Any) -> bool:
     return hint is File or (typing.get_origin(hint) is list and typing.get_args(hint) == (File,))
 
 
-def _mentions_file(hint: Any) -> bool:
-    return hint is File or any(map(_mentions_file, typing.get_args(hint)))
+def _mentions(hint: Any, wanted: Any) -> bool:
+    return hint is wanted or any(_mentions(each, wanted) for each in typing.get_args(hint))
 
 
 def _is_open(hint: Any) -> bool:
@@ -458,16 +513,20 @@ def _is_json(hint: Any) -> bool:
 
 
 def hints_of(owner: Any) -> dict[str, Any]:
-    """Return the resolved annotations of a function or class."""
+    """Return the resolved annotations of a function or class. A pickle can hold None, so `| None` adds nothing."""
     try:
         try:
-            return typing.get_type_hints(owner)
+            hints = typing.get_type_hints(owner)
         except TypeError:
             from ffd.sdk._authoring.old_unions import hints_with_unions
 
-            return hints_with_unions(owner)
+            hints = hints_with_unions(owner)
     except (AttributeError, NameError, SyntaxError, TypeError) as error:
         raise AuthoringError(f"cannot resolve the annotations of {owner.__name__}: {error}") from None
+    for name, hint in hints.items():
+        if typing.get_origin(hint) in UNIONS and typing.get_args(hint) in _OPTIONAL_PICKLED:
+            hints[name] = PICKLED
+    return hints
 
 
 def result_hints(hints: Mapping[str, Any]) -> dict[str, Any]:
@@ -479,9 +538,17 @@ def result_hints(hints: Mapping[str, Any]) -> dict[str, Any]:
 def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[str, Any]:
     """Return the `result_hints` of an untyped task, and refuse those that it cannot store."""
     results, is_typed_dict = result_hints(hints), hasattr(hints.get("return"), "__total__")
-    hint = "return a number, a string, a list, an ffd.File, or a TypedDict of these; typed=True allows more types"
+    hint = (
+        "return a number, a string, a list, an ffd.File, any object as ffd.Pickled[T], or a TypedDict of these; "
+        "typed=True allows more types"
+    )
     for name, each in results.items():
+        if each is File or each is PICKLED:
+            continue
+        if _mentions(each, PICKLED):
+            message = f"the output `{name}` of {function.__name__} has an ffd.Pickled inside another type"
+            raise AuthoringError(message, hint=PLACES_HINT)
         origin = typing.get_origin(each) or each
-        if each is not File and (not _is_json(each) or _mentions_file(each) or (origin is dict and not is_typed_dict)):
+        if not _is_json(each) or _mentions(each, File) or (origin is dict and not is_typed_dict):
             raise AuthoringError(f"ffd cannot store the output `{name}` of {function.__name__}, {each}", hint=hint)
     return results

@@ -22,12 +22,13 @@ from pathlib import PurePath
 from typing import Any, NamedTuple
 
 from ffd.sdk._authoring.builder import UNIONS, File, hints_of
+from ffd.sdk._authoring.pickled import PICKLED, PLACES_HINT
 from ffd.sdk._authoring.placeholders import AuthoringError, Placeholder, depends_on_run
 
 _SCALARS = (str, int, float, bool, type(None))
 _SEQUENCES = (list, abc.Sequence, abc.MutableSequence, abc.Collection, abc.Iterable)
 _MAPPINGS = (dict, abc.Mapping, abc.MutableMapping)
-_SUPPORTED = "use JSON types, enums, paths, tuples and dataclasses, or write the value to an ffd.File"
+_SUPPORTED = "annotate it as ffd.Pickled[T], or use JSON types, enums, paths, tuples, dataclasses or an ffd.File"
 
 
 class _Rule(NamedTuple):
@@ -230,6 +231,8 @@ def check_supported(hint: Any, where: str) -> None:
     """Raise `AuthoringError` unless values of this type can be converted to JSON and back."""
     for each in _walk(hint):
         for member in members(each):
+            if member is PICKLED:
+                raise AuthoringError(f"{where} has an ffd.Pickled inside another type", hint=PLACES_HINT)
             if member is File:
                 advice = "use ffd.File or list[ffd.File] for an argument, and ffd.File or a TypedDict for results"
                 raise AuthoringError(f"{where} has an ffd.File inside another type", hint=advice)

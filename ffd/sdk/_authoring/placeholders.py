@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, NoReturn, cast
 
 from ffd.errors import Refusal
 from ffd.sdk._authoring.assumptions import HINT, assume, warn_of_text
+from ffd.sdk._authoring.pickled import PICKLED, pickle_path
 
 REPR_MARKER = "<ffd placeholder "
 KINDS: Mapping[str, type] = {"int": int, "float": float, "string": str, "bool": bool}  # by declared type
@@ -33,15 +34,26 @@ class AuthoringError(Refusal):
         return f"{self.message}; {self.hint}" if self.hint else self.message
 
 
+def refuse_pickled(value: Any, hint: str = "return what the workflow needs as another key of a TypedDict") -> None:
+    """Refuse an operation on a pickled result, which would act on its URI and not on the object."""
+    if isinstance(value, Placeholder) and kind_of(value) is PICKLED:
+        raise AuthoringError(f"`{cel(value)}` is pickled, so only a task can look into it", hint=hint)
+
+
 def _operator(form: str, result: type | None = None) -> Callable[[Value, Any], Value]:
     """Return a binary operator. As in Python, an int is converted if the other operand is a float."""
 
     def apply(left: Value, right: Any) -> Value:
+        for operand in (left, right):
+            refuse_pickled(operand)
+            if result is bool and element_kind(operand) is PICKLED:
+                refuse_pickled(Value(cel(operand), kind=PICKLED))
         sources, kinds = [left.source, cel(right)], [left.kind, kind_of(right)]
         if kinds in ([int, float], [float, int]) and "double" not in form:
             sources[kinds.index(int)] = f"double({sources[kinds.index(int)]})"
             kinds = [float, float]
-        return Value(form.format(*sources), kind=result or (kinds[0] if kinds[0] == kinds[1] else None))
+        kind = result or (kinds[0] if kinds[0] == kinds[1] else None)
+        return Value(form.format(*sources), kind == ListOf(PICKLED), kind)
 
     return apply
 
@@ -79,7 +91,7 @@ class Value(Placeholder):
     def __init__(self, source: str, is_file: bool = False, kind: Any = None) -> None:
         self.source = source
         self.is_file = is_file  # whether it is the URI of a stored artifact, or a list of them
-        self.kind = kind  # int, float, str, bool, a `ListOf`, or None if the type is unknown
+        self.kind = kind  # int, float, str, bool, `PICKLED`, a `ListOf`, or None if the type is unknown
 
     def _describe(self) -> str:
         return f"`{self.source}`"
@@ -96,17 +108,22 @@ class Value(Placeholder):
         return self._unknown("with a format", "format it inside the task") if spec else str(self)
 
     def __getitem__(self, key: Any) -> Value:
+        refuse_pickled(self)
+        refuse_pickled(key)
         if isinstance(key, int) and key < 0:
             return Value(f"{self.source}[size({self.source}) - {-key}]", self.is_file, element_kind(self))
         return Value(f"{self.source}[{cel(key)}]", self.is_file, element_kind(self))
 
     def size(self) -> Value:
+        refuse_pickled(self)
         return Value(f"size({self.source})", kind=int)
 
     def argmin(self) -> Value:
+        refuse_pickled(self[0])
         return Value(f"argmin({self.source})", kind=int)
 
     def argmax(self) -> Value:
+        refuse_pickled(self[0])
         return Value(f"argmax({self.source})", kind=int)
 
     def min(self) -> Value:
@@ -116,9 +133,11 @@ class Value(Placeholder):
         return self[self.argmax()]
 
     def __neg__(self) -> Value:
+        refuse_pickled(self)
         return Value(f"(-{self.source})", kind=self.kind)
 
     def __invert__(self) -> Value:
+        refuse_pickled(self)
         return Value(f"(!{self.source})", kind=bool)
 
     __add__, __sub__, __mul__ = _operator("({0} + {1})"), _operator("({0} - {1})"), _operator("({0} * {1})")
@@ -247,14 +266,16 @@ class Step(Placeholder):
 
     def __getitem__(self, name: str) -> Value:
         prefix, fields = f"tasks.{self._name}.{self._part}", self._fields
+        is_list = "matrix" in fields or "foreach" in fields
         if name in fields.get("artifacts", ()):
             artifact = fields["artifacts"][name]
+            if artifact.get("path") == pickle_path(name):
+                return Value(f"{prefix}artifacts.{name}.uri", True, ListOf(PICKLED) if is_list else PICKLED)
             is_stored = artifact.get("store") or (artifact.get("store_on_failure") and "to" not in artifact)
             return Value(f"{prefix}artifacts.{name}.uri", bool(is_stored))
         if name in fields.get("outputs", ()) or "use" in fields:
             declared = fields.get("outputs", {}).get(name) if isinstance(fields.get("outputs"), dict) else None
             kind = KINDS.get(declared) if isinstance(declared, str) else None
-            is_list = "matrix" in fields or "foreach" in fields
             return Value(f"{prefix}outputs.{name}", kind=ListOf(kind) if is_list else kind)
         if self._part and name in fields.get("matrix", ()):
             return Value(f"{prefix}matrix.{name}", kind=kind_of(fields["matrix"][name]))
@@ -287,6 +308,13 @@ def kind_of(value: Any) -> Any:
 def element_kind(value: Any) -> Any:
     kind = kind_of(value)
     return kind.element if isinstance(kind, ListOf) else None
+
+
+def is_pickled(kind: Any) -> bool:
+    """Return whether a `Value.kind` is that of a pickled result, or of lists of them."""
+    while isinstance(kind, ListOf):
+        kind = kind.element
+    return kind is PICKLED
 
 
 def depends_on_run(value: Any) -> bool:
@@ -336,5 +364,5 @@ def plain(value: Any, where: str) -> Any:
         raise AuthoringError(f"{where} contains the repr() of a value that is not known yet", hint=hint)
     if value is None or isinstance(value, (str, int)) or (isinstance(value, float) and math.isfinite(value)):
         return value
-    hint = "pass numbers, strings, lists and dicts with string keys, or write the data to an ffd.File in another task"
+    hint = "pass numbers, strings, lists and dicts with string keys, or return it from another task as ffd.Pickled[T]"
     raise AuthoringError(f"{where} is not a JSON value: {type(value).__name__} {value!r:.60}", hint=hint)

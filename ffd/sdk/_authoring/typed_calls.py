@@ -9,8 +9,18 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ffd.sdk._authoring import conversion
-from ffd.sdk._authoring.builder import File, hints_of, holds_files, local_files, result_hints, warn
+from ffd.sdk._authoring.builder import (
+    File,
+    hints_of,
+    holds_files,
+    load_pickles,
+    local_files,
+    result_hints,
+    store_pickles,
+    warn,
+)
 from ffd.sdk._authoring.file_names import ARGUMENT_SUFFIX, OUTPUT_SUFFIX, link_as, names_of
+from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
 from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, plain
 from ffd.sdk._authoring.returned_files import hand_over
 
@@ -36,7 +46,7 @@ class TypedCall:
     def prepare_argument(self, name: str, value: Any, is_typed: bool) -> Any:
         """Convert a typed task's argument to JSON. For an untyped task, warn if it will not have its annotated type."""
         hint, where = self._argument(name)
-        if holds_files(hint):
+        if holds_files(hint) or holds_pickles(hint):
             return value
         if is_typed:
             conversion.check_supported(hint, where)
@@ -55,7 +65,9 @@ class TypedCall:
         stored: dict[str, Any] = {}
         for name, hint in self._results.items():
             where = f"the output `{name}` of {self._name}"
-            if hint is not File:
+            if hint is PICKLED:
+                stored[name] = PICKLED
+            elif hint is not File:
                 conversion.check_supported(hint, where)
                 kinds = conversion.json_types(hint) if isinstance(hint, type) else set()
                 stored[name] = next((each for each in KINDS.values() if kinds == {each}), Any)
@@ -79,7 +91,9 @@ class TypedCall:
         returned = self._hints.get("return")
         hints = self._results
         is_single = hints == {"result": returned}
-        if is_single and returned is not File:
+        if PICKLED in hints.values():
+            result = store_pickles(result, self._hints, places, self._name)
+        elif is_single and returned is not File:
             result, hints = conversion.convert(returned, result, f"the result of {self._name}", to_json=True), {}
             if "result" in declared:  # Otherwise, the task has its own `outputs`.
                 return {"result": result}
@@ -97,6 +111,8 @@ class TypedCall:
 
     def _decode(self, name: str, arguments: Mapping[str, Any]) -> Any:
         hint, where = self._argument(name)
+        if holds_pickles(hint):
+            return load_pickles(hint, arguments[name], where)
         if not holds_files(hint):
             return conversion.convert(hint, arguments[name], where, to_json=False)
         files, names = local_files(hint, arguments[name]), arguments[name + ARGUMENT_SUFFIX]
@@ -117,5 +133,5 @@ def _advice(hint: Any) -> str:
     try:
         conversion.check_supported(hint, "")
     except AuthoringError:
-        return "annotate it with a JSON type, and convert it inside the task"
+        return "annotate it with a JSON type, or pass it between tasks as ffd.Pickled[T]"
     return "to convert it, write @ffd.task(typed=True)"

@@ -33,7 +33,8 @@ from ffd.sdk._authoring.builder import (
     merged_options,
     step,
 )
-from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, Step, Value, formatted, plain
+from ffd.sdk._authoring.pickled import PICKLED, holds_pickles
+from ffd.sdk._authoring.placeholders import KINDS, AuthoringError, ListOf, Step, Value, formatted, plain
 
 if TYPE_CHECKING:
     from ffd.sdk._authoring.workflow_results import Results
@@ -179,6 +180,7 @@ class WorkflowCall:
 
     def step(self, /, *args: Any, **kwargs: Any) -> Step:
         from ffd.sdk._authoring.file_names import OUTPUT_SUFFIX, names_of
+        from ffd.sdk._authoring.pickled_arguments import check_pickled_argument
 
         parent, function = current_draft(), self._included._function
         signature, hints = inspect.signature(function), hints_of(function)
@@ -189,6 +191,9 @@ class WorkflowCall:
         arguments = dict(self._fields.get("with", {}))
         for name, value in bound.arguments.items():
             if holds_files(hints.get(name)):
+                arguments[name] = plain(value, f"`with` of {self._name}")
+            elif holds_pickles(hints.get(name)):
+                check_pickled_argument(hints[name], value, f"the argument `{name}` of {self._name}")
                 arguments[name] = plain(value, f"`with` of {self._name}")
             else:
                 arguments[name] = json_argument(self._name, name, hints.get(name), value)
@@ -247,15 +252,36 @@ def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, 
         is_required = parameter.default is parameter.empty
         hint = hints.get(name, None if is_required else type(parameter.default))
         hint = str if hint is type(None) else _without_optional(hint)
+        if holds_pickles(hint):
+            params[name], values[name] = _pickled_param(function, parameter, hint)
+            continue
         if parameter.default is None:
             _check_optional(function, name, hint)
         kind = "string" if hint is File else PARAM_TYPES.get(typing.get_origin(hint) or hint)
         if kind is None:
-            advice = "annotate it as int, float, str, bool, list, dict or ffd.File, or as one of these | None"
+            advice = (
+                "annotate it as int, float, str, bool, list, dict or ffd.File, or as one of these | None; "
+                "a sub-workflow can also take ffd.Pickled[T]"
+            )
             raise AuthoringError(f"the parameter `{name}` of {function.__name__} has no supported type", hint=advice)
         params[name] = {"type": kind, **({"required": True} if is_required else {"default": parameter.default})}
         values[name] = Value(f"params.{name}", holds_files(hint), KINDS.get(kind))
     return params, values
+
+
+def _pickled_param(function: Callable[..., Any], parameter: inspect.Parameter, hint: Any) -> tuple[Any, Value]:
+    """Return the declaration and the placeholder of a parameter that has the URIs of the parent's pickled results."""
+    where = f"the pickled parameter `{parameter.name}` of {function.__name__}"
+    if active_draft.get(None) is None:
+        advice = "submit a workflow that passes it a task's result, or take an ffd.File and read it in a task"
+        raise AuthoringError(f"because of {where}, it can run only as a sub-workflow", hint=advice)
+    if parameter.default is not parameter.empty:
+        advice = "if it is optional, annotate it as list[ffd.Pickled[T]] and pass []"
+        raise AuthoringError(f"{where} cannot have a default", hint=advice)
+    source = f"params.{parameter.name}"
+    if hint is PICKLED:
+        return {"type": "string", "required": True}, Value(source, True, PICKLED)
+    return {"type": "list", "required": True}, Value(source, True, ListOf(PICKLED))
 
 
 def _without_optional(hint: Any) -> Any:

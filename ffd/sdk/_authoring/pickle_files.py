@@ -1,0 +1,71 @@
+"""Write and read the files of `ffd.Pickled` values. Only a task with such an annotation imports this module.
+
+A file is one ordinary pickle. It starts with a string that is pushed and popped again, so that a failed load can name
+the producer even if the file has passed through sub-workflows:
+
+    PROTO 5    UNICODE "the output `model` of train"    POP    the pickle of the value
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+from collections.abc import Mapping
+from typing import Any
+
+from ffd.sdk._authoring.pickled import PICKLED
+from ffd.sdk._reporting.local_rank import is_first_process
+from ffd.sdk.context import read_env
+
+PROTOCOL = 5  # fixed, so that tasks with different Python versions can read each other's files
+MAX_LABEL_BYTES = 500
+_LABEL_START = pickle.PROTO + bytes([PROTOCOL]) + pickle.UNICODE
+
+
+def load(path: str, argument: str) -> Any:
+    """Load an input, or end the task with an error. `argument` describes the parameter that receives it."""
+    origin = "a file that is not an ffd.Pickled result"
+    try:
+        with open(path, "rb") as file:
+            first_line = file.readline(MAX_LABEL_BYTES)
+            if first_line.startswith(_LABEL_START):
+                origin = first_line.removeprefix(_LABEL_START).decode("raw_unicode_escape", "replace").strip()
+            file.seek(0)
+            return pickle.load(file)  # noqa: S301 (the task asks for it)
+    except Exception as error:  # noqa: BLE001 (loading runs the code of any class)
+        hint = "both tasks need the same classes and library versions"
+        sys.exit(f"ffd: error: cannot unpickle {argument} from {origin}: {type(error).__name__}: {error}; {hint}")
+
+
+def store(results: Any, hints: Mapping[str, Any], places: Mapping[str, str], function: str) -> dict[str, Any]:
+    """Write the pickled ones of a function's named results to their `places`, and return the others.
+
+    As with other outputs, the values of rank 0's first process are those of the task.
+    """
+    others = {}
+    if isinstance(results, dict):
+        others = {name: value for name, value in results.items() if hints.get(name) is not PICKLED}
+    env = read_env()
+    if env.rank != env.first_rank or not is_first_process():
+        return others
+    for name, hint in hints.items():
+        if hint is not PICKLED:
+            continue
+        if not isinstance(results, dict) or name not in results:
+            sys.exit(f"ffd: error: {function} must return a dict with the key `{name}`; its value may be None")
+        _dump(results[name], places[f"FFD_ARTIFACT_{name}"], f"the output `{name}` of {function}")
+    return others
+
+
+def _dump(value: Any, path: str, label: str) -> None:
+    try:
+        os.makedirs(os.path.dirname(path), exist_ok=True)
+        with open(path, "wb") as file:
+            file.write(_LABEL_START + label.encode("raw_unicode_escape") + b"\n" + pickle.POP)
+            pickle.dump(value, file, PROTOCOL)
+    except OSError as error:
+        sys.exit(f"ffd: error: cannot write {label}: {error}")
+    except Exception as error:  # noqa: BLE001 (pickling runs the code of any class)
+        hint = "leave out lambdas, local classes and open resources, or save it yourself and return an ffd.File"
+        sys.exit(f"ffd: error: cannot pickle {label}: {type(error).__name__}: {error}; {hint}")

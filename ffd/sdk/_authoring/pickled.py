@@ -1,0 +1,53 @@
+"""The annotation `ffd.Pickled[T]`, which passes a Python object between tasks as a stored artifact.
+
+    def load() -> ffd.Pickled[Frame]       artifacts: {result: {path: ffd-outputs/result.pickle, store: true}}
+    def fit(frame: ffd.Pickled[Frame])     inputs: {ffd-inputs/frame: "${{ tasks.load.artifacts.result.uri }}"}
+
+The daemon sees an ordinary file. `pickle_files` writes and reads it inside the two tasks.
+"""
+
+from __future__ import annotations
+
+import typing
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+
+if TYPE_CHECKING:
+    from typing import TypeAlias
+
+    T = TypeVar("T")
+    Pickled: TypeAlias = Annotated[T, "pickled"]
+    PICKLED: Any
+else:
+
+    class Pickled:
+        """Marks an argument or a result of a task as an object that is pickled. Type checkers read `Pickled[T]` as `T`.
+
+        Loading a pickle can run any code, so the receiving task must trust the task that produced it.
+        """
+
+        __module__ = "ffd"
+
+        def __class_getitem__(cls, hint):
+            """Drop `T`, so that `Pickled["torch.nn.Module"]` needs no import where the workflow is submitted."""
+            return cls
+
+        def __new__(cls, value):
+            """Return the value, so that `return ffd.Pickled(model)`, written like an `ffd.File`, loses no work."""
+            return value
+
+    PICKLED = Pickled  # what the annotation is at run time, and the `Value.kind` of such a result
+
+PLACES_HINT = (
+    "wrap the whole value, as in ffd.Pickled[list[T]]; use a TypedDict for several results, "
+    "and list[ffd.Pickled[T]] for an argument that receives the results of a fan-out"
+)
+
+
+def holds_pickles(hint: Any) -> bool:
+    """Return whether an annotation is `Pickled[T]` or `list[Pickled[T]]`."""
+    return hint is PICKLED or (typing.get_origin(hint) is list and typing.get_args(hint) == (PICKLED,))
+
+
+def pickle_path(name: str) -> str:
+    """Return the artifact's path for a pickled result, which also tells it from an `ffd.File`."""
+    return f"ffd-outputs/{name}.pickle"
