@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 
+import anyio
 import pytest
 from msgspec.structs import replace
 
@@ -185,3 +186,28 @@ def test_a_checkpointing_task_on_a_drained_host_still_gets_its_next_allocation_e
     worker.replicas, worker.is_ready, worker.is_draining = {("attempt", 0): True}, True, True
     assert not worker.is_open
     assert allocations._needs_successor(allocations.Job("job", "", request, {"n0": worker}, ends_at_s=-1e9))
+
+
+@pytest.mark.parametrize("turns_count", range(8))
+def test_a_command_has_ended_when_its_cancelled_caller_returns(scripts, monkeypatch, turns_count):
+    """Cancel the caller in each turn of the event loop that follows the end of the command's output."""
+    scripts.set("squeue", "exec >&- 2>&-; sleep 0.05")
+    read, finished = commands._read, []
+
+    async def noting_read(process, stream):
+        text = await read(process, stream)
+        finished.append(process)
+        return text
+
+    async def scenario():
+        caller = asyncio.create_task(commands.run("squeue"))
+        while len(finished) < 2:
+            await anyio.lowlevel.checkpoint()
+        for _ in range(turns_count):
+            await anyio.lowlevel.checkpoint()
+        caller.cancel()
+        await asyncio.wait([caller])
+        assert finished[0].returncode is not None
+
+    monkeypatch.setattr(commands, "_read", noting_read)
+    asyncio.run(scenario())

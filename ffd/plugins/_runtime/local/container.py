@@ -23,8 +23,9 @@ from ffd._portable.checkpoint_dir import is_inside
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.launch import NO_BASH, Unstartable
 from ffd.plugins._runtime.local.environment import apptainer_settings
-from ffd.plugins._runtime.local.exec_monitor import CONTAINER, OVERRIDE
+from ffd.plugins._runtime.local.exec_monitor import CONTAINER, override_prefix
 from ffd.plugins._runtime.local.images import Images
+from ffd.plugins._runtime.local.visible_gpus import AMD_VARIABLE, VARIABLE
 
 IMAGE_VALUE = f"<{secrets.token_hex(16)}>"  # Stands for the image's own value of a variable.
 PYTHON = "python3"
@@ -64,14 +65,17 @@ class Container:
         paths = [*paths, cwd, launch.base_dir, socket_dir, launch.checkpoint_path, self._inherited.get("TMPDIR", "")]
         start = [self._program, "--silent", "exec", "--no-eval"]
         start += (f"--bind={path}" for path in mounts([*paths, *(volume.mount for volume in launch.volumes)]))
-        if launch.resources.has_gpus or os.path.exists("/dev/nvidiactl"):
+        if launch.resources.has_gpus and AMD_VARIABLE in variables and VARIABLE not in variables:
+            start.append("--rocm")
+        elif launch.resources.has_gpus or os.path.exists("/dev/nvidiactl"):
             start.append("--nv")
         own = self._settings | {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
         # The home directory is mounted, but its Python packages were built for the host.
         script, inside = _completing_script({"PYTHONNOUSERSITE": "1", **variables}, "PYTHONPATH" not in launch.env)
         env = {**self._inherited, **own, CONTAINER: json.dumps({"start": start, "image": self._path, "env": own})}
         env |= {name: value for name, value in inside.items() if name.startswith(("FFD_", "CUDA_", *launch.secrets))}
-        env |= {OVERRIDE + name: value for name, value in inside.items() if not name.startswith("FFD_STAGING_")}
+        prefix = override_prefix(env[CONTAINER])
+        env |= {prefix + name: value for name, value in inside.items() if not name.startswith("FFD_STAGING_")}
         return (*start, f"--pwd={cwd}", self._path, "/bin/sh", "-c", script, "ffd", *command), env
 
 

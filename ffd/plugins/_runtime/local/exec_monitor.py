@@ -46,9 +46,8 @@ WRAPPERS = (
 )
 METRICS_READER = b"curves.reader import main"  # compat: earlier task wrappers start it as a new interpreter
 WRAPPER_ARGUMENTS_COUNT = 5
-APPTAINER = b"Apptainer runtime parent"  # This process has erased its variables.
+APPTAINER = (b"Apptainer runtime parent", b"Singularity runtime parent")  # This process has erased its variables.
 CONTAINER = "FFD_CONTAINER"  # The variable that says how the replica's container was started (see `container`).
-OVERRIDE = "APPTAINERENV_"  # The prefix with which a variable overrides the image's.
 
 
 def main(control: socket.socket) -> dict[str, Any]:
@@ -135,11 +134,23 @@ def become_command(request: dict[str, Any], env: dict[bytes, bytes], directory: 
         os._exit(code)
 
 
+def override_prefix(container: str | bytes) -> str:
+    """Return the prefix with which a variable overrides the image's. `container` is the value of `CONTAINER`.
+
+    Links are followed, because Apptainer and SingularityCE are often installed under each other's name.
+    """
+    program = os.path.realpath(json.loads(container)["start"][0])
+    if "singularity" in os.path.basename(program):
+        return "SINGULARITYENV_"
+    return "APPTAINERENV_"
+
+
 def in_container(argv: list[str], env: dict[bytes, bytes]) -> tuple[list[str], dict[bytes, bytes]]:
     """Return the command and the variables that run `argv` with `env` in the replica's image."""
     container = json.loads(env[CONTAINER.encode()])
     outer = {os.fsencode(name): os.fsencode(value) for name, value in container["env"].items()}
-    outer |= {OVERRIDE.encode() + name: value for name, value in env.items()}
+    prefix = override_prefix(env[CONTAINER.encode()]).encode()
+    outer |= {prefix + name: value for name, value in env.items()}
     shell = ("/bin/sh", "-c", 'HOME=$1; shift; exec "$@"', "ffd", os.fsdecode(env.get(b"HOME", b"/")))
     return [*container["start"], f"--pwd={os.fsdecode(env[b'PWD'])}", container["image"], *shell, *argv], outer
 

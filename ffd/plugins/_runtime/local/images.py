@@ -100,6 +100,7 @@ class Images(msgspec.Struct, frozen=True):
                 ) as process:
                     assert process.stderr is not None
                     stderr = b"".join([chunk async for chunk in process.stderr])
+                    await process.wait()  # Leaving the block also waits, unless `Task.cancel` interrupts that.
             if process.returncode:
                 reason = " ".join(stderr.decode(errors="replace").split())[-ERROR_CHARS:]
                 raise Unstartable(f"cannot pull the image {image}: {reason or f'exit code {process.returncode}'}")

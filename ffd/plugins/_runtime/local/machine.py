@@ -46,11 +46,13 @@ class Devices(msgspec.Struct, frozen=True):
         gpus: The UUIDs of the whole GPUs.
         mig: The UUIDs of the MIG slices, by profile.
         fault: The error message if GPU detection failed, in which case devices may be missing.
+        variable: The environment variable that selects a replica's devices.
     """
 
     gpus: tuple[str, ...] = ()
     mig: dict[str, tuple[str, ...]] = {}
     fault: str = ""
+    variable: str = visible_gpus.VARIABLE
 
     def visible(self, place: Place, profile: str) -> str:
         """Return the CUDA_VISIBLE_DEVICES value for the devices that the scheduler assigned to a replica (`place`).

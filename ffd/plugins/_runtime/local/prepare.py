@@ -548,7 +548,9 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
         ranks = replica_ranks(launch) if host._runs_all_ranks(launch) else (rank,)
         placements = [launch.places[each] for each in ranks]
         names = [name for place in placements for name in host.devices.visible(place, resources.mig_profile).split(",")]
-        env["CUDA_VISIBLE_DEVICES"] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
+        env[host.devices.variable] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
+    elif host.is_in_slurm:
+        env[host.devices.variable] = ""
     if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
         env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"
     if launch.is_gang or launch.roles:

@@ -43,7 +43,7 @@ from ffd.plugins._runtime.local import processes
 from ffd.plugins._runtime.local.cleanup import remove_large_inputs
 from ffd.plugins._runtime.local.container import ImageMissing
 from ffd.plugins._runtime.local.directory_pool import DirectoryPool
-from ffd.plugins._runtime.local.exec_monitor import CONTAINER, OVERRIDE
+from ffd.plugins._runtime.local.exec_monitor import CONTAINER, override_prefix
 from ffd.plugins._runtime.local.exec_process import run_in_replica
 from ffd.plugins._runtime.local.exits import RETRY_S, Exits, now_ms
 from ffd.plugins._runtime.local.file_copy import LocalFiles
@@ -241,7 +241,7 @@ class LocalRuntime:
             self._positions.save(replica, launch)
             self._gpus.restrict(launch, prepared.env)
             if CONTAINER in prepared.env and VARIABLE in prepared.env:
-                prepared.env[OVERRIDE + VARIABLE] = prepared.env[VARIABLE]
+                prepared.env[override_prefix(prepared.env[CONTAINER]) + VARIABLE] = prepared.env[VARIABLE]
             self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
             warn_if_filled(self._positions.filled, prepared.env.get(VARIABLE, ""), prepared.log)
             replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))

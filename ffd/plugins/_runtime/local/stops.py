@@ -27,7 +27,7 @@ else:
 
 # Slurm sends SIGCONT to all processes and then SIGTERM, which can end a script before it reaches the supervisor.
 SIGTERM_WAIT_S = 1.0
-APPTAINER_PARENT = b"Apptainer runtime parent"
+APPTAINER_PARENT = (b"Apptainer runtime parent", b"Singularity runtime parent")
 MOUNT_HELPERS = (b"squashfuse", b"squashfuse_ll", b"fuse-overlayfs", b"fuse2fs")
 
 

@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from ffd.core.effects import Launch
 
 VARIABLE, ORDER = "CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER"
+AMD_VARIABLE = "ROCR_VISIBLE_DEVICES"  # replaces VARIABLE in a Slurm job that has only this one
 WARNED_COUNT = 10_000  # tasks that are remembered, so that a fan-out causes one warning in the daemon's log
 SHARING_WARNING = (
     "does not set `resources.gpus`, so it can use GPUs that other tasks hold; "
@@ -33,15 +34,15 @@ _ENTRY = re.compile(r"[0-9]{1,9}|(GPU|MIG)-\S+")
 _log = logging.getLogger(__name__)
 
 
-def allowed_entries() -> list[str] | None:
-    """Return the indexes and UUID prefixes in this process's CUDA_VISIBLE_DEVICES, or None if it is not set.
+def allowed_entries(variable: str = VARIABLE) -> list[str] | None:
+    """Return the indexes and UUID prefixes in this process's `variable`, or None if it is not set.
 
     As in CUDA, an invalid entry such as `-1` ends the list.
     """
-    if VARIABLE not in os.environ:
+    if variable not in os.environ:
         return None
     entries = []
-    for entry in map(str.strip, os.environ[VARIABLE].split(",")):
+    for entry in map(str.strip, os.environ[variable].split(",")):
         if not _ENTRY.fullmatch(entry):
             break
         entries.append(entry)

@@ -102,6 +102,7 @@ async def run(*argv: str, stdin: str = "") -> str:
             file.seek(0)
             async with await anyio.open_process(argv, stdin=file, env=env, cwd="/", start_new_session=True) as process:
                 stdout, stderr = await asyncio.gather(_read(process, process.stdout), _read(process, process.stderr))
+                await process.wait()  # Leaving the block also waits, but `Task.cancel` can make it abandon the process.
     except TimeoutError:
         raise SlurmError(f"{argv[0]} did not answer within {TIMEOUT_S:.0f} seconds", True) from None
     except OSError as error:

@@ -26,7 +26,7 @@ CHECKSUMS = "FFD_SBATCH_CHECKSUMS"
 # These variables would change a command's output or a job's size, or describe the job in which the daemon itself runs.
 _DROPPED = re.compile(
     r"SLURM_(?!CONF)|SLURMD_|SRUN_|SQUEUE_|SINFO_|SCANCEL_|SCONTROL_|SBATCH_(?!ACCOUNT|QOS|RESERVATION|WCKEY)"
-    r"|FFD_|CUDA_VISIBLE_DEVICES$|TMPDIR$"
+    r"|FFD_|(CUDA|ROCR|HIP)_VISIBLE_DEVICES$|TMPDIR$"
 )
 
 

@@ -186,9 +186,15 @@ def describe_node(requested: Node, node_dir: str) -> tuple[Node, Devices]:
     if not requested.gpu_count:
         os.environ[visible_gpus.VARIABLE] = ""  # without cgroups, tasks could otherwise use other jobs' GPUs
         return replace(requested, gpu_type="", gpu_product="", gpu_memory_bytes=0), Devices()
-    entries = visible_gpus.allowed_entries() or []
+    variable = visible_gpus.VARIABLE
+    if not visible_gpus.allowed_entries() and visible_gpus.AMD_VARIABLE in os.environ:
+        variable = visible_gpus.AMD_VARIABLE
+    entries = visible_gpus.allowed_entries(variable) or []
     if len(entries) < requested.gpu_count:
-        raise PluginError(f"the job has {requested.gpu_count} GPUs, but CUDA_VISIBLE_DEVICES names {len(entries)}")
+        raise PluginError(f"the job has {requested.gpu_count} GPUs, but {variable} names {len(entries)}")
+    os.environ.pop("HIP_VISIBLE_DEVICES", None)  # A site's value is for the whole job, and would be wrong for a task.
+    if variable == visible_gpus.AMD_VARIABLE:
+        return replace(requested, gpu_count=len(entries)), Devices(tuple(entries), variable=variable)
     os.environ.setdefault(visible_gpus.ORDER, "PCI_BUS_ID")  # the order in which Slurm numbers them
     found, devices = this_machine(Path(node_dir))
     if devices.fault or (found.gpu_type and found.gpu_count < len(entries)):

@@ -335,7 +335,10 @@ def _left_by(worker: Worker, key: Key) -> ReplicaExited:
     if worker.has_notice or worker.is_released:
         return ReplicaExited(*key, kind="preempted", message="Slurm ended the allocation", at_ms=_now_ms())
     problem = "stopped answering" if worker.is_revoked else "ended unexpectedly"
-    return ReplicaExited(*key, kind="node-lost", message=f"the worker on {worker.host} {problem}", at_ms=_now_ms())
+    message = f"the worker on {worker.host} {problem}"
+    if worker.last_output:
+        message += f"; the job's slurm.out ends with: {worker.last_output}"
+    return ReplicaExited(*key, kind="node-lost", message=message, at_ms=_now_ms())
 
 
 def _images(order: Launch) -> list[str]:

@@ -25,12 +25,15 @@ from msgspec.structs import replace
 import ffd
 from ffd.core.model import Node
 from ffd.core.reports import ReplicaExited
+from ffd.plugins._runtime.exit_report import read_tail
 from ffd.plugins._runtime.slurm import layout, protocol
 from ffd.plugins._runtime.slurm.journal import Journal
 from ffd.plugins._runtime.slurm.protocol import Key, Link
 
 TAINT = "slurm-unavailable"
 MAX_CHECK_GAP_S = 1.0
+OUTPUT_BYTES = 1_024
+OUTPUT_LINES_COUNT = 8
 
 T = TypeVar("T")
 _ids = itertools.count(1)
@@ -58,6 +61,7 @@ class Worker:
         suspended_at_s: When its job was last seen suspended, or 0 if the worker has answered since. A suspended worker
             is silent, but its node has not failed.
         is_draining: Whether Slurm starts no more jobs on its host.
+        last_output: The last lines of its job's `slurm.out` when it ended, which may say why Slurm killed it.
     """
 
     def __init__(self, token: str, host: str, files: str, hello: protocol.Hello | None) -> None:
@@ -75,6 +79,7 @@ class Worker:
         self.revoked_at_s = math.inf if hello else time.monotonic()
         self.is_refused = hello is None  # whether the worker may no longer connect
         self.saved_exits: dict[Key, ReplicaExited] = {}
+        self.last_output = ""
         self._answers: dict[int, asyncio.Future[Any]] = {}
 
     @property
@@ -155,6 +160,7 @@ class Worker:
         self.has_notice |= layout.NOTICE in names
         is_killed = is_job_over and layout.NOTICE in names  # Slurm could reach the node, and has finished there
         if layout.ENDED in names or is_killed or now_s - self.revoked_at_s > lost_after_s:
+            self.last_output = await on_shared_disk(_last_output, os.path.dirname(self.files))
             self.saved_exits = (await on_shared_disk(Journal, f"{self.files}{layout.EXITS}", ReplicaExited)).values
             self.disconnect()
             self.has_ended = True
@@ -185,6 +191,12 @@ def read_lease(files: str) -> protocol.Hello | None:
             return msgspec.json.decode(file.read(), type=protocol.Hello)
     except (FileNotFoundError, msgspec.DecodeError):
         return None
+
+
+def _last_output(job_dir: str) -> str:
+    lines = read_tail(f"{job_dir}/{layout.OUTPUT}", OUTPUT_BYTES).splitlines()
+    distinct = list(dict.fromkeys(filter(None, map(str.strip, lines))))
+    return "; ".join(distinct[-OUTPUT_LINES_COUNT:])
 
 
 def _suffixes(files: str) -> set[str]:

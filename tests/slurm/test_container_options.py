@@ -1,0 +1,40 @@
+"""Test the options and variables that depend on the container program and on the GPUs' vendor."""
+
+from __future__ import annotations
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from ffd.plugins._runtime.local.container import Container
+from ffd.plugins._runtime.local.exec_monitor import CONTAINER, in_container
+from ffd.plugins._runtime.local.images import Images
+from ffd.testing._builders import gpus
+
+
+def wrap(directory, program, variables):
+    """Prepare a GPU task where `singularity` is, or links to, the file `program`."""
+    (directory / program).touch(0o700)
+    if program != "singularity":
+        (directory / "singularity").symlink_to(program)
+    launch = SimpleNamespace(
+        image=str(directory), resources=gpus(1), base_dir="", checkpoint_path="", volumes=(), env={}, secrets={}
+    )
+    container = Container(Images(f"{directory}/singularity", str(directory)), launch, {}, {})
+    return container.wrap(("true",), "/", variables, ())
+
+
+@pytest.mark.parametrize(("program", "name"), [("apptainer", "APPTAINERENV_LR"), ("singularity", "SINGULARITYENV_LR")])
+def test_variables_have_the_prefix_that_the_program_reads(tmp_path, program, name):
+    _, env = wrap(tmp_path, program, {"LR": "3"})
+    assert env[name] == "3"
+    _, exec_env = in_container(["true"], {CONTAINER.encode(): os.fsencode(env[CONTAINER]), b"PWD": b"/", b"LR": b"3"})
+    assert exec_env[name.encode()] == b"3"
+
+
+@pytest.mark.parametrize(("variable", "flag"), [("CUDA_VISIBLE_DEVICES", "--nv"), ("ROCR_VISIBLE_DEVICES", "--rocm")])
+def test_the_gpu_flag_follows_the_variable_that_assigns_the_gpus(tmp_path, variable, flag):
+    command, env = wrap(tmp_path, "apptainer", {variable: "3"})
+    assert {"--nv", "--rocm"} & set(command) == {flag}
+    assert env[f"APPTAINERENV_{variable}"] == "3"
