@@ -5,7 +5,7 @@
 
 Each task appends the time to a file, so both sides are measured in the same way and neither needs to poll Slurm. As
 root, the benchmark starts the test cluster (`tests/support/servers/slurm.py`) and runs there as an ordinary user. It
-then runs the cases of `slurm_busy`, unless `scoring_s` is 0.
+then runs the cases of `slurm_start` and `slurm_busy`, unless `scoring_s` is 0.
 """
 
 from __future__ import annotations
@@ -48,6 +48,7 @@ def main(tasks: str = "1000", repetitions: str = "5", scoring_s: str = "600") ->
             subprocess.run([*cluster, "stop", directory], check=True)
     if int(scoring_s):
         env = os.environ | {"PYTHONPATH": f"{CHECKOUT}:{CHECKOUT}/tests"}
+        subprocess.run([sys.executable, "-m", "bench.slurm_start"], check=True, env=env)
         subprocess.run([sys.executable, "-m", "bench.slurm_busy", scoring_s], check=True, env=env)
 
 

@@ -154,6 +154,15 @@ def test_jobs_have_what_the_pending_tasks_need(demand, expected):
     assert shapes(submitted([demand])) == expected
 
 
+@pytest.mark.parametrize(
+    ("estimate_hours", "timeout_hours", "minutes"), [(2, 2, 130), (2, 0, 250), (2, 3, 190), (1, 9, 130), (0, 0, 0)]
+)
+def test_the_shortest_time_is_twice_the_estimate_but_at_most_the_timeout(estimate_hours, timeout_hours, minutes):
+    times = {"duration_ms": estimate_hours * HOUR_MS, "timeout_ms": timeout_hours * HOUR_MS, "needed_ms": 630_000}
+    (job,) = submitted([waiting(gpus(1), **times)])
+    assert (job.size.min_time_ms, job.size.time_ms) == (minutes * 60_000, 48 * HOUR_MS)
+
+
 def test_a_sweep_leaves_the_last_jobs_to_other_tasks():
     demand = [waiting(gpus(1), count=500), waiting(gpus(8))]
     assert shapes(submitted(demand, max_jobs_count=100)) == [(1, 1)] * 90 + [(1, 8)]

@@ -62,6 +62,21 @@ ACCOUNTING = (
     "AccountingStorageTRES=gres/gpu",
 )
 ACCOUNTING_PROGRAMS = ("slurmdbd", "mariadbd", "mariadb-install-db", "my_print_defaults")
+# Lines with `Name=gpu` go to gres.conf. A configuration that has them must also describe the nodes.
+_NODE_SIZE, _GPU_FILES = "CPUs=32 RealMemory=64000", f"File=/run/gpu[0-{GPUS_COUNT - 1}]"
+AMD_GPUS = (
+    f"NodeName=n[0-3] {_NODE_SIZE} Gres=gpu:mi300x:{GPUS_COUNT}",
+    f"Name=gpu Type=mi300x {_GPU_FILES} Flags=amd_gpu_env",
+)
+
+
+def mixed_gpus(*models):
+    """Return the configuration in which the nodes have these GPU models."""
+    lines = []
+    for node, model in zip(NODES, models, strict=True):
+        lines.append(f"NodeName={node} {_NODE_SIZE} Gres=gpu:{model}:{GPUS_COUNT}")
+        lines.append(f"NodeName={node} Name=gpu Type={model} {_GPU_FILES}")
+    return lines
 
 
 class Unavailable(Exception):
@@ -285,10 +300,14 @@ def _write_files(directory, conf):
         "SchedulerParameters": "batch_sched_delay=0,sched_min_interval=0,sched_interval=1,bf_interval=2",
         "KillWait": 5, "MinJobAge": 5, "SlurmdTimeout": 20, "ReturnToService": 2,
     }  # fmt: skip
-    node = f"NodeName={','.join(NODES)} CPUs=32 RealMemory=64000 Gres=gpu:h100:{GPUS_COUNT}"
+    gres = [line for line in conf if "Name=gpu" in line.split()]
+    conf = [line for line in conf if line not in gres]
+    if not gres:
+        gres = [f"Name=gpu Type=h100 {_GPU_FILES}"]
+        conf.insert(0, f"NodeName={','.join(NODES)} {_NODE_SIZE} Gres=gpu:h100:{GPUS_COUNT}")
     files = {
-        "slurm.conf": [*(f"{key}={value}" for key, value in settings.items()), node, *PARTITIONS, *conf],
-        "gres.conf": [f"Name=gpu Type=h100 File=/run/gpu[0-{GPUS_COUNT - 1}]"],
+        "slurm.conf": [*(f"{key}={value}" for key, value in settings.items()), *PARTITIONS, *conf],
+        "gres.conf": gres,
         "hosts": ["127.0.0.1 localhost", *(f"{address} {host}" for host, address in ADDRESSES.items())],
         "passwd": [*Path("/etc/passwd").read_text().splitlines(), f"{USER}:x:{UID}:{UID}::{directory}/home:/bin/sh"],
         "group": [*Path("/etc/group").read_text().splitlines(), f"{USER}:x:{UID}:"],

@@ -77,6 +77,12 @@ class User:
         self.cluster.run(*submit, *options, as_root=True)
         until(lambda: not self.cluster.run("squeue", "-h", "--name=other", "--states=PD").stdout, "the other job")
 
+    def leave_backfill_window(self, minutes):
+        """Leave one node free for this long, until another user's job for all nodes starts."""
+        self.occupy("--nodes=3", "--exclusive", f"--time={minutes}")
+        large = "--job-name=large", "--nodes=4", "--exclusive", "--mem=1G", "--time=600", "--output=/dev/null"
+        self.cluster.run("sbatch", *large, "--wrap=true", as_root=True)
+
     def jobs_count(self):
         """Return how many jobs have been submitted, according to the controller's log."""
         return (self.cluster.directory / "log" / f"{LOGIN}.out").read_text().count("submit_batch_job: JobId=")

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from ffd._host.atomic_file import replace_file
 from ffd.core._cluster.batch_pools import usable_ms
-from ffd.core._text import duration_text, some
+from ffd.core._text import some
 from ffd.core.effects import Waiting, _BatchWaiting
 from ffd.plugins._runtime.slurm import commands, layout, login_node, planner, protocol, sbatch
 from ffd.plugins._runtime.slurm.commands import JobStatus, SlurmError
@@ -68,6 +68,7 @@ class Allocations:
         self.is_prepared: Callable[[Sequence[str]], bool] = lambda images: True
         self.promised_nodes: Callable[[], set[str]] = set
         self._limit = ""
+        self._any_model: set[planner.GroupKey] = set()
         self._held_nodes: set[str] = set()  # those of recovering gangs, and of launches that wait for an image
         self._is_blocked = False  # whether the demand waits for something that an idle node may hold
         self._polled_at_s = self._hosts_polled_at_s = -math.inf
@@ -132,6 +133,7 @@ class Allocations:
         self.health.expire_refusals()
         plan = self._plan(self.demand)
         self._limit = plan.limit
+        self._any_model = plan.any_model
         self._is_blocked = bool(plan.limit) or any(
             job.is_queued and job.token in plan.claimed for job in self._active_jobs()
         )
@@ -151,7 +153,9 @@ class Allocations:
             if _needs_successor(job) and job.request.size.node.name in pools:
                 count = sum(any(each.replicas.values()) for each in job.workers.values())
                 time_ms = min(job.request.size.time_ms, pools[job.request.size.node.name].offer.max_time_ms)
-                size = replace(job.request.size, nodes_count=count, time_ms=time_ms)
+                size = replace(job.granted_size, nodes_count=count, time_ms=time_ms)
+                if not pools[size.node.name].any_model.groups:
+                    size = replace(size, takes_any_model=False)
                 job.is_followed = await self._submit(size, job.token, None)
                 return
         if plan.next_job is not None and self.current_demand is not None:  # `demand` can be a second old
@@ -166,6 +170,7 @@ class Allocations:
         self._held_nodes = {name for each in groups for name in each.held_nodes} | self.promised_nodes()
         unprepared = {planner.key_of(each) for each in groups if not self.is_prepared(each.images)}
         refusals = dataclasses.replace(self.health.refusals, groups=self.health.refusals.groups | unprepared)
+        refusals.any_model = self._any_model
         return planner.plan(groups, self.health.usable_pools(), held, self._free_jobs_count(), refusals)
 
     def _count_call(self) -> None:
@@ -264,7 +269,10 @@ class Allocations:
         if job.is_judged:
             return
         job.is_judged = True
-        keys = {planner.key_of(each) for each in self.demand or () if each.gang_count}
+        pending = [each for each in self.demand or () if each.gang_count]
+        if job.request.size.takes_any_model:
+            pending = [each for each in pending if each.accepts_substitutes]
+        keys = {planner.key_of(each) for each in pending}
         if job.waiting and planner.key_of(job.waiting) in keys:
             await self.health.on_failure(job)
 
@@ -276,6 +284,8 @@ class Allocations:
         """Submit a job for `waiting`, or as the successor of the job `follows`. Return whether Slurm accepted it."""
         settings, pool, token = self._settings, self._pools[size.node.name], os.urandom(4).hex()
         request = protocol.Request(size, settings.idle_ms, settings.lost_after_ms, usable_ms(size.time_ms), follows)
+        if size.takes_any_model:
+            request = replace(request, host_groups=pool.any_model.groups)
         job = Job(token, f"{self._directory}/{token}", request, waiting=waiting, is_optimistic=is_optimistic)
         await on_shared_disk(_save_request, job)
         self.jobs[token] = job
@@ -412,11 +422,13 @@ class Allocations:
 
     def note(self) -> str:
         """Describe the requests that are not fulfilled, for `ffd why`."""
-        now_s, alike = time.monotonic(), dict[object, list[Job]]()
+        now_s, alike = time.monotonic(), dict[object, list[str]]()
         for job in self.jobs.values():
             if job.is_starting(now_s):
-                alike.setdefault(job.status and (job.status.state, job.status.reason), []).append(job)
-        waiting = [_describe(job) + (f" (and {len(rest)} more)" if rest else "") for job, *rest in alike.values()]
+                request = self._request_text(job)
+                state = job.status and (job.status.state, job.status.reason)
+                alike.setdefault((state, request), []).append(_describe(job, request))
+        waiting = [text + (f" (and {len(rest)} more)" if rest else "") for text, *rest in alike.values()]
         parts = [
             self.problem,
             *self.health.failures(only_paused=False)[:2],
@@ -425,8 +437,14 @@ class Allocations:
         ]
         return "; ".join(filter(None, parts))
 
+    def _request_text(self, job: Job) -> str:
+        size = job.request.size
+        if size.node.name not in self._pools:
+            return "nodes of an earlier daemon's pool"
+        return sbatch.request_text(size, self._pools[size.node.name])
 
-def _describe(job: Job) -> str:
+
+def _describe(job: Job, request: str) -> str:
     if job.status is None:
         return f"ffd has submitted {job.label()}"
     if job.status.state != "PENDING":
@@ -435,8 +453,8 @@ def _describe(job: Job) -> str:
     start = f", and is expected to start at {job.status.start}" if job.status.start else ""
     hint = ""
     if commands.SHORTER_MAY_START.search(job.status.reason):
-        hint = f" (it asks for {duration_text(job.request.size.time_ms)}; a lower max_time_ms for the pool may help)"
-    return f"{job.label()} is pending{reason}{start}{hint}"
+        hint = "; a lower max_time_ms for the pool may help"
+    return f"{job.label()} is pending{reason}{start} (it asks for {request}{hint})"
 
 
 def _is_stuck(status: JobStatus | None) -> bool:
@@ -449,10 +467,18 @@ def _dismiss(worker: Worker) -> None:
 
 
 def _holding(job: Job, now_s: float) -> Holding:
-    size, left_ms = job.request.size, int(1000 * (job.ends_at_s - now_s)) - protocol.END_MARGIN_MS
+    size, left_ms = job.granted_size, int(1000 * (job.ends_at_s - now_s)) - protocol.END_MARGIN_MS
     gone_count = sum(not each.is_alive or each.is_revoked for each in job.workers.values())
     idle = [(each.name, each.hello.node, left_ms) for each in job.workers.values() if each.hello and _is_idle(each)]
-    return Holding(job.token, replace(size, nodes_count=size.nodes_count - gone_count), job.is_coming(now_s), (*idle,))
+    return Holding(
+        job.token,
+        replace(size, nodes_count=size.nodes_count - gone_count),
+        job.is_coming(now_s),
+        tuple(idle),
+        is_queued=job.is_queued and not _is_stuck(job.status),
+        is_old=now_s - job.submitted_at_s > KEEP_QUEUED_S,
+        owner=planner.key_of(job.waiting) if job.waiting else None,
+    )
 
 
 def _is_idle(worker: Worker) -> bool:

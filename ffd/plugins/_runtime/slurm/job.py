@@ -7,7 +7,10 @@ import subprocess
 import time
 from dataclasses import dataclass, field
 
+from msgspec.structs import replace
+
 from ffd.core._cluster.batch_pools import LOGIN_POOL
+from ffd.core._cluster.substitute_gpus import is_substitute
 from ffd.core._text import counted
 from ffd.core.effects import _BatchWaiting
 from ffd.plugins._runtime.slurm import protocol
@@ -63,6 +66,15 @@ class Job:
         """Whether Slurm has considered the job, and has not started it."""
         status = self.status
         return status is not None and status.state == "PENDING" and status.reason != "None" and not self.workers
+
+    @property
+    def granted_size(self) -> protocol.Size:
+        """The requested size, without `takes_any_model` once the job is known to have the usual model."""
+        size = self.request.size
+        nodes = [each.hello.node for each in self.workers.values() if each.hello]
+        if nodes and not any(map(is_substitute, nodes)):
+            return replace(size, takes_any_model=False)
+        return size
 
     @property
     def pool_name(self) -> str:

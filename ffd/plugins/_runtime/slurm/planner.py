@@ -6,6 +6,7 @@ not started, and then gets new ones. With nodes of 8 GPUs and 32 CPUs:
 
     pending             ffd has                  next job
     100 tasks of 1 GPU  nothing                  1 GPU, and so on for each task
+    1 GPU of any model  a queued job, 1 H100     1 GPU of any model, and the other job is cancelled
     100 tasks of 1 CPU  nothing                  32 CPUs; if that job has to wait, 1 CPU for each task instead
     2 to 4 replicas x 8 nothing                  4 nodes; if that job has to wait, 2 to 4 nodes instead
     4 replicas x 8      nothing                  4 nodes
@@ -49,6 +50,8 @@ DEFAULT_SHARE = Fraction(7, 8)
 WORKER_BYTES = 512 << 20  # memory for ffd's own processes on a node
 MINUTE_MS = 60_000
 
+GroupKey = tuple[str, Resources, Gang]
+
 
 class Holding(NamedTuple):
     """A job that ffd has.
@@ -56,12 +59,18 @@ class Holding(NamedTuple):
     Attributes:
         is_coming: Whether the scheduler has yet to see the job's nodes.
         idle: The name, description and remaining time of each of its nodes that has no task.
+        is_queued: Whether a poll has shown that it has to wait.
+        is_old: Whether it has waited so long that its place in the queue is worth keeping.
+        owner: The group for which it was submitted, if that is known.
     """
 
     token: str
     size: Size
     is_coming: bool
     idle: tuple[tuple[str, Node, int], ...] = ()
+    is_queued: bool = False
+    is_old: bool = False
+    owner: GroupKey | None = None
 
 
 @dataclass
@@ -73,9 +82,7 @@ class Plan:
     limit: str = ""
     next_for: _BatchWaiting | None = None
     is_optimistic: bool = False  # whether a smaller job should replace `next_job` if it has to wait
-
-
-GroupKey = tuple[str, Resources, Gang]
+    any_model: set[GroupKey] = field(default_factory=set)  # the value of `Refusals.any_model` for the next plan
 
 
 def key_of(waiting: _BatchWaiting) -> GroupKey:
@@ -84,11 +91,12 @@ def key_of(waiting: _BatchWaiting) -> GroupKey:
 
 @dataclass
 class Refusals:
-    """The groups that get no job for now, and those that get only their smallest job."""
+    """The groups that get no job for now, and those that do not get their first choice."""
 
     groups: set[GroupKey] = field(default_factory=set)
     crowded: set[GroupKey] = field(default_factory=set)  # a larger job had to wait
     oversized: set[GroupKey] = field(default_factory=set)  # a larger job was refused
+    any_model: set[GroupKey] = field(default_factory=set)  # a job for the usual GPU model had to wait
 
     def add(self, waiting: _BatchWaiting, size: Size, pool: Pool) -> None:
         """Note that Slurm has refused a job as too large."""
@@ -113,6 +121,10 @@ def plan(
         pool, key = pools.get(waiting.node_kind), key_of(waiting)
         most = max_gpus_count(pool.offer, waiting.resources, waiting.gang) if pool else math.inf
         usable = [job for job in held if job.size.node.name == waiting.node_kind and job.size.node.gpu_count <= most]
+        has_choice = pool is not None and _has_choice_of_model(waiting, pool)
+        if has_choice and (key in refusals.any_model or any(job.is_queued and job.owner == key for job in usable)):
+            result.any_model.add(key)
+        usable = _with_suitable_model(usable, waiting, has_choice)
         left_count, idle = _claim(_smallest(waiting), usable, result.claimed)
         if left_count <= 0 or pool is None or key in refusals.groups:
             continue
@@ -122,7 +134,7 @@ def plan(
         if free_jobs <= 0 or (free_jobs <= reserve_count and any(_gangs_in(job.size, waiting) for job in usable)):
             result.limit = "ffd has as many jobs as it may"
             continue
-        room = Fraction(pool.total_nodes_count) - sum(
+        room = Fraction(max(pool.total_nodes_count, pool.any_model.total_nodes_count)) - sum(
             _share(job.size.node, pool) * max(job.size.nodes_count, job.size.max_nodes_count)
             for job in held
             if job.size.node.name == pool.kind and (job.size.node.gpu_count > 0) == (most > 0)
@@ -144,7 +156,29 @@ def plan(
             result.next_job, result.is_optimistic = largest, True
         elif waiting.gang.min_replicas:
             result.next_job = _with_node_range(least, waiting, sum(idle.values()), pool, room)
+    chosen = result.next_for
+    if result.next_job and chosen and chosen.accepts_substitutes and key_of(chosen) in result.any_model:
+        result.next_job = replace(result.next_job, takes_any_model=True)
     return result
+
+
+def _has_choice_of_model(waiting: _BatchWaiting, pool: Pool) -> bool:
+    if not waiting.accepts_substitutes or not pool.any_model.groups:
+        return False
+    return pool.any_model.has_substitute_for(_size(waiting, 1, 0, pool).node)
+
+
+def _with_suitable_model(jobs: list[Holding], waiting: _BatchWaiting, has_choice: bool) -> list[Holding]:
+    """Return the jobs that a group may claim, best first.
+
+    A group that has a choice does not wait for the usual model, except in an old job that no other group has submitted.
+    """
+    usual = [job for job in jobs if not job.size.takes_any_model]
+    if not waiting.accepts_substitutes:
+        return usual
+    if has_choice:
+        usual = [job for job in usual if not job.is_queued or (job.is_old and job.owner in (None, key_of(waiting)))]
+    return [job for job in jobs if job.size.takes_any_model] + usual
 
 
 def as_elastic(waiting: _BatchWaiting, demand: Sequence[_BatchWaiting]) -> _BatchWaiting | None:
@@ -284,9 +318,12 @@ def _times_ms(waiting: _BatchWaiting, pool: Pool) -> tuple[int, int]:
     """Return the time to request, and the shortest acceptable time or 0.
 
     The time is the pool's maximum, so that later tasks can use the job too. A job that ends early is not billed for it.
+    An estimate is doubled to be safe, but never beyond the task's own timeout.
     """
     max_ms = pool.offer.max_time_ms
     wanted_ms = 2 * max(waiting.duration_ms, waiting.needed_ms)
+    if waiting.timeout_ms:
+        wanted_ms = min(wanted_ms, max(waiting.timeout_ms, waiting.needed_ms))
     wanted_ms = math.ceil((wanted_ms + overhead_ms(2 * wanted_ms + MINUTE_MS)) / MINUTE_MS) * MINUTE_MS
     is_long = waiting.duration_ms or waiting.needed_ms > usable_ms(USUAL_TIME_MS)
     time_ms = min(max_ms, max(USUAL_TIME_MS, wanted_ms if is_long else 0)) if max_ms >= UNLIMITED_MS else max_ms

@@ -6,6 +6,7 @@ a job is too large                      the planner avoids its size for FIRST_PA
 an optimistic job waits or is refused   the same
 a job is too long, or is shortened      the pool's time limit is lowered until the daemon restarts
 a job has too few GPUs, or gets more    the pool's smallest job grows until the daemon restarts
+a job for any model is refused or fails the pool's jobs name their GPU model until the daemon restarts
 a worker does not start                 its host is excluded for EXCLUDE_S
 sbatch refuses the pool's options       the pool pauses, for twice as long each time
 three jobs in a row run nothing         the same
@@ -27,7 +28,7 @@ from ffd.core._text import counted, duration_text, some
 from ffd.plugins._runtime.exit_report import read_tail
 from ffd.plugins._runtime.slurm import commands, layout, planner
 from ffd.plugins._runtime.slurm.job import Job
-from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, Pool
+from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, AnyModel, Pool
 from ffd.plugins._runtime.slurm.workers import ended_hosts, on_shared_disk
 
 SITE_LIMIT_S = 60.0  # after the site's limit on jobs was reached, unless one of ffd's jobs ends sooner
@@ -88,6 +89,12 @@ class PoolHealth:
         else:
             jobs_dir = os.path.dirname(job.directory)
             reason = f"it ended without output; it was cancelled, or its node cannot write to {jobs_dir}"
+        if job.granted_size.takes_any_model:  # The usual model may well work.
+            if output and not any(each.ready_at_s for each in job.workers.values()):
+                self.require_model(job, reason)
+                return
+            if not self._pools[job.request.size.node.name].any_model.groups:
+                return
         health = self._health[job.pool_name]
         health.failures_count, health.reason = health.failures_count + 1, f"{job.label()} failed: {reason}"
         _log.warning("%s", health.reason)
@@ -98,6 +105,9 @@ class PoolHealth:
         """Handle a job that Slurm has refused, as described in the table above."""
         size, reason, now_s = job.request.size, f"{job.label()} was refused: {error}", time.monotonic()
         if size.node.name not in self._pools:  # an earlier daemon had other pools
+            return
+        if size.takes_any_model and not commands.JOB_LIMIT.search(error):
+            self.require_model(job, error)
             return
         if self._adapt(job, error):
             _log.info("%s; ffd tries another size", reason)
@@ -148,8 +158,19 @@ class PoolHealth:
             _log.info("jobs in %s now ask for %s; max_time_ms sets the limit", job.pool_name, duration_text(time_ms))
             self._change_offer(job, max_time_ms=time_ms)
 
+    def require_model(self, job: Job, reason: str) -> None:
+        """Stop asking for any GPU model in the job's pool."""
+        pool = self._pools[job.request.size.node.name]
+        if pool.any_model.groups:
+            _log.warning(
+                "jobs in %s now always ask for %s; one for any model failed: %s", job.pool_name, pool.gres, reason
+            )
+            self._pools[pool.kind] = pool._replace(any_model=AnyModel())
+
     def require_gpus(self, job: Job, count: int) -> None:
-        if count > self._pools[job.request.size.node.name].offer.min_gpus_count:
+        if job.request.size.takes_any_model and count > self._pools[job.request.size.node.name].offer.node.gpu_count:
+            self.require_model(job, f"it was given {count} GPUs")
+        elif count > self._pools[job.request.size.node.name].offer.min_gpus_count:
             self._change_offer(job, min_gpus_count=count)
 
     def _change_offer(self, job: Job, **fields: int) -> None:

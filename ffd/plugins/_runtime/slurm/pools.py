@@ -16,10 +16,34 @@ from ffd.core.model import Node, _BatchPool
 from ffd.errors import WrongSettings
 from ffd.plugins._runtime.gpu_models import product_name, short_model
 from ffd.plugins._runtime.slurm.commands import SlurmNode
+from ffd.plugins._runtime.slurm.protocol import HostGroup
 from ffd.plugins._runtime.slurm.settings import PoolSettings, SlurmSettings
 
 UNKNOWN_BYTES = 1 << 50  # for what Slurm does not count, which then never keeps a task off a node
 _MIG = re.compile(r"\d+g\.\d+gb")
+
+
+class AnyModel(NamedTuple):
+    """What a job can get if it names no GPU model.
+
+    Attributes:
+        excluded: The hosts with MIG slices or several models, on which Slurm could choose a slice or unlike GPUs.
+        total_nodes_count: The limit for all jobs together, which counts the hosts of every model.
+    """
+
+    groups: tuple[HostGroup, ...] = ()
+    excluded: frozenset[str] = frozenset()
+    total_nodes_count: int = 0
+
+    def has_substitute_for(self, part: Node) -> bool:
+        """Return whether a host with another model is large enough for this part of a node."""
+        others = (group.node for group in self.groups if not group.is_usual)
+        return any(
+            node.gpu_count >= part.gpu_count
+            and node.slot_count >= part.slot_count
+            and node.memory_bytes >= part.memory_bytes
+            for node in others
+        )
 
 
 class Pool(NamedTuple):
@@ -33,6 +57,7 @@ class Pool(NamedTuple):
         is_exclusive: Whether every job gets whole nodes.
         max_mib_per_cpu: The site's limit, or 0.
         requests_memory: Whether its jobs have the option --mem.
+        any_model: Empty if its jobs always name their GPU model.
     """
 
     offer: _BatchPool
@@ -43,6 +68,7 @@ class Pool(NamedTuple):
     is_exclusive: bool
     max_mib_per_cpu: int
     requests_memory: bool = True
+    any_model: AnyModel = AnyModel()
 
     @property
     def kind(self) -> str:
@@ -83,6 +109,7 @@ def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> lis
         for gres_type, count in whole_gpus or [("", 0)]:
             kinds[gres_type, count, node.cpus_count, node.memory_mib].append(node)
     pools = []
+    own_hosts = {}
     for (gres_type, gpu_count, cpus_count, memory_mib), same in sorted(kinds.items(), key=lambda kind: -len(kind[1])):
         product = product_name(table.gpu_type or gres_type.upper()) if gpu_count else ""
         template = Node(
@@ -98,6 +125,7 @@ def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> lis
             rdma=True,  # Slurm does not report it, and its tasks see the node's devices
             labels={**table.labels, POOL_LABEL: table.name},
         )
+        own_hosts[template.name] = frozenset(each.name for each in same)
         # Nodes that are at least as large can serve too.
         hosts = frozenset(
             each.name
@@ -116,4 +144,23 @@ def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> lis
         pools.append(
             Pool(offer, options, gres, hosts, total_count, is_exclusive, same[0].max_mib_per_cpu, table.request_memory)
         )
-    return pools
+    uniform = {node.name for node in members if len({gres_type for gres_type, _ in node.gpus}) == 1}
+    gpu_kinds = [(pool, own_hosts[pool.kind] & uniform) for pool in pools if pool.offer.node.gpu_count]
+    gpu_hosts = frozenset(node.name for node in members if node.gpus)
+    return [pool._replace(any_model=_any_model(table, pool, gpu_kinds, gpu_hosts)) for pool in pools]
+
+
+def _any_model(
+    table: PoolSettings, pool: Pool, gpu_kinds: list[tuple[Pool, frozenset[str]]], gpu_hosts: frozenset[str]
+) -> AnyModel:
+    """Work out `Pool.any_model`. `gpu_kinds` has each kind's hosts that have only whole GPUs of one model."""
+    if table.gpu_type or pool.gres == "gpu":
+        return AnyModel()
+    groups = [HostGroup(kind.offer.node, hosts, kind.gres == pool.gres) for kind, hosts in gpu_kinds if hosts]
+    if pool.is_exclusive:  # The job would pay for a larger node's other GPUs.
+        groups = [group for group in groups if group.node.gpu_count == pool.offer.node.gpu_count]
+    usual_count = sum(group.is_usual for group in groups)
+    if usual_count in (0, len(groups)):
+        return AnyModel()
+    usable = {host for group in groups for host in group.hosts}
+    return AnyModel(tuple(groups), gpu_hosts - usable, min(len(usable), table.max_nodes_count or len(usable)))

@@ -16,7 +16,9 @@ import struct
 from collections.abc import Sequence
 
 import msgspec
+from msgspec.structs import replace
 
+from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
@@ -56,6 +58,15 @@ class Size(msgspec.Struct, frozen=True):
     time_ms: int
     min_time_ms: int = 0  # Slurm may shorten the job to this time to start it sooner
     max_nodes_count: int = 0  # Slurm may add free nodes up to this number
+    takes_any_model: bool = False  # Slurm may choose another GPU model than that of `node`
+
+
+class HostGroup(msgspec.Struct, frozen=True):
+    """Identical hosts with one GPU model. `is_usual` says whether that is the model of the pool that lists them."""
+
+    node: Node
+    hosts: frozenset[str]
+    is_usual: bool
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -64,6 +75,7 @@ class Request(msgspec.Struct, frozen=True):
     Attributes:
         longest_ms: A task that has run for this long at the time limit would not finish in another allocation either.
         follows: The token of the job whose checkpointing tasks this one takes over, or "".
+        host_groups: The hosts that a job with `takes_any_model` can get.
     """
 
     size: Size
@@ -71,6 +83,18 @@ class Request(msgspec.Struct, frozen=True):
     lost_after_ms: int
     longest_ms: int
     follows: str = ""
+    host_groups: tuple[HostGroup, ...] = ()
+
+    def node_on(self, host: str) -> Node:
+        """Return the part of `host` that the job has, with the GPU model that Slurm lists for that host."""
+        node = self.size.node
+        group = next((each for each in self.host_groups if host in each.hosts), None)
+        if not self.size.takes_any_model or (group and group.is_usual):
+            return node
+        node = replace(node, gpu_type="", gpu_product="", labels={**node.labels, SUBSTITUTE_LABEL: node.gpu_type})
+        if group is None:  # The host was added after the daemon had started.
+            return node
+        return replace(node, gpu_type=group.node.gpu_type, gpu_product=group.node.gpu_product)
 
 
 class Message(msgspec.Struct, frozen=True, tag=True):

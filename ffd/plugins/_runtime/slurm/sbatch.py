@@ -8,18 +8,20 @@ from __future__ import annotations
 import shlex
 
 from ffd._host.installation import module_command
+from ffd.core._text import counted, duration_text
 from ffd.plugins._runtime.slurm import layout
 from ffd.plugins._runtime.slurm.job import Job
 from ffd.plugins._runtime.slurm.planner import MINUTE_MS, WORKER_BYTES
 from ffd.plugins._runtime.slurm.pools import UNKNOWN_BYTES, Pool
+from ffd.plugins._runtime.slurm.protocol import Size
 
 
 def options(job: Job, pool: Pool, name: str, closed: set[str]) -> list[str]:
     """Return the options of sbatch. The `closed` hosts are excluded if the pool has enough others."""
     size, node = job.request.size, job.request.size.node
-    excluded = sorted(closed & pool.hosts) if len(pool.hosts - closed) >= size.nodes_count else []
+    excluded = sorted(_excluded_hosts(size, pool, closed))
     excluded += [each.partition("=")[2] for each in pool.options if each.startswith("--exclude=")]
-    memory_mib = min(node.memory_bytes + WORKER_BYTES, pool.offer.node.memory_bytes) >> 20
+    memory_mib = _memory_mib(size, pool)
     return [
         "--parsable",
         f"--job-name={name}",
@@ -33,11 +35,48 @@ def options(job: Job, pool: Pool, name: str, closed: set[str]) -> list[str]:
         f"--cpus-per-task={node.slot_count}",
         f"--time={size.time_ms // MINUTE_MS}",
         *([f"--time-min={size.min_time_ms // MINUTE_MS}"] if size.min_time_ms else ()),
-        *([f"--mem={memory_mib}M"] if pool.requests_memory and node.memory_bytes != UNKNOWN_BYTES else ()),
-        *([f"--gres={pool.gres}:{node.gpu_count}"] if node.gpu_count else ()),
+        *([f"--mem={memory_mib}M"] if memory_mib else ()),
+        *([f"--gres={_gres(size, pool)}"] if node.gpu_count else ()),
         *pool.options,
         *([f"--exclude={','.join(excluded)}"] if excluded else ()),
     ]
+
+
+def request_text(size: Size, pool: Pool) -> str:
+    """Describe what a job asks for, e.g. `gpu:h100:1, 4 CPUs and 7,512 MiB for 2h10m to 1d`."""
+    text = counted(size.node.slot_count, "CPU")
+    if size.node.gpu_count:
+        text = f"{_gres(size, pool)}, {text}"
+    if memory_mib := _memory_mib(size, pool):
+        text += f" and {memory_mib:,} MiB"
+    if max(size.nodes_count, size.max_nodes_count) > 1:
+        text += " per node"
+    times = [duration_text(time_ms) for time_ms in (size.min_time_ms, size.time_ms) if time_ms]
+    return f"{text} for {' to '.join(times)}"
+
+
+def _gres(size: Size, pool: Pool) -> str:
+    if size.takes_any_model:
+        return f"gpu:{size.node.gpu_count}"
+    return f"{pool.gres}:{size.node.gpu_count}"
+
+
+def _memory_mib(size: Size, pool: Pool) -> int:
+    """Return the value of --mem, or 0 if the job does not have that option."""
+    if not pool.requests_memory or size.node.memory_bytes == UNKNOWN_BYTES:
+        return 0
+    return min(size.node.memory_bytes + WORKER_BYTES, pool.offer.node.memory_bytes) >> 20
+
+
+def _excluded_hosts(size: Size, pool: Pool, closed: set[str]) -> frozenset[str]:
+    hosts = pool.hosts
+    excluded = frozenset[str]()
+    if size.takes_any_model:
+        hosts = frozenset(host for group in pool.any_model.groups for host in group.hosts)
+        excluded = pool.any_model.excluded
+    if len(hosts - closed) >= size.nodes_count:
+        excluded |= hosts & closed
+    return excluded
 
 
 def guard_command(job: Job) -> tuple[str, ...]:

@@ -88,7 +88,7 @@ class Worker:
         self._files = f"{job_dir}/{host}"
         self._node_dir, self._guard = node_dir, guard
         self._request = msgspec.json.decode(Path(job_dir, layout.REQUEST).read_bytes(), type=protocol.Request)
-        node, self._devices = describe_node(self._request.size.node, node_dir)
+        node, self._devices = describe_node(self._request.node_on(host), node_dir)
         token, is_first = os.path.basename(job_dir), os.environ.get("FFD_BATCH_HOST") == host
         self._hello = protocol.Hello(token, host, socket.gethostname(), ffd.__version__, node, is_first)
         self._tls = tls.context(f"{self._store_dir}/{layout.KEY}", is_server=False)
