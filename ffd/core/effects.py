@@ -175,6 +175,7 @@ class Launch(Effect, frozen=True, gc=False):
     checkpoint_in_run_dir: bool = False  # `checkpoint_path` starts with $FFD_RUN_DIR, which the runtime must expand
     # The variables from which the task inherits in place of the daemon's, if any. They are added like `secret_values`.
     submitter_env: dict[str, str] = {}
+    is_sbatch: bool = False  # `argv` has the arguments of sbatch (`Capabilities.runs_sbatch`)
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, given the value of its $FFD_RUN_DIR."""

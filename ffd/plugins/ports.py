@@ -500,6 +500,8 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
             of the task's cache key.
         adjust_task: Like `adjust_resources`, but it returns the whole task and is called before templates are applied,
             so that it can choose a default `template`.
+        runs_sbatch: The runtime submits a launch with `is_sbatch` to Slurm. Only the built-in Slurm runtime can set
+            this. If False, a workflow with `sbatch` is rejected.
     """
 
     runs_images: bool = False
@@ -526,6 +528,7 @@ class Capabilities(msgspec.Struct, frozen=True, kw_only=True):
     replaces_sbatch: bool = False
     identify_image: Callable[[str], str] | None = None
     adjust_task: Callable[[Task, str], Task] | None = None
+    runs_sbatch: bool = False
 
 
 TASK_AUDIENCE = "ffd.task"  # The audience (`aud` claim) of task tokens.

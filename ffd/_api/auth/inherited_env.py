@@ -13,7 +13,7 @@ from ffd._api.auth.request_context import RequestContext
 from ffd.core.spec import _INHERIT_ENV
 from ffd.errors import Refusal
 
-RULE = "only the daemon's own user can submit, change or enter a workflow with `inherit_env`"
+RULE = "only the daemon's own user can submit, change or enter a workflow with `inherit_env` or `sbatch`"
 HINT = "connect as that user without a token, or pass the variables with `env` and `secrets` instead"
 
 

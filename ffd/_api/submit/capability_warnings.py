@@ -128,7 +128,7 @@ CAPABILITY_CHECKS = (
 )
 INHERIT_ENV_HINT = (
     "unlike with sbatch, tasks get few of your variables and modules; "
-    "set `inherit_env` to true, or to false to hide this hint"
+    "set `inherit_env` to true, or to false to hide this hint; for a job script, use an `sbatch` task"
 )
 RESOLVED_BY_CODE = frozenset(check.warning for check in CAPABILITY_CHECKS if check.unless_code)
 

@@ -22,6 +22,7 @@ from ffd.errors import Refusal
 SCRIPTS_COUNT = 32  # Further scripts of a workflow are not read.
 HEAD_BYTES = 256 << 10  # The rest of a script is not read.
 NAMES_COUNT = 8  # A message names no further variables.
+USE_SBATCH = "to run a job script unchanged, use `sbatch: [SCRIPT]` or `ffd run --sbatch -- SCRIPT`"
 _DIRECTIVE = re.compile(rb"^#SBATCH\s", re.MULTILINE)
 _COMMENT_OR_MESSAGE = re.compile(r"^[ \t]*+(?:#.*|echo [^\n;&|>]*+$)", re.MULTILINE)
 _READ = re.compile(r"(?<!\\)\$(?:\{(?!\w++:?[-+?=]))?(SLURM_\w++)")  # `${NAME:-default}` does not count
@@ -66,6 +67,8 @@ class JobScripts(NamedTuple):
 def job_scripts(tasks: Iterable[Task]) -> JobScripts:
     inline, paths = list[str](), dict[tuple[str, _Use], str]()
     for task in tasks:
+        if task.kind == "sbatch":
+            continue
         if "#SBATCH" in task.script and _has_directives(task.script.encode()):
             inline = inline or [_warning(task.name, "`run`")]
         text = task.script or " ".join(word if isinstance(word, str) else "?" for word in task.argv)
@@ -101,7 +104,7 @@ def _check(task: str, path: str, script: bytes, use: _Use) -> list[str]:
     if not (unset := sorted(set(_READ.findall(commands)) - use.variables - _handled(commands))[:NAMES_COUNT]):
         return warnings
     problem = f"{path} reads ${', $'.join(unset)}, which `{task}` does not get"
-    hint = "set a value in `env` or at the top of the script"
+    hint = f"{USE_SBATCH}; otherwise, set a value in `env` or at the top of the script"
     if name := next((name for name in unset if name in ("SLURM_JOB_ID", "SLURM_JOBID")), ""):
         hint += f", where you can write {name}=${{{name}:-$FFD_RUN-$FFD_TASK-$FFD_ITEM}}"
     if _DELETES.search(commands):
@@ -125,5 +128,5 @@ def _has_directives(script: bytes) -> bool:
 def _warning(task: str, script: str) -> str:
     return (
         f"the #SBATCH lines in {script} are ignored, and $SLURM_JOB_ID is not set: "
-        f"request what `{task}` needs with `resources`, `gang` and `timeout`"
+        f"{USE_SBATCH}; otherwise, request what `{task}` needs with `resources`, `gang` and `timeout`"
     )

@@ -32,6 +32,7 @@ class StagingNeeds(NamedTuple):
         code_warnings: The warnings that apply with one.
         has_roles: Whether any task has gang roles.
         staged_task: With `is_staged`, the name of the first such task.
+        has_sbatch: Whether any task submits a job script.
     """
 
     is_staged: bool
@@ -40,6 +41,7 @@ class StagingNeeds(NamedTuple):
     code_warnings: tuple[str, ...]
     has_roles: bool = False
     staged_task: str = ""
+    has_sbatch: bool = False
 
 
 def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
@@ -60,7 +62,8 @@ def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
         warnings += (PRIVATE_DIRECTORY_WARNING,)
     staged_task = next((task.name for task in whole if task.is_staged), "")
     has_roles = any(task.role_programs for task in whole)
-    return StagingNeeds(bool(staged_task), uris, warnings, code_warnings, has_roles, staged_task)
+    has_sbatch = any(task.kind == "sbatch" for task in spec.tasks + spec.finally_tasks)
+    return StagingNeeds(bool(staged_task), uris, warnings, code_warnings, has_roles, staged_task, has_sbatch)
 
 
 def _path_warning(task: Task, capabilities: Capabilities, has_code: bool) -> str:
@@ -96,6 +99,12 @@ async def check_staging(
 
     The caller must have checked the access to `project`. The named artifacts are protected from garbage collection.
     """
+    if needs.has_sbatch and not capabilities.runs_sbatch:
+        raise Refusal(
+            "this daemon's runtime does not support `sbatch` tasks",
+            code="unsupported",
+            hint="run the workflow on a login node of a Slurm cluster, with --runtime slurm",
+        )
     if needs.has_roles and not capabilities.runs_gang_roles:
         raise Refusal(
             "this daemon's runtime does not support gang roles",

@@ -74,6 +74,7 @@ def run(
     \b
       ffd run --gpus 1 -- python train.py --epochs 3
       ffd run --gpus 1 --sweep lr=1e-3,1e-4 --tensorboard runs -- python train.py --lr {lr}
+      ffd run --sbatch -- job.sh
 
     Pressing ctrl+c asks whether to cancel the workflow or leave it running. Without a terminal, it cancels the
     workflow. A second ctrl+c exits immediately.
@@ -88,6 +89,8 @@ def run(
         from ffd._cli.running.one_line.results import print_next_steps, print_results
         from ffd._cli.running.one_line.workflow import build_workflow, find_destination
 
+        if job.sbatch:
+            runtime = runtime or "slurm"
         workflow = build_workflow(job, find_destination(session))
         if job.print:
             output.write(workflow.source.data.decode())

@@ -25,15 +25,20 @@ CHECK_S = 1.0
 
 
 class Sender:
-    """The unsent points of one replica. `post` calls a route of the task API, and retries until the daemon answers."""
+    """The unsent points of one replica. `post` calls a route of the task API, and retries until the daemon answers.
 
-    def __init__(self, post: Callable[[str, dict[str, Any]], Any], rank: int) -> None:
+    Without `has_thread`, the caller uses `send_due` in place of `close`.
+    """
+
+    def __init__(
+        self, post: Callable[[str, dict[str, Any]], Any], rank: int, *, has_thread: bool = True, restarts_count: int = 0
+    ) -> None:
         self._post, self._rank = post, rank
         self._lock = threading.Lock()
         self._buffers: list[PointBuffer] = []
         self._groups: dict[str, int] = {}  # metric -> the index of its buffer
         self._ignored: set[str] = set()  # the metrics that a lower rank reports
-        self._restarts_count = 0
+        self._restarts_count = restarts_count
         self._rows: dict[int, dict[str, float | str]] = {}  # by buffer, the values at `_step` that it does not have yet
         self._step = self._at_ms = 0
         self._schedule = ReportSchedule()
@@ -41,7 +46,8 @@ class Sender:
         self._answered_s = 0.0
         self._has_warned = False
         self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
+        if has_thread:
+            self._thread.start()
 
     def add(self, name: str, step: int, value: float, at_s: float) -> None:
         if name in self._ignored:
@@ -80,16 +86,20 @@ class Sender:
         is_last = False
         while not is_last:
             is_last = self._is_closing.wait(CHECK_S)
-            with self._lock:
-                self._end_rows()
-                now_s = time.monotonic()
-                due = [buffer for buffer in self._buffers if is_last or self._schedule.is_due(buffer, now_s)]
             try:
-                for buffer in due:
-                    while self._send_oldest(buffer) and (is_last or buffer.has_backlog):
-                        pass
+                self.send_due(is_last)
             except Superseded:
                 return
+
+    def send_due(self, is_last: bool) -> None:
+        """Send the points that are due, or all of them if `is_last`. Raise `Superseded` if the attempt has ended."""
+        with self._lock:
+            self._end_rows()
+            now_s = time.monotonic()
+            due = [buffer for buffer in self._buffers if is_last or self._schedule.is_due(buffer, now_s)]
+        for buffer in due:
+            while self._send_oldest(buffer) and (is_last or buffer.has_backlog):
+                pass
 
     def _send_oldest(self, buffer: PointBuffer) -> bool:
         """Send one batch. Return False if the buffer had none."""

@@ -24,7 +24,7 @@ from ffd.core._cluster.topology import SAME_NODE
 from ffd.core._role_request import RoleRequest, ask_of, groups_of
 from ffd.core._text import counted, duration_text, some
 from ffd.core.model import Node, _BatchPool
-from ffd.core.spec import WHOLE_MILLIS, Gang, Resources, Task
+from ffd.core.spec import _SBATCH_RESOURCES, WHOLE_MILLIS, Gang, Resources, Task
 
 MIN_OVERHEAD_MS: Final = 20_000
 MAX_OVERHEAD_MS: Final = 600_000
@@ -34,6 +34,9 @@ UNLIMITED_MS: Final = 365 * 86_400_000
 USUAL_TIME_MS: Final = 86_400_000  # requested where there is no time limit, unless a task needs more
 POOL_LABEL: Final = "slurm-pool"
 LOGIN_POOL: Final = "login node"  # runs only the tasks that build Python environments; no other pool has such a name
+# The pool of `sbatch` tasks. Its one node stands for Slurm's queue, and the runtime adds it on demand.
+_SBATCH_NODE: Final = Node("sbatch", labels=dict(_SBATCH_RESOURCES.node_labels), taints=_SBATCH_RESOURCES.tolerate)
+SBATCH_POOL: Final = _BatchPool("sbatch tasks", _SBATCH_NODE, 1, UNLIMITED_MS)
 
 
 class BatchFit(NamedTuple):
@@ -109,6 +112,8 @@ def batch_fit(capacity: ClusterCapacity, ask: Resources, gang: Gang, task: Task,
 
     If only the estimate `duration_ms` exceeds all time limits, return the pool with the longest one.
     """
+    if task.kind == "sbatch":
+        return BatchFit(SBATCH_POOL, gang)
     last = capacity.batch_pools[-1]
     if last.name == LOGIN_POOL and task.resolves_python and replicas_per_node(last.node, ask):
         return BatchFit(last, gang)
@@ -140,6 +145,8 @@ def has_spare_node(capacity: ClusterCapacity, task: Task) -> bool:
 
 def no_pool_reason(capacity: ClusterCapacity, task: Task) -> str:
     """Explain why no pool can ever run the task, or return ""."""
+    if task.kind == "sbatch":
+        return ""
     ask = ask_of(task)
     fits = _large_enough(capacity, ask, task.gang)
     if not fits:

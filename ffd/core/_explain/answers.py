@@ -34,7 +34,7 @@ CAUSE_TEXTS = {
     "oom": "out of memory",
     "timeout": "a timeout expired",
     "input": "an input could not be read",
-    "output": "an output is invalid or could not be stored",
+    "output": "a result is invalid, unknown or could not be stored",
     "node-lost": "a node was lost",
     "preempted": "it was preempted",
     "evicted": "it was evicted",

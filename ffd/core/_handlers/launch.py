@@ -207,6 +207,7 @@ def _request_for(
         env_pieces=ExprContext(live, task, attempt.item).env_pieces(env) if has_expressions else {},
         queue_until_ms=queue_until_ms(task, running),
         sharing_group=sharing_group(live, live_task) if task.outputs and env else "",
+        is_sbatch=task.kind == "sbatch",
     )
     if files and task.volumes:
         templates = zip(files, task.files.values(), strict=True)
@@ -260,6 +261,7 @@ def _status_request(work: StepContext, attempt: AttemptId) -> effects.Launch:
             launcher=each.gang.launcher,
             idle_ms=each.timeouts._hang_ms,
             report_only=True,
+            is_sbatch=each.kind == "sbatch",
         )
         for each in role_tasks(task)
     ]

@@ -178,6 +178,8 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
         running = item.live
         if running is None or item.state not in ("launching", "running"):
             continue
+        if live.dag.tasks[attempt.task].kind == "sbatch":  # Only Slurm preempts such a job.
+            continue
         if not live.dag.tasks[attempt.task].preemptible:
             covered = _non_preemptible(state, live.row.project) if covered is None else covered
             if attempt in covered:

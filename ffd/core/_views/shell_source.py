@@ -50,6 +50,10 @@ def shell_source(live: LiveWorkflow, name: str, item: int) -> ShellSource:
     if not task.items or task.vertex.spec.is_workflow:
         hint = f"run `ffd why {ref}`, and choose a task that has run"
         raise Refusal(f"{ref} has no program or inputs to open a shell with", code="conflict", hint=hint)
+    if task.vertex.spec.kind == "sbatch":
+        raise Refusal(
+            f"{ref} is an `sbatch` task, whose resources only Slurm knows", code="conflict", hint="use salloc"
+        )
     if item < 0:
         item = _only_item(ref, [each.state for each in task.items])
     if item >= len(task.items):

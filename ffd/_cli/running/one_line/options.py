@@ -25,6 +25,10 @@ TASKS_KEY = re.compile(rb"""(^|[{,]|\xef\xbb\xbf)\s*["']?tasks["']?\s*:|\A\xff\x
 READ_BYTES = 1 << 20  # of a file that may be a workflow or a program
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 DEFAULT_SECRET = "env"  # `--secret HF_TOKEN` reads the secret env/HF_TOKEN
+NOT_WITH_SBATCH = (
+    "gpus", "gpu_type", "cpus", "memory", "nodes", "launcher", "timeout", "image", "checkpoint", "secret",
+    "data", "exclude", "code_dir",
+)  # fmt: skip
 
 
 def _single_option(flag: str, metavar: str, description: str, advice: str) -> Any:
@@ -43,6 +47,7 @@ OPTIONS = (
     click.option("--nodes", type=click.IntRange(1), metavar="N", help="Run COMMAND as a gang of N replicas."),
     click.option("--launcher", type=click.Choice(("torchrun", "mpi", "ray")), help="Start COMMAND with this launcher."),
     click.option("--timeout", metavar="DURATION", help="Stop COMMAND after this time, such as 12h."),
+    click.option("--sbatch", is_flag=True, help="Submit a job script to Slurm. COMMAND is the arguments of sbatch."),
     click.option(
         "--env",
         multiple=True,
@@ -122,6 +127,7 @@ class Job(NamedTuple):
     name: str = ""
     secrets: dict[str, str] = {}
     omits_gpus: bool = False
+    sbatch: bool = False
 
 
 class OneLineCommand(ClientCommand):
@@ -196,8 +202,21 @@ def parse_job(arguments: tuple[str, ...], options: Mapping[str, Any], code_dir: 
     job = job._replace(omits_gpus="gpus" not in given and "gpu_type" not in given)
     if "name" in given:
         _check_name(job.name)
+    if job.sbatch:
+        _check_sbatch_options(given)
+        job = job._replace(omits_gpus=False, no_code=True)
     _check_command(job)
     return job
+
+
+def _check_sbatch_options(given: Mapping[str, Any]) -> None:
+    for name in NOT_WITH_SBATCH:
+        if name in given:
+            flag = "--" + name.removesuffix("_dir").replace("_", "-")
+            raise click.UsageError(
+                f"{flag} cannot be combined with --sbatch, which submits the script as it is from this directory; "
+                "options of sbatch go after `--`, as in `--sbatch -- --gres=gpu:1 job.sh`"
+            )
 
 
 def _names_workflow(path: str) -> bool:
@@ -299,6 +318,8 @@ def _check_command(job: Job) -> None:
         raise click.UsageError(f"{program} is not a command; to run a workflow file, set these options in its fields")
     if re.match(rf"{VARIABLE_NAME.pattern}=", program):
         raise click.UsageError(f"no shell reads the command; write --env {program} before `--`")
+    if job.sbatch:
+        return
     if re.match(r"[\w.-]+ ", program) and not os.path.exists(program) and not shutil.which(program):
         raise click.UsageError("no shell reads the command; remove its quotes, or write `-- sh -c '...'`")
     if job.launcher == "torchrun":

@@ -33,6 +33,7 @@ TASK, ARTIFACT = "main", "files"
 ACTIVATION = ("PATH", "VIRTUAL_ENV", "CONDA_PREFIX", "PYTHONPATH", "LD_LIBRARY_PATH")
 RETRY = {"window": "1h"}
 NAME_CHARS = 40
+SCRIPTS = (".py", ".sh", ".sbatch", ".slurm")
 
 
 class Destination(NamedTuple):
@@ -82,6 +83,8 @@ def build_workflow(job: Job, destination: Destination) -> Workflow:
     is_private = not job.no_code and bool(job.sweep or job.code_dir or not is_local)
     if job.data and not is_local:
         raise click.UsageError("--data needs a daemon that sees your files; use --print, and add `volumes` or `inputs`")
+    if job.sbatch and not destination.is_own and not job.print:
+        raise click.UsageError("--sbatch needs your own daemon on this machine; remove the configured address or token")
     document = _header(job, is_local)
     task, setup, notes = _task_fields(job) | _environment(job, destination), list[str](), list[str]()
     workdir = "."
@@ -100,6 +103,9 @@ def build_workflow(job: Job, destination: Destination) -> Workflow:
                 notes.append(f"python: {python}")
             elif "image" not in task:
                 notes.append("the project has no requirements.txt or pyproject.toml, so no packages are installed")
+    elif job.sbatch:
+        if job.sweep:
+            notes.append("as with sbatch, all trials run in this directory, so each needs its own output path")
     elif not is_local:
         notes.append("warning: with --no-code, the files that the command writes are not stored")
     elif job.sweep:
@@ -132,14 +138,15 @@ def _header(job: Job, is_local: bool) -> dict[str, Any]:
 def _name(job: Job) -> str:
     """Name the workflow after the first script or `-m` module in the command, or else after the program."""
     pairs = zip(("", *job.command), job.command, strict=False)
-    word = next((word for before, word in pairs if before == "-m" or word.endswith((".py", ".sh"))), job.command[0])
-    stem = re.sub(r"\.(py|sh)$", "", os.path.basename(word)).lower()
+    word = next((word for before, word in pairs if before == "-m" or word.endswith(SCRIPTS)), job.command[0])
+    stem = re.sub(r"\.(py|sh|sbatch|slurm)$", "", os.path.basename(word)).lower()
     return re.sub(r"[^a-z0-9_]+", "-", stem).lstrip("0123456789_-")[:NAME_CHARS].rstrip("_-") or "command"
 
 
 def _program(job: Job, setup: list[str]) -> dict[str, Any]:
     if not setup:
-        return {"command": [quoting.argument(word, job.sweep) for word in job.command]}
+        field = "sbatch" if job.sbatch else "command"
+        return {field: [quoting.argument(word, job.sweep) for word in job.command]}
     line = " ".join(quoting.shell_word(word, job.sweep) for word in job.command)
     if job.launcher == "torchrun":  # The script is torchrun's arguments, so the set-up must expand to nothing in them.
         return {"run": f"{line} $({' && '.join(setup)})\n"}
@@ -166,7 +173,8 @@ def _environment(job: Job, destination: Destination) -> dict[str, Any]:
     passed = {name: os.environ[name] for name in ACTIVATION if is_activated and name in os.environ} | job.passed_env
     env = {name: quoting.unexpanded(value) for name, value in passed.items()}
     env |= {name: quoting.unexpanded(value, job.sweep) for name, value in job.env.items()}
-    return {name: value for name, value in {"inherit_env": destination.is_own, "env": env}.items() if value}
+    fields = {"inherit_env": destination.is_own and not job.sbatch, "env": env}
+    return {name: value for name, value in fields.items() if value}
 
 
 class _Dumper(yaml.SafeDumper):

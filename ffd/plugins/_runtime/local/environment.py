@@ -18,6 +18,7 @@ case ${{{_INHERIT_ENV}:-}}:${{1:--}} in
   1:*) exec "$@" ;;
   *) advice='set `inherit_env: true` to run `srun COMMAND` in place, or use `gang` for several processes' ;;
 esac
+advice="$advice"'; a job script runs unchanged with `sbatch: [SCRIPT]` or `ffd run --sbatch -- SCRIPT`'
 set -f
 IFS=:
 for directory in $PATH; do
