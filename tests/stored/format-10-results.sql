@@ -22,7 +22,7 @@ INSERT INTO "items" VALUES(1,'trial_1__fit',0,X'DE0006A57374617465A9737563636565
 CREATE TABLE lease(
         one INTEGER PRIMARY KEY CHECK(one = 1), epoch INTEGER NOT NULL, owner TEXT NOT NULL, address TEXT NOT NULL,
         renewals INTEGER NOT NULL, held INTEGER NOT NULL, locked INTEGER NOT NULL);
-INSERT INTO "lease" VALUES(1,1,'vm:17749:5bf9e13b	{"ttl_ms":10000,"effect_window_ms":0,"has_session":false,"format":10}','unix:/dev/shm/compose/st/ffd.sock',1,0,1);
+INSERT INTO "lease" VALUES(1,1,'host:1:5bf9e13b	{"ttl_ms":10000,"effect_window_ms":0,"has_session":false,"format":10}','unix:/run/ffd/ffd.sock',1,0,1);
 CREATE TABLE leaving(workflow INTEGER PRIMARY KEY, spec TEXT NOT NULL);
 CREATE TABLE meta(name TEXT PRIMARY KEY, row BLOB NOT NULL) WITHOUT ROWID;
 INSERT INTO "meta" VALUES('inventory/virtual',X'DE0003A46E616D65A77669727475616CAA6370755F6D696C6C6973CE000F4240AA736C6F745F636F756E74CD03E8');
