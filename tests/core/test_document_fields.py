@@ -22,7 +22,7 @@ from ffd.core.spec import Spec, Task
 
 def compiled(task: dict[str, Any], **header: Any) -> Spec:
     tasks = {
-        "a": task if {"command", "call", "roles"} & set(task) else {"run": "true", **task},
+        "a": task if {"command", "call", "roles", "sbatch"} & set(task) else {"run": "true", **task},
         "other": {"run": "true"},
     }
     result = compile_document({"name": "w", "params": {"n": 1}, "tasks": tasks, **header})

@@ -49,6 +49,7 @@ TASK: Samples = {
     "inputs": ({"data": "s3://bucket/data"}, {"env"}),
     "metrics": ({"tensorboard": "runs"}, {"env"}),
     "inherit_env": (True, {"env"}),
+    "sbatch": (["job.sh"], {"kind", "script", "argv", "env", "resources"}),
     "preemptible": (False, {"preemptible"}),
     "volumes": ([{"claim": "data", "mount": "/data"}], {"volumes"}),
     "template": ("rdma", {"template"}),
@@ -113,7 +114,8 @@ LEVELS = {  # Raw struct -> (samples, fields tested elsewhere, sibling fields ad
     RawTimeout: (TIMEOUT, set(), {}),
     RawCache: (CACHE, set(), {}),
 }
-EXCLUDES = {"command": "run", "call": "run", "roles": "run", "mig": "gpus"}  # Field -> the field that it excludes.
+# Field -> the field that it excludes.
+EXCLUDES = {"command": "run", "call": "run", "roles": "run", "sbatch": "run", "mig": "gpus"}
 NESTED_FIELDS = {  # Nested raw struct -> (key in the workflow file, attribute of `spec.Task`).
     RawResources: ("resources", "resources"),
     RawGang: ("gang", "gang"),

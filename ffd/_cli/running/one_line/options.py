@@ -204,7 +204,7 @@ def parse_job(arguments: tuple[str, ...], options: Mapping[str, Any], code_dir: 
         _check_name(job.name)
     if job.sbatch:
         _check_sbatch_options(given)
-        job = job._replace(omits_gpus=False, no_code=True)
+        job = job._replace(fields={}, omits_gpus=False, no_code=True)
     _check_command(job)
     return job
 

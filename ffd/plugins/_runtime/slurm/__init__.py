@@ -6,4 +6,5 @@
        └─ workers ◄───────────────────── mutual TLS ────────────────────────┘
 
 Both sides share a directory, `<slurm.work_dir>/<database ID>`, whose files are described in `layout`.
+An `sbatch` task has a job of its own instead, without a worker (`scripts`).
 """

@@ -67,6 +67,7 @@ class Allocations:
         self.current_demand: Callable[[], Sequence[Waiting]] | None = None
         self.is_prepared: Callable[[Sequence[str]], bool] = lambda images: True
         self.promised_nodes: Callable[[], set[str]] = set
+        self.scripts_count: Callable[[], int] = lambda: 0  # the jobs of `sbatch` tasks
         self._limit = ""
         self._any_model: set[planner.GroupKey] = set()
         self._held_nodes: set[str] = set()  # those of recovering gangs, and of launches that wait for an image
@@ -184,7 +185,10 @@ class Allocations:
     def _free_jobs_count(self) -> int:
         if self.health.is_at_site_limit():
             return 0
-        return self._settings.max_jobs_count - sum(not job.is_over for job in self.jobs.values())
+        return self._settings.max_jobs_count - self.queued_count() - self.scripts_count()
+
+    def queued_count(self) -> int:
+        return sum(not job.is_over for job in self.jobs.values())
 
     # --------------------------------------------------------------------------------------------------------- polling
 

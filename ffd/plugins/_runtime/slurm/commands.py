@@ -91,9 +91,14 @@ def environment() -> dict[str, str]:
     return env
 
 
-async def run(*argv: str, stdin: str = "") -> str:
+def is_outage(message: str) -> bool:
+    """Return whether a command's error says that Slurm did not answer, as opposed to a refusal."""
+    return _OUTAGE.search(message) is not None
+
+
+async def run(*argv: str, stdin: str = "", variables: dict[str, str] | None = None) -> str:
     """Run a command and return its output. Raise SlurmError if it fails."""
-    env = environment()
+    env = environment() | (variables or {})
     try:
         # The input is a file, because writing to a pipe fails if the command exits first. In a session of its own, the
         # command does not get the terminal's ctrl+c.
@@ -111,7 +116,7 @@ async def run(*argv: str, stdin: str = "") -> str:
         lines = stderr.strip().splitlines()
         text = "; ".join(line.removeprefix(f"{argv[0]}: ").removeprefix("error: ") for line in lines)
         message = f"{argv[0]} failed: {text[-MAX_MESSAGE_CHARS:] or f'exit code {process.returncode}'}"
-        raise SlurmError(message, bool(_OUTAGE.search(text)))
+        raise SlurmError(message, is_outage(text))
     return stdout
 
 

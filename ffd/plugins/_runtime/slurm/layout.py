@@ -2,6 +2,7 @@
 
     key.pem                     the certificate and key with which both sides prove their identity
     address                     where the current daemon listens for workers
+    sbatch                      exists once the database has had an `sbatch` task (`scripts.jobs`)
     runs/                       the tasks' files, as on the local runtime
     jobs/<token>/request        what the job was asked to do, written before it is submitted
     jobs/<token>/slurm.out      the workers' own output
@@ -14,5 +15,6 @@ The guard imports this module, so it uses only the standard library.
 """
 
 KEY, ADDRESS, RUNS, JOBS = "key.pem", "address", "runs", "jobs"
+SBATCH = "sbatch"
 REQUEST, OUTPUT = "request", "slurm.out"
 LEASE, EXITS, NOTICE, ENDED = ".lease", ".exits", ".notice", ".ended"

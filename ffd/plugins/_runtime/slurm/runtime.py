@@ -4,6 +4,7 @@ allocations   submits and releases jobs for the demand
 preparations  pulls images before their tasks queue
 listener      serves the workers' connections
 replicas      sends launches and stops to the workers, and reports what they say
+scripts       submits and follows the jobs of `sbatch` tasks
 """
 
 from __future__ import annotations
@@ -18,13 +19,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import anyio
+from msgspec.structs import replace
 
 from ffd._host.atomic_file import replace_file
 from ffd._portable.checkpoint_dir import is_inside
+from ffd.core._cluster.batch_pools import SBATCH_POOL
 from ffd.core.effects import Artifact, Launch, Waiting, _BatchWaiting
 from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport, InventoryReported, ReplicaExited, _BatchPoolsReported
-from ffd.errors import PluginError, Unavailable
+from ffd.errors import PluginError, Refusal, Unavailable
 from ffd.plugins import checksums
 from ffd.plugins._interfaces.task_files import FileRequest, Sender
 from ffd.plugins._interfaces.use_samples import ReplicaSample
@@ -42,6 +45,8 @@ from ffd.plugins._runtime.slurm.log_copy import LogCopies
 from ffd.plugins._runtime.slurm.pools import pools_of
 from ffd.plugins._runtime.slurm.preparations import Preparations
 from ffd.plugins._runtime.slurm.replicas import Replicas
+from ffd.plugins._runtime.slurm.scripts.job_log import Disk
+from ffd.plugins._runtime.slurm.scripts.jobs import ScriptJobs
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins._runtime.slurm.streams import RemoteConnection, RemoteProcess
 from ffd.plugins._runtime.slurm.workers import Worker, on_shared_disk
@@ -80,7 +85,7 @@ class SlurmRuntime:
 
     @staticmethod
     def capabilities(settings: SlurmSettings | None) -> Capabilities:
-        return LocalRuntime.capabilities(None)  # `local.secrets` applies when a task starts
+        return replace(LocalRuntime.capabilities(None), runs_sbatch=True)  # `local.secrets` applies when a task starts
 
     @staticmethod
     def work_dir_of(settings: SlurmSettings) -> str:
@@ -128,7 +133,11 @@ class SlurmRuntime:
         )
         self._preparations = Preparations(images.pull if images else None, self._spawn, self._on_prepared)
         self._logs = LogCopies(logs, f"{self._state_dir}/runs", log_bytes)
-        self._marks = SlurmMarks(f"{self._state_dir}/runs", lambda: self._open_parts.replicas.attempts())
+        disk = Disk(logs, f"{self._state_dir}/runs", log_bytes)
+        self._scripts = ScriptJobs(self._settings, self._task_settings, disk, self._report, self._spawn)
+        self._marks = SlurmMarks(
+            f"{self._state_dir}/runs", lambda: [*self._open_parts.replicas.attempts(), *self._scripts.jobs]
+        )
         self._store_id = self._store_dir = self._runs_dir = ""
         self._parts: Parts | None = None
         self._workers: dict[str, Worker] = {}
@@ -172,6 +181,9 @@ class SlurmRuntime:
                 for worker in job.workers.values():
                     listener.follow(worker)
             replicas.recover()
+            allocations.scripts_count = self._scripts.queued_count
+            self._scripts.allocations_count = allocations.queued_count
+            await self._scripts.open(own_dir, self._store_dir)
             addresses = dict.fromkeys(node.address for node in nodes if node.name in pools[0].hosts)
             await listener.open(self._store_dir, [*addresses][:PROBED_NODES_COUNT])
         except OSError as error:
@@ -211,19 +223,26 @@ class SlurmRuntime:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+            await self._scripts.close()
 
     # --------------------------------------------------------------------------------------------- nodes and reports
 
     def attach(self, task_address: str, current_demand: Callable[[], tuple[Waiting, ...]]) -> None:
         allocations, replicas, listener = self._open_parts
-        allocations.current_demand = current_demand
+        allocations.current_demand = lambda: _for_allocations(current_demand())
         replicas.is_tunnelled = task_address.startswith("unix:")
         listener.api_path = task_address.removeprefix("unix:") if replicas.is_tunnelled else ""
 
     async def demand(self, waiting: tuple[Waiting, ...]) -> None:
         allocations = self._open_parts.allocations
-        allocations.demand = [each for each in waiting if isinstance(each, _BatchWaiting)]
+        allocations.demand = _for_allocations(waiting)
         self._on_prepared()
+        if any(each.pool == SBATCH_POOL.name for each in waiting):
+            try:
+                await self._scripts.add_node()
+            except OSError as error:
+                raise _unavailable(error) from None
+            self._on_change()
 
     def _on_prepared(self) -> None:
         """Continue the launches and requests whose images are ready, and forget the images that no task waits for."""
@@ -243,12 +262,13 @@ class SlurmRuntime:
         if self._parts is None:
             return ""
         allocations = self._parts.allocations
-        return "; ".join(filter(None, (allocations.problem, *allocations.health.failures(only_paused=True))))
+        problem = allocations.problem or self._scripts.problem
+        return "; ".join(filter(None, (problem, *allocations.health.failures(only_paused=True))))
 
     async def inventory(self) -> tuple[Node, ...]:
         """Return the nodes. Those of a new job appear together, so that an elastic gang starts on all of them."""
         known, now_s = {node.name: node for node in self._nodes}, time.monotonic()
-        nodes = []
+        nodes = self._scripts.nodes()
         for job in self._open_parts.allocations.jobs.values():
             is_whole = not job.is_starting(now_s) and all(w.ready_at_s or not w.is_alive for w in job.workers.values())
             for worker in job.workers.values():
@@ -297,6 +317,10 @@ class SlurmRuntime:
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
         allocations, replicas, _ = self._open_parts
+        # `replicas` has an attempt of either kind that was stopped before its launch.
+        if order.is_sbatch and order.attempt not in replicas.attempts():
+            self._scripts.launch(order, credentials)
+            return
         try:
             replicas.launch(order, credentials)
         except OSError as error:
@@ -311,6 +335,9 @@ class SlurmRuntime:
     async def stop_ranks(
         self, attempt: AttemptId, ranks: Sequence[int], grace_ms: int, reason: str, project: str = ""
     ) -> None:
+        if job := self._scripts.jobs.get(attempt):
+            job.stop()
+            return
         try:
             self._open_parts.replicas.stop(attempt, ranks, grace_ms, reason)
         except OSError as error:
@@ -319,11 +346,12 @@ class SlurmRuntime:
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         try:
             self._open_parts.replicas.forget(attempts)
+            self._scripts.forget(attempts)
         except OSError as error:
             raise _unavailable(error) from None
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
-        return self._open_parts.replicas.obstacles(workflow)
+        return self._open_parts.replicas.obstacles(workflow) | self._scripts.obstacles(workflow)
 
     def is_unobserved(self, attempt: AttemptId) -> bool:
         return not all(worker.is_ready for worker in self._open_parts.replicas.workers_of(attempt))
@@ -336,14 +364,21 @@ class SlurmRuntime:
 
     @asynccontextmanager
     async def exec(self, attempt: AttemptId, rank: int, command: Command) -> AsyncIterator[Process]:
+        self._require_worker(attempt)
         async with self._open_parts.listener.stream((attempt, rank), command, 0) as link:
             worker = self._open_parts.replicas.worker_of((attempt, rank))
             yield RemoteProcess(link, worker.other_version if worker else "")
 
     @asynccontextmanager
     async def connect(self, attempt: AttemptId, rank: int, port: int) -> AsyncIterator[Connection]:
+        self._require_worker(attempt)
         async with self._open_parts.listener.stream((attempt, rank), None, port) as link:
             yield RemoteConnection(link)
+
+    def _require_worker(self, attempt: AttemptId) -> None:
+        if attempt in self._scripts.jobs:
+            hint = "use `srun --overlap --jobid=ID --pty bash`, with the ID from the task's log"
+            raise Refusal("ffd cannot enter the job of an `sbatch` task", code="unsupported", hint=hint)
 
     async def add_log_note(self, attempt: AttemptId, rank: int, text: bytes) -> None:
         if worker := self._open_parts.replicas.worker_of((attempt, rank)):
@@ -376,7 +411,11 @@ class SlurmRuntime:
     async def list(self) -> list[Found]:
         if self._parts is None:
             await self._open()
-        return self._open_parts.replicas.live()
+        return self._open_parts.replicas.live() + self._scripts.live()
+
+
+def _for_allocations(demand: Sequence[Waiting]) -> list[_BatchWaiting]:
+    return [each for each in demand if isinstance(each, _BatchWaiting) and each.pool != SBATCH_POOL.name]
 
 
 async def _nodes_of_cluster(copy_path: str, with_hidden: bool) -> list[commands.SlurmNode]:

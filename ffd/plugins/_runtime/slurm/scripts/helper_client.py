@@ -1,0 +1,94 @@
+"""Call the helper process, which all jobs share. Each request and each response is a line of JSON."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from ffd._host.installation import module_command
+
+MAX_RESPONSE_BYTES = 1 << 20
+
+
+class Unpack(msgspec.Struct, tag=True):
+    """A request to unpack a code snapshot. `variables` has the attempt's identity and credentials."""
+
+    variables: dict[str, str]
+    code: str
+    directory: str
+
+
+class ReadMetrics(msgspec.Struct, tag=True):
+    """A request to read an attempt's new points, and to send them to the daemon.
+
+    Attributes:
+        metrics: As in `Staging.metrics`, but with `tensorboard` as an absolute path.
+        paths: The job's output files.
+        since_s: Files from before this Unix time belong to another job.
+        doubt: Why no output may take a metric's value, or "".
+        earlier_readers_count: How many helper processes have read these files before.
+    """
+
+    variables: dict[str, str]
+    key: str
+    metrics: dict[str, Any]
+    paths: list[str]
+    since_s: int
+    doubt: str
+    is_final: bool
+    has_succeeded: bool
+    earlier_readers_count: int = 0
+
+
+class Response(msgspec.Struct):
+    """The result of a request. `notices` are lines for the task's log."""
+
+    error: str = ""
+    notices: str = ""
+    outputs: dict[str, str] = {}
+    is_new_reader: bool = False
+
+
+class Helper:
+    """The helper process, which is started on demand."""
+
+    def __init__(self) -> None:
+        self._process: asyncio.subprocess.Process | None = None
+        self._lock = asyncio.Lock()
+
+    async def ask(self, request: Unpack | ReadMetrics) -> Response:
+        """Return the response. A helper that has died, for example of a site's CPU limit, is replaced once."""
+        async with self._lock:
+            for _ in range(2):
+                try:
+                    return await self._exchange(request)
+                except (OSError, ValueError, EOFError, msgspec.DecodeError) as error:
+                    problem = f"ffd's helper process failed: {error}"
+                    await self.close()
+        return Response(error=problem)
+
+    async def _exchange(self, request: Unpack | ReadMetrics) -> Response:
+        if self._process is None:
+            self._process = await asyncio.create_subprocess_exec(
+                *module_command(f"{__package__}.helper"),
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                cwd="/",
+                start_new_session=True,
+                limit=MAX_RESPONSE_BYTES,
+            )
+        assert self._process.stdin is not None and self._process.stdout is not None
+        if self._process.stdin.is_closing():
+            raise EOFError("it has exited")
+        self._process.stdin.write(msgspec.json.encode(request) + b"\n")
+        return msgspec.json.decode(await self._process.stdout.readuntil(), type=Response)
+
+    async def close(self) -> None:
+        if self._process is not None:
+            with suppress(ProcessLookupError):
+                self._process.kill()
+            await self._process.wait()
+            self._process = None

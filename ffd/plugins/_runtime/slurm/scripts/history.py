@@ -1,0 +1,144 @@
+"""Collect what Slurm has said about one job, and decide its result.
+
+The controller forgets each array element a few minutes after its end, so no single listing has the result:
+
+    listing   12_0        12_1        12_2
+    first     RUNNING     PENDING     PENDING
+    second    FAILED      RUNNING     PENDING
+    third                             COMPLETED     12_0 has failed, and only sacct knows how 12_1 ended
+
+A controller that loses its state gives IDs out again. A row therefore counts only if it has the job's submit time, or
+if a requeue explains a later one.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec.structs import replace
+
+from ffd.core._text import exit_status_text, some
+from ffd.plugins._runtime.exit_report import Exit
+from ffd.plugins._runtime.slurm.scripts.status import Row
+
+CLOCK_SKEW_S = 300  # Slurm's authentication fails between machines whose clocks differ by more.
+REMEMBERED_S = 60  # The controller is taken to forget no array element this soon after the submission.
+_KINDS = {"TIMEOUT": "timeout", "OUT_OF_MEMORY": "oom"}  # Slurm itself requeues after a lost node or a preemption.
+_CONTINUED_STATES = ("REQUEUED", "RESIZING", "PREEMPTED", "NODE_FAIL")  # Another accounting record may follow these.
+
+
+def unknown_result(problem: str) -> Exit:
+    """Return a failure whose cause is never retried automatically, because the job may have done its work."""
+    return Exit(kind="output", message=f"{problem}; check the job and its files before you use `ffd retry`")
+
+
+class History(msgspec.Struct):
+    """The latest state of each element of a submitted job. A job that is not an array has one element.
+
+    Attributes:
+        cluster: The cluster that the script has chosen, or "".
+        submitted_s: The submit time, which is accurate to within `tolerance_s`.
+        knows_all: Whether `rows` has every element.
+        is_queued: Whether the latest listing had an element that has not ended.
+        lost: Why the result will never be known, or "".
+    """
+
+    id: str
+    cluster: str
+    submitted_s: int
+    tolerance_s: int = CLOCK_SKEW_S
+    rows: dict[str, Row] = {}
+    knows_all: bool = False
+    is_queued: bool = True
+    lost: str = ""
+
+    @property
+    def is_array(self) -> bool:
+        return any("_" in label for label in self.rows)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the end of every element is known."""
+        return self.knows_all and all(row.has_ended for row in self.rows.values())
+
+    @property
+    def is_decided(self) -> bool:
+        return self.is_complete or bool(self.lost)
+
+    def add_queued(self, rows: list[Row], now_s: float) -> None:
+        """Take in the rows of squeue that have the job's ID."""
+        is_early = now_s - self.submitted_s < REMEMBERED_S
+        rows = [row for row in rows if row.restarts_count or self._has_submit_time(row)]
+        self._add(rows)
+        self.is_queued = not all(row.has_ended for row in rows)
+        if rows and (is_early or not self.is_array):
+            self.knows_all = True
+        if original := next((row for row in rows if not row.restarts_count), None):
+            self.submitted_s = original.submitted_s
+            self.tolerance_s = 1
+
+    def add_accounted(self, rows: list[Row]) -> None:
+        """Take in the rows of sacct that have the job's ID."""
+        candidates = [row.submitted_s for row in rows if self._has_submit_time(row)]
+        if not candidates:
+            return
+        submitted_s = min(candidates, key=lambda at_s: abs(at_s - self.submitted_s))
+        latest: dict[str, Row] = {}
+        for row in sorted(rows, key=lambda row: row.submitted_s):
+            earlier = latest.get(row.label)
+            if earlier is None:
+                if abs(row.submitted_s - submitted_s) <= 1:
+                    latest[row.label] = row
+            elif earlier.state in _CONTINUED_STATES:
+                latest[row.label] = replace(row, restarts_count=earlier.restarts_count + 1)
+        ended = {label for label, row in self.rows.items() if row.has_ended}  # Accounting can lag behind.
+        self._add([row for row in latest.values() if row.label not in ended])
+        self.knows_all = True
+
+    def _has_submit_time(self, row: Row) -> bool:
+        return abs(row.submitted_s - self.submitted_s) <= self.tolerance_s
+
+    def _add(self, rows: list[Row]) -> None:
+        """Update the elements. A row such as `12_[3-9]`, or `12` for an array, stands for all that never started."""
+        self.rows = {label: row for label, row in self.rows.items() if row.has_ended or "[" not in label}
+        if any(row.has_ended and (row.label == self.id or "[" in row.label) for row in rows):
+            for label, known in self.rows.items():
+                if known.state == "PENDING":
+                    self.rows[label] = replace(known, state="CANCELLED")
+        for row in rows:
+            if row.description is None and row.label in self.rows:
+                row = replace(row, description=self.rows[row.label].description)
+            self.rows[row.label] = row
+
+    def elements(self) -> list[Row]:
+        """Return the rows in the order of their array indices."""
+        return sorted(self.rows.values(), key=lambda row: (len(row.label), row.label))
+
+    def waiting_text(self) -> str:
+        """Say why no element runs, or return "" if one does or none is left."""
+        active = [row for row in self.rows.values() if not row.has_ended]
+        if not active or any(row.has_started for row in active):
+            return ""
+        text = f"Slurm job {self.id} is {active[0].state.lower()}"
+        if active[0].reason in ("", "None"):
+            return text
+        return f"{text} with the reason {active[0].reason}"
+
+    def result(self) -> Exit:
+        """Return how the job has ended. Only COMPLETED, for every element, is a success."""
+        if not self.is_complete:
+            return unknown_result(f"the result of Slurm job {self.id} is unknown: {self.lost or 'it left the queue'}")
+        failed = [row for row in self.elements() if row.state != "COMPLETED"]
+        if not failed:
+            return Exit(0)
+        first, *others = failed
+        message = f"Slurm job {first.label} ended as {first.state}"
+        if others:
+            message += f", and {some([row.label for row in others])} did not complete either"
+        if first.state != "FAILED" or not (first.exit_code or first.signal):
+            return Exit(kind=_KINDS.get(first.state, "error"), message=message)
+        message = f"{exit_status_text(first.exit_code, first.signal)}: {message}"
+        if not self.is_array:
+            message = ""  # The core then finds the program's error in the log.
+        if first.signal:
+            return Exit(signal=first.signal, kind="error", message=message)
+        return Exit(first.exit_code, kind="error", message=message)

@@ -1,0 +1,133 @@
+"""Follow all submitted jobs with one call of squeue, and cancel those whose tasks were stopped.
+
+A command that fails says nothing about a job, so it is simply repeated at the next poll.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+import re
+import time
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from ffd.plugins._runtime.slurm import commands
+from ffd.plugins._runtime.slurm.commands import SlurmError
+from ffd.plugins._runtime.slurm.scripts import status
+from ffd.plugins._runtime.slurm.scripts.history import History
+
+FIRST_POLL_S = 2.0  # after a submission or a stop; the interval then doubles up to `slurm.poll_ms`
+ACCOUNTING_POLLS_COUNT = 20  # how long the accounting database may lag behind the controller
+_NO_ACCOUNTING = re.compile(r"accounting storage is disabled|cannot run sacct: No such file")
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False)
+class Followed:
+    """A job that the poller keeps up to date.
+
+    Attributes:
+        stop: Set if the job must be cancelled.
+        polled: Set after each poll.
+        misses_count: The number of polls in a row at which neither squeue nor sacct had the job's state.
+    """
+
+    history: History
+    stop: asyncio.Event
+    polled: asyncio.Event = field(default_factory=asyncio.Event)
+    misses_count: int = 0
+
+
+class Poller:
+    """The loop that polls. `problem` says why the latest poll failed, if it did."""
+
+    def __init__(self, poll_s: float) -> None:
+        self.problem = ""
+        self._max_interval_s = poll_s
+        self._interval_s = poll_s
+        self._poll_at_s = math.inf
+        self._jobs: list[Followed] = []
+        self._wakeup = asyncio.Event()
+
+    def follow(self, job: Followed) -> None:
+        """Poll a job until its result is decided."""
+        for other in self._jobs:
+            if (other.history.id, other.history.cluster) == (job.history.id, job.history.cluster):
+                earlier = min(other.history, job.history, key=lambda history: history.submitted_s)
+                earlier.lost = "Slurm has given its ID to another job"
+        self._jobs.append(job)
+        self.poll_soon()
+
+    def poll_soon(self) -> None:
+        self._interval_s = min(FIRST_POLL_S, self._max_interval_s)
+        self._poll_at_s = min(self._poll_at_s, time.monotonic() + self._interval_s)
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        while True:
+            while (left_s := self._poll_at_s - time.monotonic()) > 0:
+                self._wakeup.clear()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(min(left_s, self._max_interval_s)):
+                        await self._wakeup.wait()
+            self._poll_at_s = math.inf
+            self._interval_s = min(2 * self._interval_s, self._max_interval_s)
+            await self._poll()
+            self._poll_at_s = min(self._poll_at_s, time.monotonic() + self._interval_s)
+
+    async def _poll(self) -> None:
+        self._jobs = [job for job in self._jobs if not job.history.is_decided]
+        problem = ""
+        for cluster in {job.history.cluster for job in self._jobs}:
+            jobs = [job for job in self._jobs if job.history.cluster == cluster]
+            try:
+                await self._poll_cluster(cluster, jobs)
+            except SlurmError as error:
+                problem = str(error)
+            for job in jobs:
+                job.polled.set()
+        if problem and problem != self.problem:
+            _log.warning("%s", problem)
+        self.problem = problem
+
+    async def _poll_cluster(self, cluster: str, jobs: list[Followed]) -> None:
+        """Update `jobs`, all of which were submitted before this call, so that a missing one has left the queue."""
+        rows = await status.queued_rows(cluster)
+        cancelled, missing = [], []
+        for job in jobs:
+            history = job.history
+            if history.lost:
+                continue
+            history.add_queued(rows.get(history.id, []), time.time())
+            if history.is_queued:
+                job.misses_count = 0
+                if job.stop.is_set():
+                    cancelled.append(history.id)  # The listing has just shown that the ID is still this job's.
+            elif job.stop.is_set():
+                history.lost = "it was cancelled"
+            elif not history.is_complete:
+                missing.append(job)
+        if cancelled:
+            await commands.run("scancel", f"--user={os.getuid()}", *status.cluster_option(cluster), *cancelled)
+        if missing:
+            await _ask_accounting(cluster, missing)
+
+
+async def _ask_accounting(cluster: str, jobs: list[Followed]) -> None:
+    problem = "sacct has no record of its end"
+    try:
+        rows = await status.accounted_rows(cluster, [job.history.id for job in jobs])
+    except SlurmError as error:
+        if error.is_temporary:
+            raise
+        rows = {}
+        problem = str(error)
+    for job in jobs:
+        job.history.add_accounted(rows.get(job.history.id, []))
+        job.misses_count += 1
+        if job.misses_count >= ACCOUNTING_POLLS_COUNT or _NO_ACCOUNTING.search(problem):
+            job.history.lost = f"the controller has forgotten it, and {problem}"

@@ -1,0 +1,59 @@
+"""Prepare the directory and the variables with which sbatch runs, and which its job inherits."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from ffd.core.effects import Launch
+from ffd.core.spec import _INHERIT_ENV
+from ffd.plugins._runtime.launch import Unstartable
+from ffd.plugins._runtime.local.environment import whole_environment
+from ffd.plugins._runtime.local.prepare import _expand_self_references, replica_path, run_dir_of
+
+
+class Setup(NamedTuple):
+    """The circumstances of a submission. `metrics` is described in `ReadMetrics`."""
+
+    directory: str
+    variables: dict[str, str]
+    metrics: dict[str, Any]
+
+
+def set_up(launch: Launch, runs_dir: str, credential_variables: Collection[str]) -> Setup:
+    """Create the attempt's files on the shared file system. Raise Unstartable or OSError if that is impossible."""
+    prefix = replica_path(runs_dir, launch.attempt, 0)
+    run_dir = run_dir_of(runs_dir, launch)
+    os.makedirs(run_dir, mode=0o700, exist_ok=True)
+    Path(f"{prefix}.output").touch(mode=0o600)
+    directory = launch.base_dir or f"{prefix}.work"
+    if launch.workdir:
+        directory = os.path.join(directory, launch.workdir)
+    if not launch.base_dir and not os.path.isabs(launch.workdir):
+        os.makedirs(directory, mode=0o700, exist_ok=True)
+    if not os.path.isdir(directory):
+        raise Unstartable(f"the working directory {directory} does not exist on this machine")
+
+    variables = whole_environment(credential_variables, launch.submitter_env or os.environ)
+    variables |= _expand_self_references(launch, variables)
+    variables |= launch.identity()
+    variables |= {"PWD": directory, "FFD_OUTPUT": f"{prefix}.output", "FFD_RUN_DIR": run_dir}
+    variables.pop(_INHERIT_ENV, None)
+    if "\0" in "".join((*launch.argv, *variables.values())):
+        raise Unstartable("an argument or a variable contains a NUL character")
+    return Setup(directory, variables, _metrics(launch, directory, variables))
+
+
+def _metrics(launch: Launch, directory: str, variables: dict[str, str]) -> dict[str, Any]:
+    if launch.staging is None or launch.staging.metrics is None:
+        return {}
+    metrics = dict(launch.staging.metrics)
+    if parts := list(metrics.get("tensorboard", ())):
+        for index in range(1, len(parts), 2):
+            if not variables.get(parts[index]):
+                raise Unstartable(f"${parts[index]} in `metrics.tensorboard` is not set when the job is submitted")
+            parts[index] = variables[parts[index]]
+        metrics["tensorboard"] = os.path.join(directory, "".join(parts))
+    return metrics

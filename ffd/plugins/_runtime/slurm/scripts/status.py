@@ -1,0 +1,136 @@
+"""Ask squeue and sacct for the state of jobs. Both give one row for each job or array element."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import defaultdict
+from collections.abc import Iterable
+
+import msgspec
+
+from ffd.plugins._runtime.slurm import commands
+
+FINAL_STATES = frozenset(
+    {"COMPLETED", "FAILED", "CANCELLED", "TIMEOUT", "OUT_OF_MEMORY", "NODE_FAIL", "PREEMPTED", "BOOT_FAIL", "DEADLINE"}
+)
+SEPARATOR = "\x1f"  # Names and paths can contain any printable character.
+_SQUEUE_FIELDS = (
+    "JobArrayID", "JobID", "State", "exit_code", "SubmitTime", "StartTime", "RestartCnt", "BatchHost",
+    "Reason", "Name", "UserName", "WorkDir", "StdOut", "StdErr",
+)  # fmt: skip
+_SACCT_FIELDS = ("JobID", "JobIDRaw", "State", "ExitCode", "Submit", "Start", "NodeList")
+_UNIX_TIMES = {"SLURM_TIME_FORMAT": "%s"}
+
+
+class Description(msgspec.Struct, frozen=True):
+    """What determines the paths of a job's output files. Only squeue reports it."""
+
+    name: str
+    user: str
+    directory: str
+    stdout: str
+    stderr: str
+
+
+class Row(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The state of a job, an array element or a component of a heterogeneous job.
+
+    Attributes:
+        label: Its name in Slurm's commands, such as `12`, `12_3` or `12+1`.
+        id: Its $SLURM_JOB_ID.
+        submitted_s: The Unix time of its submission, or of its latest requeue.
+        host: The node that runs its script, or "" if it has not started.
+    """
+
+    label: str
+    id: str
+    state: str
+    exit_code: int = 0
+    signal: int = 0
+    submitted_s: int = 0
+    started_s: int = 0
+    restarts_count: int = 0
+    host: str = ""
+    reason: str = ""
+    description: Description | None = None
+
+    @property
+    def has_ended(self) -> bool:
+        return self.state in FINAL_STATES
+
+    @property
+    def has_started(self) -> bool:
+        return bool(self.host) and self.state not in ("PENDING", "CONFIGURING")
+
+
+def cluster_option(cluster: str) -> list[str]:
+    return [f"--clusters={cluster}"] if cluster else []
+
+
+async def queued_rows(cluster: str) -> dict[str, list[Row]]:
+    """Return the rows of all of the user's jobs that the controller remembers, by the ID that sbatch printed."""
+    fields = ",".join(f"{field}:{SEPARATOR}" for field in _SQUEUE_FIELDS)
+    options = ("--noheader", "--all", "--array", "--states=all", f"--user={os.getuid()}", f"--Format={fields}")
+    listing = await commands.run("squeue", *options, *cluster_option(cluster), variables=_UNIX_TIMES)
+    lines = [line.split(SEPARATOR) for line in listing.split(f"{SEPARATOR}\n")]
+    return _by_job(_queued_row(values) for values in lines if len(values) == len(_SQUEUE_FIELDS))
+
+
+def _queued_row(values: list[str]) -> Row:
+    label, job_id, state, wait_status, submitted, started, restarts, host, reason, *description = values
+    return Row(
+        label.rpartition("\n")[2],  # A heading with the cluster's name may precede it.
+        job_id,
+        state,
+        exit_code=(_number(wait_status) >> 8) & 0xFF,
+        signal=_number(wait_status) & 0x7F,
+        submitted_s=_number(submitted),
+        started_s=_number(started),
+        restarts_count=_number(restarts),
+        host=_first_host(host),
+        reason=reason,
+        description=Description(*description),
+    )
+
+
+async def accounted_rows(cluster: str, job_ids: Iterable[str]) -> dict[str, list[Row]]:
+    """Return the accounting records with these IDs. A requeued job has several, and so has an ID that was reused."""
+    options = ("--noheader", "--parsable2", "--allocations", "--duplicates", f"--format={','.join(_SACCT_FIELDS)}")
+    selection = (f"--user={os.getuid()}", f"--jobs={','.join(job_ids)}", *cluster_option(cluster))
+    listing = await commands.run("sacct", *options, *selection, variables=_UNIX_TIMES)
+    lines = [line.split("|") for line in listing.splitlines()]
+    return _by_job(_accounted_row(values) for values in lines if len(values) == len(_SACCT_FIELDS))
+
+
+def _accounted_row(values: list[str]) -> Row:
+    label, job_id, state, exit_status, submitted, started, nodes = values
+    exit_code, _, signal = exit_status.partition(":")
+    return Row(
+        label,
+        job_id,
+        state.partition(" ")[0],  # as in `CANCELLED by 1000`
+        exit_code=_number(exit_code),
+        signal=_number(signal),
+        submitted_s=_number(submitted),
+        started_s=_number(started),
+        host=_first_host(nodes),
+    )
+
+
+def _by_job(rows: Iterable[Row]) -> dict[str, list[Row]]:
+    jobs = defaultdict(list)
+    for row in rows:
+        jobs[re.split(r"[_+]", row.label)[0]].append(row)
+    return dict(jobs)
+
+
+def _first_host(nodes: str) -> str:
+    """Return the first name of a host list, such as `n03` for `n[03-05],m1`."""
+    if nodes in ("n/a", "None assigned"):
+        return ""
+    return re.sub(r"\[(\d+)[^\]]*\]", r"\1", nodes).partition(",")[0]
+
+
+def _number(text: str) -> int:
+    return int(text) if text.isdecimal() else 0

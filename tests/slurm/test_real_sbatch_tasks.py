@@ -1,0 +1,227 @@
+"""`sbatch` tasks on a real Slurm with accounting, compared with plain sbatch."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections import Counter
+from pathlib import Path
+
+import pytest
+from support.servers.slurm import ACCOUNTING, LOGIN, UID
+from support.slurm.slurm_user import slurm_user, until
+
+SETTINGS = '[slurm]\npoll_ms = "2s"\n'
+CONF = (*ACCOUNTING, "DefMemPerCPU=100", "AuthInfo=cred_expire=5", "MessageTimeout=5")
+# Each script writes its results to `out`.
+SCRIPTS = {
+    "nodes": """#SBATCH --nodes=2 --nodelist=n1,n2 --gres=gpu:2 --output=%x-%5j.log
+scontrol show hostnames "$SLURM_JOB_NODELIST" >out/hosts
+srun --unbuffered --ntasks-per-node=1 sh -c 'echo $(hostname) $SLURM_GPUS_ON_NODE >out/rank-$SLURM_PROCID'
+echo "two nodes are done"
+""",
+    "ntasks": """#SBATCH --ntasks=2
+srun sh -c 'echo $SLURM_NTASKS $SLURM_JOB_NAME >out/seed-$SLURM_PROCID'
+""",
+    "array": """#SBATCH --array=0-2
+echo "element $SLURM_ARRAY_TASK_ID"
+[ $SLURM_ARRAY_TASK_ID = 1 ] && exit 3
+echo $SLURM_ARRAY_TASK_COUNT >out/element-$SLURM_ARRAY_TASK_ID
+""",
+    "cleanup": """mkdir -p out/jobs/older; echo kept >out/jobs/older/model
+W=out/jobs/$SLURM_JOB_ID; mkdir -p $W; touch $W/scratch; rm -rf $W
+""",
+}
+REQUEUE = """#SBATCH --time=2 --signal=B:USR1@115 --requeue
+echo "run ${SLURM_RESTART_COUNT:-0}" | tee -a out/runs
+[ -e out/saved ] && exit 0
+trap 'echo saved >out/saved; scontrol requeue $SLURM_JOB_ID; sleep 60' USR1
+sleep 100 & wait
+"""
+
+
+@pytest.fixture
+def user():
+    with slurm_user(SETTINGS, CONF) as user:
+        yield user
+
+
+def project(user, name, scripts):
+    directory = user.home / name
+    user.cluster.run("mkdir", "-p", directory / "out")
+    for stem, text in scripts.items():
+        (directory / f"{stem}.sh").write_text(f"#!/bin/bash\n{text}")
+    return directory
+
+
+def results(directory):
+    return {str(path.relative_to(directory)): path.read_text() for path in directory.glob("out/**/*") if path.is_file()}
+
+
+def queued(user):
+    return user.cluster.run("squeue", "--noheader", "--format=%i").stdout.split()
+
+
+def messages(user, name):
+    ended = user.events(name, "attempt.ended")
+    return {event["task"]: (event["data"].get("cause") or {}).get("message", "") for event in ended}
+
+
+def wrap_command(user, name, script):
+    """Put a shell script in place of one of Slurm's commands, for the daemons that start from now on."""
+    directory = user.home / "bin"
+    directory.mkdir(exist_ok=True)
+    (directory / name).write_text(f"#!/bin/bash\n{script}\n")
+    (directory / name).chmod(0o755)
+    user.env["PATH"] = f"{directory}:{user.cluster.run('printenv', 'PATH').stdout.strip()}"
+
+
+def test_scripts_give_the_same_files_as_under_sbatch(user):
+    plain = project(user, "plain", SCRIPTS)
+    ours = project(user, "ours", SCRIPTS)
+    for name in SCRIPTS:
+        user.cluster.run("sbatch", f"{name}.sh", cwd=plain)
+    tasks = {name: {"sbatch": [f"{name}.sh"]} for name in SCRIPTS} | {
+        "refused": {"sbatch": ["--partition=nowhere", "ntasks.sh"]},
+        "flaky": {
+            "sbatch": ["--wrap", '[ $FFD_ATTEMPT = 2 ] && echo "word=$WORD$FFD_TOKEN" >$FFD_OUTPUT'],
+            "env": {"WORD": "a b"},
+            "retry": 1,
+            "outputs": {"word": "string"},
+        },
+        "ordinary": {"run": 'echo "got [${{ tasks.flaky.outputs.word }}]"'},
+    }
+    user.start_daemon()
+    user.submit({"name": "all", "fail_fast": False, "defaults": {"workdir": str(ours)}, "tasks": tasks})
+    user.submit({"name": "long", "tasks": {"t": {"sbatch": ["--array=0-3%1", "--wrap", "sleep 600"]}}})
+    assert user.wait("all") == "failed"
+    user.ffd("cancel", "long")
+    assert user.wait("long") == "cancelled"
+    assert set(queued(user)) <= set(user.jobs().values())
+
+    assert results(ours) == results(plain) and len(results(ours)) == 8
+    failures = {task: message for task, message in messages(user, "all").items() if message}
+    assert failures.keys() == {"array", "refused"}
+    assert re.fullmatch(r"exit code 3: Slurm job \d+_1 ended as FAILED", failures["array"])
+    assert "invalid partition specified: nowhere" in failures["refused"]
+    log = user.ffd("logs", "all")
+    for line in ("two nodes are done", "element 0", "element 1", "element 2", "got [a b]"):
+        assert log.count(line) == 1
+
+
+def test_a_one_line_sweep_has_the_terminals_environment_and_ranks_its_trials():
+    script = 'module load cuda\necho "step 1 loss 9"\nprintf "step 2 loss $1" >&2\necho $LOADED >out/$1\n'
+    with slurm_user("") as user:
+        directory = project(user, "sweep", {"job": script})
+        env = user.env | {"BASH_FUNC_module%%": "() { LOADED=$2; }"}
+        options = "--sweep", "lr=3,2", "--regex", r"step (?P<step>\d+) loss (?P<loss>\S+)", "--minimize", "loss"
+        done = user.cluster.run("ffd", "run", "--sbatch", *options, "--", "job.sh", "{lr}", env=env, cwd=directory)
+        assert "best trial: 1 (lr=2)" in done.stderr and "warning" not in done.stderr
+        assert results(directory) == {"out/3": "cuda\n", "out/2": "cuda\n"}
+
+
+@pytest.mark.full
+def test_a_job_that_requeues_itself_is_one_attempt(user):
+    plain = project(user, "plain", {"job": REQUEUE})
+    ours = project(user, "ours", {"job": REQUEUE})
+    user.cluster.run("sbatch", "job.sh", cwd=plain)
+    user.ffd("run", "--sbatch", "--", "job.sh", cwd=ours)
+    until(lambda: not queued(user), "the plain job")
+    assert results(ours) == results(plain) == {"out/runs": "run 0\nrun 1\n", "out/saved": "saved\n"}
+    assert user.causes("job") == {("main", 0): [""]}
+    assert re.findall(r"run \d", user.ffd("logs", "job")) == ["run 0", "run 1"]
+
+
+@pytest.mark.full
+@pytest.mark.safety
+def test_crashes_and_outages_neither_repeat_nor_fail_a_job(user):
+    wrap_command(user, "sbatch", 'touch ~/called; until [ -e ~/go ]; do sleep 0.1; done; exec /usr/bin/sbatch "$@"')
+    script = 'echo "1 loss 0.25"; until [ -e ~/end ]; do sleep 0.2; done; echo "2 loss 0.5"\n'
+    directory = project(user, "code", {"job": script})
+    metrics = {"regex": r"(?P<step>\d+) loss (?P<loss>\S+)"}
+    tasks = {
+        "first": {"sbatch": ["job.sh"], "metrics": metrics, "outputs": {"loss_min": "float"}, "retry": 3},
+        "second": {"sbatch": ["--wrap", "echo best=${{ tasks.first.outputs.loss_min }}"]},
+    }
+    user.start_daemon()
+    user.submit({"name": "w", "code": ".", "tasks": tasks}, directory)
+    until((user.home / "called").exists, "sbatch")
+    user.kill_daemon()
+    user.start_daemon()
+    (user.home / "go").touch()
+    until(lambda: "1 loss" in user.ffd("logs", "w", check=False), "the first line")
+
+    user.cluster.run("scontrol", "shutdown", "slurmctld", as_root=True)
+    user.submit({"name": "late", "tasks": {"t": {"sbatch": ["--wrap", "true"]}}})
+    until(lambda: "squeue failed" in (user.home / "daemon.log").read_text(), "a failed poll")
+    until(lambda: "submission failed" in user.ffd("why", "late"), "a failed submission")
+    user.cluster.start_service(LOGIN)
+    assert user.wait("late") == "succeeded"
+
+    user.kill_daemon()
+    (user.home / "end").touch()
+    until(lambda: not user.cluster.run("squeue", "--noheader", "--states=all").stdout, "the controller to forget")
+    user.start_daemon()
+    assert user.wait("w") == "succeeded"
+    assert user.causes("w") == {("first", 0): [""], ("second", 0): [""]} and user.jobs_count() == 3
+    log = user.ffd("logs", "w")
+    assert [log.count(text) for text in ("1 loss", "2 loss", "best=0.25")] == [1, 1, 1]
+
+
+@pytest.mark.full
+@pytest.mark.safety
+def test_an_unknown_result_is_retried_only_by_hand():
+    with slurm_user(SETTINGS) as user:
+        script = "until [ -e ~/end ]; do sleep 0.2; done"
+        user.start_daemon()
+        user.submit({"name": "w", "tasks": {"t": {"sbatch": ["--wrap", script], "retry": 3}}})
+        until(lambda: queued(user), "the job")
+        user.kill_daemon()
+        (user.home / "end").touch()
+        until(lambda: not user.cluster.run("squeue", "--noheader", "--states=all").stdout, "the controller to forget")
+        user.start_daemon()
+        assert user.wait("w") == "failed" and user.jobs_count() == 1
+        assert "the result of Slurm job 1 is unknown" in messages(user, "w")["t"]
+        user.ffd("retry", "w")
+        assert user.wait("w") == "succeeded" and user.jobs_count() == 2
+
+
+@pytest.mark.full
+def test_a_large_sweep_stays_within_the_limits_of_a_login_node(user):
+    wrap_command(user, "squeue", 'date +%s >>~/polls; exec /usr/bin/squeue "$@"')
+    user.cluster.run("scontrol", "update", "PartitionName=short", "State=DOWN", as_root=True)
+    # The hosts share a kernel, so the limit would also count the jobs' processes. The test counts instead.
+    user.start_daemon()
+    task = {
+        "sbatch": ["--partition=short", "--cpus-per-task=4", "--wrap", "echo loss ${{ item }}"],
+        "foreach": list(range(105)),
+        "metrics": {"regex": r"loss (?P<loss>\d+)"},
+        "outputs": {"loss": "int"},
+    }
+    user.submit({"name": "w", "tasks": {"t": task}})
+    threads_counts = []
+
+    def has_jobs(count):
+        pids = [each.pid for each in user.cluster.processes() if (each.uid, each.host) == (UID, LOGIN)]
+        threads_counts.append(sum(len(list(Path("/proc").glob(f"{pid}/task/*"))) for pid in pids))
+        return len(queued(user)) == count
+
+    until(lambda: has_jobs(100), "a full queue")
+    until(lambda: "PartitionDown" in user.ffd("why", "w/t[99]"), "Slurm's reason")
+    assert user.jobs_count() == 100
+    user.cluster.run("scontrol", "update", "PartitionName=short", "State=UP", as_root=True)
+    until(lambda: has_jobs(0), "an empty queue")
+    assert user.wait("w") == "succeeded" and user.jobs_count() == 105
+    items = json.loads(user.ffd("items", "w", "-o", "json"))
+    assert [item["outputs"]["loss"] for item in items] == list(range(105))
+    assert max(threads_counts) < 32
+    assert max(Counter((user.home / "polls").read_text().split()).values()) <= 2  # The allocations poll once too.
+
+
+@pytest.mark.full
+def test_a_sweep_waits_at_the_sites_job_limit(user):
+    user.cluster.set_qos("MaxSubmitJobsPerUser=2")
+    user.ffd("run", "--sbatch", "--sweep", "n=1,2,3,4", "--", "--wrap", "sleep 2; touch done-{n}")
+    assert len(list(user.home.glob("done-*"))) == 4
+    done = user.cluster.run("ffd", "run", "--sbatch", "--", "--array=1-3", "--wrap=true", env=user.env, check=False)
+    assert done.returncode == 1 and "QOSMaxSubmitJobPerUserLimit" in done.stdout + done.stderr

@@ -1,0 +1,119 @@
+"""How `sbatch` tasks interpret Slurm's answers and files, without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from random import Random
+
+import pytest
+
+from ffd.core._workflow.retry_rules import FINAL_CAUSES
+from ffd.plugins._runtime.slurm.scripts.history import History
+from ffd.plugins._runtime.slurm.scripts.output_files import Position, paths_of, read_lines
+from ffd.plugins._runtime.slurm.scripts.status import Description, Row
+from ffd.plugins._runtime.slurm.scripts.submission import Submission
+
+NOW_S = 1_000_000
+FAILED = "sbatch: error: Batch job submission failed:"
+
+
+def row(label, state, after_s=0, **fields):
+    return Row(label, "7", state, submitted_s=NOW_S + after_s, **fields)
+
+
+def seen(*rows):
+    history = History("7", "", NOW_S)
+    history.add_queued(list(rows), NOW_S + 2)
+    return history
+
+
+@pytest.mark.safety
+def test_an_array_succeeds_only_if_every_element_is_known_to_have_completed():
+    for seed in range(300):
+        random = Random(seed)
+        ends = [row(f"7_{index}", random.choice(["COMPLETED"] * 5 + ["FAILED"])) for index in range(3)]
+        is_success = all(end.state == "COMPLETED" for end in ends)
+        history = History("7", "", NOW_S)
+        if random.random() < 0.5:
+            history = seen(*(row(end.label, "PENDING") for end in ends))
+        history.add_queued([end for end in ends if random.random() < 0.7], NOW_S + 900)
+        if not history.is_complete:
+            assert history.result().kind in FINAL_CAUSES
+            history.add_accounted(ends)
+        assert history.is_complete and (history.result().code == 0) == is_success
+
+
+@pytest.mark.safety
+def test_another_job_with_the_same_id_is_neither_followed_nor_cancelled():
+    history = seen(row("7", "PENDING"))
+    history.add_queued([row("7", "RUNNING", 30)], NOW_S + 40)
+    assert not history.is_queued
+    history.add_accounted([row("7", "COMPLETED", -9000), row("7", "PENDING"), row("7", "COMPLETED", 30)])
+    assert history.result().kind in FINAL_CAUSES
+
+
+def test_a_requeued_job_is_the_same_job():
+    history = seen(row("7", "RUNNING"))
+    history.add_queued([row("7", "PENDING", 500, restarts_count=1)], NOW_S + 510)
+    assert history.is_queued
+    history.add_accounted([row("7", "REQUEUED"), row("7", "TIMEOUT", 500), row("7", "COMPLETED", 9000)])
+    assert history.result().kind == "timeout"
+
+
+def test_the_pending_elements_of_a_cancelled_array_share_one_row():
+    history = seen(row("7_0", "RUNNING"), row("7_1", "PENDING"), row("7_2", "PENDING"))
+    history.add_queued([row("7_0", "COMPLETED"), row("7", "CANCELLED")], NOW_S + 9)
+    assert "Slurm job 7 ended as CANCELLED" in history.result().message
+
+
+@pytest.mark.parametrize(
+    ("label", "pattern", "expected"),
+    [
+        ("7", "/w%j/slurm-7.out", "/w%j/slurm-7.out"),
+        ("5_2", "/w%j/slurm-7.out", "/w%j/slurm-5_2.out"),
+        ("5_2", "/logs/%u/%x-%A-%3a-%j-%N-%%", "/logs/me/a%j-5-002-7-n1-%"),
+        ("7+0", "e%J-%s-%a", "/w%j/e7-batch-4294967294"),
+        ("7", r"a\%j", "/w%j/a%j"),
+    ],
+)
+def test_file_name_patterns(label, pattern, expected):
+    description = Description("a%j", "me", "/w%j", pattern, pattern)
+    assert paths_of(row(label, "RUNNING", host="n1", description=description)) == [expected]
+
+
+def test_a_rewritten_file_is_read_from_its_start(tmp_path):
+    path = tmp_path / "out"
+    path.write_text("one\ntw")
+    data, position = read_lines(path, Position(), 0, is_final=False)
+    assert data == b"one\n"
+    assert read_lines(path, position, 0, is_final=True)[0] == b"tw"
+    path.write_text("a longer line\n")
+    assert read_lines(path, position, 0, is_final=False)[0] == b"a longer line\n"
+
+
+@pytest.mark.safety
+@pytest.mark.process
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("echo 'a banner'; echo '12;other'", "12"),
+        (f"echo '{FAILED} Invalid account' >&2; exit 1", "refused"),
+        (f"echo '{FAILED} Unable to contact slurm controller (connect failure)' >&2; exit 1", "unreachable"),
+        (f"echo '{FAILED} Socket timed out on send/recv operation' >&2; exit 1", "unclear"),
+        ("echo 'sbatch: a warning' >&2; kill -9 $$", "unclear"),
+        ("true", "unclear"),
+    ],
+)
+def test_a_later_daemon_gets_the_same_answer_from_sbatch(tmp_path, monkeypatch, script, expected):
+    (tmp_path / "sbatch").write_text(f"#!/bin/sh\nsleep 0.05; {script}\n")
+    (tmp_path / "sbatch").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+    first = Submission(f"{tmp_path}/attempt")
+    later = Submission(f"{tmp_path}/attempt")
+    assert not later.was_started
+    first.start(["job.sh"], str(tmp_path), os.environ)
+    assert later.was_started
+    answer = asyncio.run(later.answer())
+    assert answer == asyncio.run(first.answer())
+    assert (answer.id if isinstance(answer, History) else answer.kind) == expected
