@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ffd._view.formatting import ENDING, subworkflow_hint
 from ffd.core._event_text import any_of
@@ -183,6 +184,9 @@ class WorkflowTracker:
         if event.type == "workflow.requeued":
             self._reopen(event)
             return [Change(f"{self.state}: {event.text}")]
+        if event.type == "workflow.expanded":
+            self._add_copies(event)
+            return [Change(f"{self.state}: {event.text}")]
         if event.type == "workflow.ending":
             self.verdict = event.data["state"]
             return [Change(ENDING[self.verdict], cause=_cause(event.data))]
@@ -196,8 +200,18 @@ class WorkflowTracker:
         self.state = WORKFLOW_STATES[event.type]
         return [Change(self.state, detail=event.text)]
 
+    def _add_copies(self, event: PublicEvent) -> None:
+        fanouts = set(event.data["fanouts"])
+        for name in (*event.data["subworkflows"], *event.data["tasks"]):
+            row = self._row(name)
+            row.page = replace(row.page, fanout=name in fanouts)
+
     def _reopen(self, event: PublicEvent) -> None:
         self.verdict = ""
+        for name in event.data.get("removed_tasks") or ():
+            row = self._row(name)
+            self._count(row, -1)
+            del self.rows[name], self.by_state[row.word][name]
         for name in event.data["tasks"]:
             row = self._row(name)
             self._count(row, -1)

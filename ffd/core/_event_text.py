@@ -131,6 +131,9 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
         f"workflow file updated{_by(e.by)}"
         + (f"; removed or weakened the approval of {', '.join(e.weakened_gates)}" if e.weakened_gates else "")
     ),
+    ev.CopiesAdded: lambda e: (
+        "copies added: " + some([f"{len(each)} of {join}" for join, each in e.expansions.items()])
+    ),
     ev.WorkflowForgotten: lambda e: "unloaded from memory",
     ev.TtlChanged: lambda e: f"ttl set to {ttl_text(e.ttl_ms)}{_by(e.by)}",
     ev.RemovalRequested: lambda e: f"deletion requested{_by(e.by)}",

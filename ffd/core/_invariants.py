@@ -233,7 +233,7 @@ def _check_waiting_task(
     if live.is_aborted(name):
         if deferred.finalize_from is None or task.vertex.order < deferred.finalize_from[0]:
             yield f"S16 {live.row.handle} was aborted ({live.row.verdict}), but its waiting task {label} was not ended"
-    elif name in deferred.evaluations:
+    elif name in deferred.evaluations or name in deferred.lists:
         pass
     elif not live.is_finally(name) or live.row.finalizing:
         ended = [need for need in live.dag.tasks[name].needs if live.tasks[need.task].row.state in TERMINAL]
@@ -359,6 +359,10 @@ def _check_slots(live: LiveWorkflow, deferred: DeferredWork) -> Iterator[str]:
                 f"L2 {label}/{name}: items {waiting} are waiting although a max_parallel slot is free "
                 f"(task limit {task_limit}, workflow limit {workflow_limit})"
             )
+    for join, holders in live.copy_slots().holders.items() if live.dag.limited else ():
+        for copy in live.dag.copies[join]:
+            if copy.prefix in holders and live.has_ended(copy):
+                yield f"S7 {label}/{copy.prefix} has ended, but holds a max_parallel slot"
     if held != len(live.slot_holders):
         yield f"S7 {label} counts {len(live.slot_holders)} max_parallel slots, but {held} are held"
 

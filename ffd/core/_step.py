@@ -110,6 +110,7 @@ REACT: dict[type, Stage] = {
     ev.WorkflowStarted: completion.start_workflow,
     ev.WorkflowReopened: completion.reopen_workflow,
     ev.ItemsRequeued: completion.items_requeued,
+    ev.CopiesAdded: completion.copies_added,
     ev.WorkflowDoomed: completion.abort_workflow,
     ev.WorkflowFinalizing: completion.finalize,
     ev.WorkflowEnded: completion.forget,

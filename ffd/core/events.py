@@ -28,6 +28,7 @@ from ffd.core.model import (
     _AttemptUse,
     _Attention,
     _AvoidedNodes,
+    _Expansions,
     _FailureArtifact,
     _FirstStep,
     _Progress,
@@ -163,6 +164,8 @@ class WorkflowReopened(Event, frozen=True, gc=False):
         code, code_commit: The new code snapshot. Empty if the workflow keeps its snapshot.
         older_code: The tasks that get `Task.has_older_code`.
         continued: Partially retried tasks whose successful items lose their results and run again too.
+        expansions: The computed lists that the workflow keeps.
+        removed: The tasks that the workflow no longer has.
     """
 
     workflow: int
@@ -188,6 +191,22 @@ class WorkflowReopened(Event, frozen=True, gc=False):
     code_commit: str = ""
     older_code: tuple[str, ...] = ()
     continued: tuple[str, ...] = ()
+    expansions: _Expansions = {}
+    removed: tuple[str, ...] = ()
+
+
+class CopiesAdded(Event, frozen=True, gc=False):
+    """The lists of sub-workflows became known, so their copies joined the graph.
+
+    Attributes:
+        tasks: The names of the new tasks.
+        fanouts: Those of `tasks` that have `foreach` or `matrix`.
+    """
+
+    workflow: int
+    expansions: _Expansions
+    tasks: tuple[str, ...]
+    fanouts: tuple[str, ...]
 
 
 class WorkflowUpdated(Event, frozen=True, gc=False):
@@ -209,6 +228,7 @@ class WorkflowUpdated(Event, frozen=True, gc=False):
     outdated_checkpoints: tuple[str, ...] = ()
     older_code: tuple[str, ...] = ()
     weakened_gates: tuple[str, ...] = ()
+    expansions: _Expansions = {}
 
 
 class WorkflowForgotten(Event, frozen=True, gc=False):
@@ -768,6 +788,7 @@ AnyEvent = (
     | WorkflowEnded
     | WorkflowReopened
     | WorkflowUpdated
+    | CopiesAdded
     | TaskRestarted
     | ItemsRequeued
     | WorkflowForgotten

@@ -545,6 +545,18 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
     warning: str = ""  # names the first item that needs attention
 
 
+class _ComputedCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The values of one copy of a sub-workflow that fans out over a computed list."""
+
+    variables: dict[str, Any]  # `item` and `matrix.<key>`
+    arguments: dict[str, Any]  # the value of each of `_CopyTemplate.params`
+    label: str  # this field and the next are as in `SubworkflowCopy`
+    generation: int
+
+
+_Expansions = dict[str, tuple[_ComputedCopy, ...]]  # by join task
+
+
 class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     """The stored state of a workflow, which is one submitted run of a workflow file.
 
@@ -595,6 +607,8 @@ class Workflow(msgspec.Struct, omit_defaults=True, gc=False):
     earlier_code: tuple[str, ...] = ()  # the snapshots that restarts have replaced, oldest first
     ttl_ms: int = 0  # set by `ffd set`; overrides the `ttl` of the workflow file
     removed_at_ms: int = 0  # when `ffd rm` asked to delete the workflow; a retry or a new `ttl_ms` withdraws that
+    expansions: _Expansions = {}  # the computed lists of sub-workflows
+    removed_copies: dict[str, tuple[str, int]] = {}  # prefix -> (label, generation), for copies that a retry removed
 
     @property
     def handle(self) -> str:

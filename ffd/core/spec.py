@@ -396,6 +396,14 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
         return self.kind == "run" and not self.script
 
 
+class _CopyTemplate(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """How a run makes the copies of a sub-workflow from a computed list. See `core._workflow.computed_copies`."""
+
+    foreach: str  # the expression for the list; a `matrix` stays on the join task
+    params: tuple[Param, ...] = ()  # the parameters whose values differ between the copies, without their prefix
+    arguments: dict[str, Any] = {}  # the value of each of `params`, in the form of `Task.with_`
+
+
 class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """One copy of a sub-workflow, whose tasks were inlined into the workflow. A fan-out makes one copy per item."""
 
@@ -407,6 +415,10 @@ class SubworkflowCopy(msgspec.Struct, frozen=True, omit_defaults=True, gc=False)
     label: str = ""  # in a fan-out, identifies the copy by its values instead of its position
     shares_run_dir: bool | None = None  # the field `share_run_dir`, if it is set and the sub-workflow is repeated
     results: dict[str, str] = {}  # a key such as `loss` or `model.uri` -> expression, which is evaluated on reading
+    max_parallel: int = 0  # how many copies of `task` may be in progress; 0 means unlimited
+    template: _CopyTemplate | None = None  # set if this copy never runs, and stands for those of a computed list
+    template_prefix: str = ""  # if it was made from a template, the prefix of its entries in `Workflow.params`
+    generation: int = 0  # how often the computed value at this position has changed, each time with a new directory
 
     @property
     def is_repeated(self) -> bool:

@@ -30,6 +30,7 @@ from ffd.core._limits import Limits
 from ffd.core._policy import Policy
 from ffd.core._state.apply import State
 from ffd.core._step import step
+from ffd.core._workflow.computed_copies import run_dag
 from ffd.core.commands import Answer, AnyCommand, Retry
 from ffd.core.model import AttemptId, Node, Timer
 from ffd.core.reports import AnyReport
@@ -148,7 +149,10 @@ class Cluster:
         for event in decision.events:
             if isinstance(event, ev.WorkflowAccepted):
                 spec = self.state.dags.get(event.spec)
-                self.final_states[event.workflow] = dict.fromkeys(spec.names if spec else (), "waiting")
+                self.final_states[event.workflow] = dict.fromkeys(run_dag(spec, {}).names if spec else (), "waiting")
+            elif isinstance(event, ev.WorkflowReopened):
+                for name in event.removed:
+                    self.final_states[event.workflow].pop(name, None)
             elif isinstance(event, ev.TaskEnded):
                 self.final_states[event.workflow][event.task] = event.state
             elif isinstance(event, ev.WorkflowEnded):

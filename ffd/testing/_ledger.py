@@ -13,14 +13,14 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-import msgspec
-
 from ffd.core import events as ev
 from ffd.core._decision import Decision
 from ffd.core._limits import Limits
 from ffd.core._resources import amounts_on
 from ffd.core._role_request import ask_of
 from ffd.core._state.apply import State
+from ffd.core._workflow.computed_copies import run_dag
+from ffd.core._workflow.dag import Dag, dag_of
 from ffd.core.effects import Launch, Stop
 from ffd.core.model import INFRASTRUCTURE_CAUSES, REQUEUED_CAUSES, AttemptId, Rows
 from ffd.core.spec import Need, Spec, Task
@@ -58,7 +58,7 @@ class Ledger:
         self._ended: dict[int, Rows] = {}  # final rows of the workflows that were removed from the replayed state
         self._specs: dict[str, Spec] = {}
         self._digest_of: dict[int, str] = {}
-        self._updated_specs: dict[int, Spec] = {}  # specs of workflows retried with an updated workflow file
+        self._dags: dict[int, Dag] = {}  # the current graph of each workflow
         self._aborted: dict[int, str] = {}  # the expected outcome of each aborted workflow
         self._round: dict[int, int] = {}
         self._last_attempt: dict[Item, int] = {}  # the last attempt that was admitted
@@ -89,6 +89,8 @@ class Ledger:
         elif isinstance(event, ev.WorkflowForgotten):
             self._ended[event.workflow] = self.replayed.rows_of(event.workflow)
         self.replayed.apply(event, now_ms)
+        if isinstance(event, ev.WorkflowAccepted | ev.CopiesAdded):
+            self._dags[event.workflow] = self.replayed.workflows[event.workflow].dag
         self.replayed.take_rows()
 
     def _store(self, decision: Decision) -> None:
@@ -236,11 +238,14 @@ class Ledger:
 
     def _runs_after_failure(self, workflow: int, name: str) -> bool:
         """Return whether a task runs in response to a failed dependency, or is downstream of a task that does."""
-        tasks = self._tasks(workflow)
+        dag = self._dags[workflow]
+        needs = list(dag.tasks[name].needs)
+        for copy in dag.enclosing.get(name, ()):
+            needs += [n for n in dag.tasks[copy.task].needs if copy.task in dag.computed.lists_from.get(n.task, ())]
         return any(
             (need.outcome in ("failed", "done") and self._finished.get((workflow, need.task)) == "failed")
             or self._runs_after_failure(workflow, need.task)
-            for need in tasks[name].needs
+            for need in needs
         )
 
     def _may_start(self, workflow: int, name: str) -> bool:
@@ -256,7 +261,7 @@ class Ledger:
 
     def _updated(self, e: ev.WorkflowUpdated) -> Iterator[str]:
         graph = [(name, task.needs) for name, task in self._tasks(e.workflow).items()]
-        self._updated_specs[e.workflow] = msgspec.msgpack.decode(e.spec, type=Spec)
+        self._dags[e.workflow] = run_dag(dag_of(e.spec), e.expansions)
         if graph != [(name, task.needs) for name, task in self._tasks(e.workflow).items()]:
             yield f"S21 a restart changed the graph of workflow {e.workflow}"
 
@@ -265,12 +270,11 @@ class Ledger:
         if e.round != self._round[e.workflow]:
             yield f"S10 workflow {e.workflow} is in round {self._round[e.workflow]}, but the event says {e.round}"
         self._aborted.pop(e.workflow, None)
-        if e.mended:
-            self._updated_specs[e.workflow] = msgspec.msgpack.decode(e.mended, type=Spec)
-            for key in [
-                key for key in self._finished if key[0] == e.workflow and key[1] not in self._tasks(e.workflow)
-            ]:
-                del self._finished[key]
+        definition = dag_of(e.mended) if e.mended else Dag(self._dags[e.workflow].definition)
+        self._dags[e.workflow] = run_dag(definition, e.expansions)
+        for name in e.removed:
+            self._finished.pop((e.workflow, name), "")
+            self._approved.pop((e.workflow, name), None)
         rerun = dict.fromkeys((*e.waiting, *(name for name, _ in e.items), *e.later, *e.asks))
         for name, task in self._tasks(e.workflow).items():
             parents = [need.task for need in task.needs if need.task in rerun]
@@ -307,7 +311,9 @@ class Ledger:
                 self._attempt_counts.pop(((e.workflow, name, number), live.row.round), None)
 
     def _spec(self, workflow: int) -> Spec:
-        return self._updated_specs.get(workflow) or self._specs[self._digest_of[workflow]]
+        if workflow in self._dags:
+            return self._dags[workflow].spec
+        return self._specs[self._digest_of[workflow]]
 
     def _tasks(self, workflow: int) -> dict[str, Task]:
         spec = self._spec(workflow)

@@ -327,7 +327,7 @@ class DaemonEngine(TaskCalls):
         return await self._series.page(self.require_leader().reads, workflow, query, may_use)
 
     async def spec(self, workflow: int) -> dict[str, Any]:
-        spec = await self.require_leader().reads.read(workflow, lambda state: state.workflows[workflow].dag.spec)
+        spec = await self.require_leader().reads.read(workflow, lambda state: state.workflows[workflow].dag.definition)
         plain: dict[str, Any] = msgspec.to_builtins(spec)
         return plain
 

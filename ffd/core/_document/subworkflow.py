@@ -4,7 +4,8 @@
 
 The value of `lr` is known at submit time, so it becomes the parameter `train__lr` of the parent workflow. The value of
 `data` is only known at run time, so its expression replaces each `params.data` in the sub-workflow. A task with
-`foreach` or `matrix` gets one copy of the sub-workflow for each combination of values.
+`foreach` or `matrix` gets one copy of the sub-workflow for each combination of values. If its list is only known
+at run time, it gets a template instead (see `subworkflow_templates.py`).
 
 `subworkflow_inlining.py` then adds the tasks to the parent's graph.
 """
@@ -26,22 +27,36 @@ from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.params import Given, known_values, value_of
 from ffd.core._document.raw import RawTask
 from ffd.core._document.scalars import InvalidScalar
-from ffd.core._document.subworkflow_inlining import Child, Subworkflow, as_cel, searched_results
+from ffd.core._document.subworkflow_inlining import (
+    Child,
+    Subworkflow,
+    as_cel,
+    searched_results,
+    template_tasks,
+    with_searched_results,
+)
 from ffd.core._document.subworkflow_library import (
     Document,
     Place,
     find_document,
     with_location,
 )
+from ffd.core._document.subworkflow_templates import (
+    TEMPLATE_INDEX,
+    as_template,
+    is_computed,
+    is_late,
+    item_arguments,
+    variables_in,
+)
 from ffd.core._expr import ExprError, Scope, compile_expr, declared_type, evaluate, nearest, references, render_text
 from ffd.core._expr.scope import param_types
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, OutputType, Param, Spec, Task, Template
 
 _ALLOWED_FIELDS = (  # Fields allowed with `use`. `TaskReader` has already rejected the last three.
-    "use", "with_", "needs", "when", "foreach", "matrix", "share_run_dir", "run", "command", "call",
+    "use", "with_", "needs", "when", "foreach", "matrix", "max_parallel", "share_run_dir", "run", "command", "call",
 )  # fmt: skip
 _FIELD_HINTS = {  # Hints for fields that are not allowed with `use`.
-    "max_parallel": "set `max_parallel` at the top level of this file to limit the whole workflow's concurrency",
     "outputs": "declare `outputs` at the top level of the sub-workflow, and read them as tasks.{name}.outputs.OUTPUT",
     "approve": "put `approve` on a separate task that this task depends on",
 }
@@ -104,7 +119,7 @@ class SubworkflowReader:
         children: list[Child] = []
         compiled = None
         for index, binding in enumerate(bindings or [{}]):  # Validate the sub-workflow even for an empty fan-out.
-            prefix = _prefix(task, index)
+            prefix = self._prefix(task, index)
             known, deferred = self._split_arguments(task, binding, path)
             if compiled is None or compiled.by_params:
                 totals_before = self._budget.totals.copy()
@@ -121,7 +136,9 @@ class SubworkflowReader:
             if not index:
                 self._check_names(task, spec, path)
                 self._warn_of_ignored_fields(spec, (*path, "use"))
-            children.append(Child(prefix, spec, self._validate_params(spec, known, deferred, path), deferred))
+            per_item = item_arguments(task, self._given)  # These are validated when the list is known.
+            unchecked = {name: source for name, source in deferred.items() if name not in per_item}
+            children.append(Child(prefix, spec, self._validate_params(spec, known, unchecked, path), deferred))
             if len(self.faults) > errors_before:
                 return None
         source = repr(raw.use) if document.within else document.place.file
@@ -129,7 +146,11 @@ class SubworkflowReader:
         shares = None if raw.share_run_dir is UNSET else raw.share_run_dir
         results = _declared_results(children, outputs)
         copies = tuple(children) if bindings else ()
-        return Subworkflow(copies, outputs, task.is_fanout, bindings, source, shares, results)
+        subworkflow = Subworkflow(copies, outputs, task.is_fanout, bindings, source, shares, results)
+        if is_computed(task, self._given):
+            template = as_template(children[0], task, self._given)
+            return with_searched_results(subworkflow._replace(children=(template,)))
+        return subworkflow
 
     def copies(self, task: Task, raw: RawTask, path: Path) -> Iterator[tuple[Document, Given]]:
         """Yield the sub-workflow and its arguments for each copy that `read` would make, without compiling it."""
@@ -137,7 +158,15 @@ class SubworkflowReader:
         bindings = self._bindings(task, path)
         if document is not None and bindings is not None:
             for index, binding in enumerate(bindings or [{}]):
-                yield document, self._child_params(_prefix(task, index), *self._split_arguments(task, binding, path))
+                known, deferred = self._split_arguments(task, binding, path)
+                yield document, self._child_params(self._prefix(task, index), known, deferred)
+
+    def _prefix(self, task: Task, index: int) -> str:
+        if is_computed(task, self._given):
+            return f"{task.name}_{TEMPLATE_INDEX}{SUBWORKFLOW_SEPARATOR}"
+        if task.is_fanout:
+            return f"{task.name}_{index}{SUBWORKFLOW_SEPARATOR}"
+        return f"{task.name}{SUBWORKFLOW_SEPARATOR}"
 
     def read_all(
         self, tasks: tuple[Task, ...], raws: Mapping[str, RawTask], sites: Iterable[Site]
@@ -212,6 +241,11 @@ class SubworkflowReader:
         convert its result. `used` maps the name of each task with `use` to its sub-workflow.
         """
         scope = Scope.of_spec(spec)
+        types = dict(scope.params)
+        for child in (child for subworkflow in used.values() for child in subworkflow.children):
+            if child.template is not None:
+                types.update({child.prefix + param.name: "dyn" for param in child.template.params})
+        scope = replace(scope, params=types)
         for task in spec.tasks:
             children = used[task.name].children if task.name in used else ()
             for name, source in dict(children[0].later if children else {}).items():
@@ -262,21 +296,15 @@ class SubworkflowReader:
 
         For example, `foreach: [a, b]` gives `[{"item": "a"}, {"item": "b"}]`. Return None on error.
         """
+        if is_computed(task, self._given):
+            return [{}]
         axes = [[(f"matrix.{key}", value) for value in values] for key, values in task.matrix.items()]
         if task.foreach is not None:
             items: Any = task.foreach
             if isinstance(items, Template):
                 try:
                     items = self._value(items.parts[1], {}, (*path, "foreach"), self._scope.for_task_once())
-                except _Unresolved as unresolved:
-                    if unresolved.is_later:
-                        message = "with `use`, the `foreach` list must be known at submit time"
-                        hint = (
-                            "write a literal list, or an expression that uses only `params`. To run a follow-up "
-                            "step for each item of another task, move both steps into the sub-workflow"
-                        )
-                        self.faults.add((*path, "foreach"), message, hint=hint)
-                        return None
+                except _Unresolved:
                     return [{}]  # Compile one sample copy for validation.
             if not isinstance(items, list | tuple):
                 self.faults.add((*path, "foreach"), f"expected a list, but the expression returned {quote(items)}")
@@ -302,7 +330,11 @@ class SubworkflowReader:
         known: dict[str, Any] = {}
         deferred: dict[str, str] = {}
         scope = self._scope.for_task(task)
+        per_item = item_arguments(task, self._given)
         for name, value in task.with_.items():
+            if name in per_item or (is_computed(task, self._given) and is_late(variables_in(value), self._given)):
+                deferred[name] = as_cel(value, binding)
+                continue
             try:
                 known[name] = self._render(value, binding, (*path, "with", name), scope)
             except _Unresolved as unresolved:
@@ -319,7 +351,7 @@ class SubworkflowReader:
 
     def _value(self, source: str, binding: Mapping[str, Any], path: Path, scope: Scope) -> Any:
         names = references(source)
-        if any(name.startswith(("tasks.", "run.")) or name[7:] in self._given.later for name in names):
+        if is_late(names, self._given):
             raise _Unresolved(is_later=True)
         self.by_params |= any(name.startswith("params.") for name in names)
         values = {**self._values, **binding}
@@ -388,10 +420,6 @@ class SubworkflowReader:
         return values
 
 
-def _prefix(task: Task, index: int) -> str:
-    return f"{task.name}_{index}{SUBWORKFLOW_SEPARATOR}" if task.is_fanout else f"{task.name}{SUBWORKFLOW_SEPARATOR}"
-
-
 def _param_hint(name: str, declared: Iterable[str]) -> str:
     return nearest(name, declared) or f"declared parameters: {', '.join(list(declared)[:10]) or 'none'}"
 
@@ -423,7 +451,8 @@ def _is_set(spec: Spec, field: str) -> bool:
 
 def _output_producers(spec: Spec) -> dict[str, list[Task]]:
     producers: dict[str, list[Task]] = {}
+    hidden = template_tasks(spec)
     for task in spec.tasks:
-        for output in () if task.is_workflow else task.outputs:
+        for output in () if task.is_workflow or task.name in hidden else task.outputs:
             producers.setdefault(output, []).append(task)
     return producers

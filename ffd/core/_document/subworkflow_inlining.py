@@ -38,10 +38,23 @@ from ffd.core._document.run_dir_sharing import (
 from ffd.core._document.scalars import NAME
 from ffd.core._expr import LIMITS, ExprError, declared_type, references, renamed
 from ffd.core._roles import map_roles
-from ffd.core.spec import Need, NeedOutcome, OutputType, Param, Spec, SubworkflowCopy, Task, Template, Text, _Result
+from ffd.core.spec import (
+    Need,
+    NeedOutcome,
+    OutputType,
+    Param,
+    Spec,
+    SubworkflowCopy,
+    Task,
+    Template,
+    Text,
+    _CopyTemplate,
+    _Result,
+)
 
 Rename = Callable[[str], str]
 _PARAM = re.compile(rb"params\.(\w+)")
+_COPY_INDEX = re.compile(r"_\d+(?=__)")
 _NAME = re.compile(r"[\w.]+")
 
 
@@ -52,12 +65,16 @@ class Child(NamedTuple):
         prefix: The prefix for its task and parameter names, e.g. `train__`.
         values: The parameter values that are known at submit time.
         later: The expression for each parameter whose value is only known at run time.
+        template: Set if this instance stands for the copies of a list that is only known at run time.
+        list_needs: The dependencies that only that list has, and the copies do not.
     """
 
     prefix: str
     spec: Spec
     values: Mapping[str, Any]
     later: dict[str, str]
+    template: _CopyTemplate | None = None
+    list_needs: tuple[str, ...] = ()
 
 
 class Subworkflow(NamedTuple):
@@ -80,6 +97,16 @@ class Subworkflow(NamedTuple):
     source: str = ""
     shares_run_dir: bool | None = None
     results: Mapping[str, OutputType] = {}
+
+    @property
+    def is_computed(self) -> bool:
+        """Whether the list is only known at run time, so that the only child is a template."""
+        return bool(self.children) and self.children[0].template is not None
+
+
+def template_tasks(spec: Spec) -> set[str]:
+    """Return the names of the tasks that belong to templates. No expression outside a template may read them."""
+    return {name for copy in spec.subworkflows if copy.template is not None for name in copy.tasks}
 
 
 def searched_results(subworkflow: Subworkflow) -> dict[str, _Result]:
@@ -126,6 +153,7 @@ def inline_subworkflows(
         faults.add(("tasks",), error.message, hint=error.hint, code="limit")
         return spec
     _check_names(spec, used, faults)
+    _check_reserved_names(inlined, used, faults)
     _check_caches(inlined, used, faults)
     warn_of_unshared_files(inlined, faults)
     warn_of_overwritten_files(inlined, faults)
@@ -157,6 +185,22 @@ def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostic
                         faults.add(("tasks", use_task), message, hint=f"rename one of the two {kind}s", key=True)
                         return
                 existing.update(names)
+
+
+def _check_reserved_names(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics) -> None:
+    """Check that no task or parameter has a name that a copy for a computed list could get."""
+    joins = {copy.task for copy in inlined.subworkflows if copy.template is not None}
+    if not joins:
+        return
+    names = [task.name for task in (*inlined.tasks, *inlined.finally_tasks)]
+    for name in names + [param.name for param in inlined.params]:
+        for index in _COPY_INDEX.finditer(name):
+            join = name[: index.start()]
+            if join in joins:
+                path = ("tasks", next(use_task for use_task in used if join.startswith(use_task)))
+                message = f"the name {quote(name)} is reserved for the copies of `{join}`"
+                faults.add(path, message, hint="rename one of the two", key=True)
+                return
 
 
 def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics) -> None:
@@ -210,7 +254,8 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
         # Copies of one workflow write the same file names. A single copy shares files with its parent instead.
         is_repeated = subworkflow.is_fanout or uses[subworkflow.source] > 1
         shares = subworkflow.shares_run_dir if is_repeated else None
-        for child, label in zip(subworkflow.children, _labels(subworkflow), strict=False):
+        labels = copy_labels(subworkflow.bindings) if subworkflow.is_fanout else [""]
+        for child, label in zip(subworkflow.children, labels, strict=True):
             child_tasks, child_finals, (own, *nested) = _inline_child(child, outer, names, is_repeated and not shares)
             own_results = {key: own.results[key] for key in subworkflow.results}
             copies += (replace(own, label=label, shares_run_dir=shares, results=own_results), *nested)
@@ -220,7 +265,10 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
             ends += [Need(child.prefix + name, "not-failed") for name in _exit_tasks(child.spec.tasks)]
         types = {key: declared_type(kind, fanout=subworkflow.is_fanout) for key, kind in subworkflow.results.items()}
         needs = (*outer.needs, *ends)
-        tasks.append(Task(task.name, "run", needs, outer.when, foreach=(), line=task.line, result_types=types))
+        join = Task(task.name, "run", needs, outer.when, foreach=(), line=task.line, result_types=types)
+        if subworkflow.is_computed:
+            join = replace(join, matrix=task.matrix)
+        tasks.append(join)
     results = {
         key: _Result(_rewrite_expression(each.source, names.of), each.type) for key, each in spec.results.items()
     }
@@ -242,14 +290,15 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
     )
 
 
-def _labels(subworkflow: Subworkflow) -> Iterator[str]:
-    """Yield `SubworkflowCopy.label` for each copy: a hash of its fan-out values, and how often they have occurred."""
+def copy_labels(bindings: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return `SubworkflowCopy.label` for each copy: a hash of its fan-out values, and how often they have occurred."""
     counts: Counter[str] = Counter()
-    for binding in subworkflow.bindings if subworkflow.is_fanout else ():
+    labels = []
+    for binding in bindings:
         digest = blake2b(msgspec.json.encode(binding, order="sorted"), digest_size=8).hexdigest()
         counts[digest] += 1
-        yield f"{digest}.{counts[digest]}"
-    yield ""  # the only copy of a task without a fan-out
+        labels.append(f"{digest}.{counts[digest]}")
+    return labels
 
 
 class _Rewriter:
@@ -290,6 +339,8 @@ class _Rewriter:
         if root != "tasks" or task not in self._used:
             return name
         used = self._used[task]
+        if used.is_computed and attribute.startswith(("state", "succeeded.item", "succeeded.matrix.")):
+            return name
         if attribute == "state":
             return _state_expression(task, used.children)
         if attribute.startswith("succeeded."):
@@ -343,12 +394,11 @@ def _state_expression(task: str, children: Iterable[Child]) -> str:
     `task` is `skipped`, which would hide the failure. The expression returns `failed` instead, unless the failed task
     has `allow_failure`.
     """
-    states = [
-        f"tasks.{child.prefix}{child_task.name}.state"
-        for child in children
-        for child_task in child.spec.tasks
-        if not child_task.allow_failure
-    ]
+    states = []
+    for child in children:
+        hidden = template_tasks(child.spec)
+        names = [each.name for each in child.spec.tasks if not each.allow_failure and each.name not in hidden]
+        states += [f"tasks.{child.prefix}{name}.state" for name in names]
     return f'("failed" in [{", ".join(states)}] ? "failed" : tasks.{task}.state)' if states else f"tasks.{task}.state"
 
 
@@ -362,43 +412,49 @@ def _inline_child(
     """
     deferred = {name: _parenthesized(renamed(source, names.of)) for name, source in child.later.items()}
     reads_outer = False
+    outer_needs = [need for need in outer.needs if need.task not in child.list_needs]
 
     def rename(name: str) -> str:
         nonlocal reads_outer
         root, _, rest = name.partition(".")
         if root == "params" and rest in deferred:
-            reads_outer = True
+            reads_outer |= deferred[rest] != f"params.{child.prefix}{rest}"  # An item's value needs no other task.
             return deferred[rest]
         return f"{root}.{child.prefix}{rest}" if root in ("params", "tasks") else name
 
+    lists = {copy.task: copy.template.foreach for copy in child.spec.subworkflows if copy.template is not None}
     tasks = []
     for task in child.spec.tasks:
         names.budget.checkpoint()
         reads_outer = False
         prefixed = _prefixed_task(task, child.prefix, rename)
+        if task.name in lists:  # The list of a nested template counts as an expression of its join.
+            renamed(lists[task.name], rename)
         is_entry = all(need.outcome != "success" for need in task.needs)
         if is_entry:
             prefixed = replace(prefixed, when=_conjunction(outer.when, prefixed.when))
         if is_entry or reads_outer:
             names.budget.add("edges_count", len(outer.needs))
             written = (*prefixed.written_needs, *outer.written_needs)
-            prefixed = replace(prefixed, needs=(*prefixed.needs, *outer.needs), written_needs=written)
+            prefixed = replace(prefixed, needs=(*prefixed.needs, *outer_needs), written_needs=written)
         tasks.append(prefixed)
     finals = [_prefixed_task(task, child.prefix, rename) for task in child.spec.finally_tasks]
     own = SubworkflowCopy(child.prefix, outer.name, tuple(t.name for t in (*tasks, *finals)), has_run_dir, deferred)
     results = {key: _rewrite_expression(result.source, rename) for key, result in child.spec.results.items()}
-    own = replace(own, results=results)
+    own = replace(own, results=results, max_parallel=outer.max_parallel)
+    if child.template is not None:
+        own = replace(
+            own, template=replace(child.template, foreach=_rewrite_expression(child.template.foreach, names.of))
+        )
     return tasks, finals, [own, *(_prefixed_copy(copy, child.prefix, rename) for copy in child.spec.subworkflows)]
 
 
 def _prefixed_copy(copy: SubworkflowCopy, prefix: str, rename: Rename) -> SubworkflowCopy:
     return replace(
-        copy,
+        map_copy_expressions(copy, lambda source: _rewrite_expression(source, rename)),
         prefix=prefix + copy.prefix,
         task=prefix + copy.task,
         tasks=tuple(prefix + name for name in copy.tasks),
-        late_params={name: _rewrite_expression(source, rename) for name, source in copy.late_params.items()},
-        results={key: _rewrite_expression(source, rename) for key, source in copy.results.items()},
     )
 
 
@@ -436,29 +492,49 @@ def _exit_tasks(tasks: Iterable[Task]) -> list[str]:
 
 def _renamed(task: Task, rename: Rename) -> Task:
     """Return a copy of the task with `rename` applied to the variables in all of its run-time expressions."""
-    if task.role_programs:
-        return map_roles(task, lambda each: _renamed(each, rename))
+    return map_expressions(task, lambda source: _rewrite_expression(source, rename))
 
-    def parts(value: Sequence[str]) -> list[str]:
-        return [_rewrite_expression(part, rename) if index % 2 else part for index, part in enumerate(value)]
+
+def map_copy_expressions(copy: SubworkflowCopy, rewrite: Callable[[str], str]) -> SubworkflowCopy:
+    template = copy.template
+    if template is not None:
+        template = replace(template, foreach=rewrite(template.foreach), arguments=map_data(template.arguments, rewrite))
+    return replace(
+        copy,
+        late_params={name: rewrite(source) for name, source in copy.late_params.items()},
+        results={key: rewrite(source) for key, source in copy.results.items()},
+        template=template,
+    )
+
+
+def map_data(value: Any, rewrite: Callable[[str], str]) -> Any:
+    """Apply `rewrite` to each expression in a value that has the form of `Task.with_`."""
+    if isinstance(value, dict):
+        if set(value) == {"$cel"}:
+            return {"$cel": _map_parts(value["$cel"], rewrite)}
+        return {key: map_data(child, rewrite) for key, child in value.items()}
+    return [map_data(child, rewrite) for child in value] if isinstance(value, list) else value
+
+
+def _map_parts(parts: Sequence[str], rewrite: Callable[[str], str]) -> list[str]:
+    return [rewrite(part) if index % 2 else part for index, part in enumerate(parts)]
+
+
+def map_expressions(task: Task, rewrite: Callable[[str], str]) -> Task:
+    """Return a copy of the task with `rewrite` applied to each of its run-time expressions."""
+    if task.role_programs:
+        return map_roles(task, lambda each: map_expressions(each, rewrite))
 
     def text(value: Text) -> Text:
-        return value if isinstance(value, str) else Template(tuple(parts(value.parts)))
-
-    def deep(value: Any) -> Any:
-        if isinstance(value, dict):
-            if set(value) == {"$cel"}:
-                return {"$cel": parts(value["$cel"])}
-            return {key: deep(child) for key, child in value.items()}
-        return [deep(child) for child in value] if isinstance(value, list) else value
+        return value if isinstance(value, str) else Template(tuple(_map_parts(value.parts, rewrite)))
 
     checkpoint, cache = task.checkpoint, task.cache
     return replace(
         task,
-        when=_rewrite_expression(task.when, rename),
-        bindings={name: _rewrite_expression(source, rename) for name, source in task.bindings.items()},
+        when=rewrite(task.when),
+        bindings={name: rewrite(source) for name, source in task.bindings.items()},
         argv=tuple(map(text, task.argv)),
-        with_=deep(task.with_),
+        with_=map_data(task.with_, rewrite),
         env={name: text(value) for name, value in task.env.items()},
         files={name: text(value) for name, value in task.files.items()},
         file_names={name: text(value) for name, value in task.file_names.items()},

@@ -31,14 +31,18 @@ def parallel(it: PendingItem) -> Check:
         "active_count": live.tasks[name].active if task_limit else len(live.slot_holders),
         "bound_count": task_limit or workflow_limit,
     }
-    if not task_limit and not workflow_limit:
+    copies = live.dag.limited.get(name, [])
+    if (blocked := live.blocked_copy(name)) is not None:
+        facts = {"active_count": len(live.copy_slots().holders[blocked.task]), "bound_count": blocked.max_parallel}
+    if not live.dag.has_bound(name):
         return Check(name="max_parallel", verdict="pass", detail="no limit")
     if it.live.dag.vertices[name].order in live.infeasible:
         detail = "the task does not count toward max_parallel, because it cannot run with the current nodes and quotas"
         return Check(name="max_parallel", verdict="pass", detail=detail, facts=facts)
     if live.holds_slot(name, it.number):
         limits = ((f"{task_limit} for the task", task_limit), (f"{workflow_limit} for the workflow", workflow_limit))
-        bound = " and ".join(text for text, is_set in limits if is_set)
+        texts = [text for text, is_set in limits if is_set]
+        bound = " and ".join(texts + [f"{copy.max_parallel} for the copies of {copy.task}" for copy in copies])
         return Check(name="max_parallel", verdict="pass", detail=f"within the limit of {bound}", facts=facts)
     limit, holders = parallel_limit(it)
     return Check(name="max_parallel", verdict="wait", detail=f"{limit}: {'; '.join(holders)}", facts=facts)
@@ -46,6 +50,9 @@ def parallel(it: PendingItem) -> Check:
 
 def parallel_limit(it: PendingItem) -> tuple[str, list[str]]:
     """Describe the `max_parallel` limit that holds back the item, and the items that count toward it."""
+    if (copy := it.live.blocked_copy(it.name)) is not None:
+        names = [prefix.rstrip("_") for prefix in it.live.copy_slots().holders[copy.task]]
+        return f"{copy.task} is at its max_parallel limit of {copy.max_parallel}", [f"in progress: {some(names)}"]
     if it.live.is_full(it.name):
         return f"the task is at its max_parallel limit of {it.task.max_parallel}", _slot_holders(it.live, it.name)
     return f"the workflow is at its max_parallel limit of {it.live.dag.spec.max_parallel}", _slot_holders(it.live, "")

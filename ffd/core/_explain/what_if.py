@@ -219,6 +219,7 @@ def _check_max_parallel(state: State, attempt: AttemptId, exempt: set[AttemptId]
     for limit, count in (
         (live.dag.tasks[attempt.task].max_parallel, tasks.count(attempt.task)),
         (live.dag.spec.max_parallel, len(tasks) + len(live.slot_holders)),
+        *[(copy.max_parallel, len(live.dag.copies[copy.task])) for copy in live.dag.limited.get(attempt.task, ())],
     ):
         if 0 < limit < count:
             raise _WorkLimitError("the change would bring a `max_parallel` limit into play, which is not simulated")

@@ -73,7 +73,7 @@ def _ago(ms: int) -> str:
 def check_weakened_gates(live: LiveWorkflow, gates: Sequence[str], command: Retry) -> None:
     """Raise `Refusal` unless the sender of a retry could approve each task whose approval the retry weakens."""
     for name in gates:
-        approvers = live.dag.tasks[name].approve
+        approvers = live.dag.with_templates().tasks[name].approve
         if not may_approve(approvers, command):
             raise Refusal(
                 f"{command.by or 'an unnamed user'} is not allowed to remove or weaken the approval of "

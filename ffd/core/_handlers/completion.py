@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core._expr import ExprError, Meter
+from ffd.core._handlers.add_copies import add_copies
 from ffd.core._handlers.attention import check_ended_attempt
 from ffd.core._handlers.cache_lookup import store_result
 from ffd.core._handlers.item_requests import prepare_items
@@ -79,6 +80,11 @@ def items_requeued(work: StepContext, event: ev.ItemsRequeued) -> None:
     _evaluate_tasks(work, work.state.workflows[event.workflow], event.waiting)
 
 
+def copies_added(work: StepContext, event: ev.CopiesAdded) -> None:
+    """Start the first tasks of new copies of sub-workflows, and end the sub-workflows whose lists are empty."""
+    _evaluate_tasks(work, work.state.workflows[event.workflow], (*event.tasks, *event.expansions))
+
+
 def resume_deferred_work(work: StepContext) -> None:
     """Continue the work that earlier steps of the state machine postponed, until this step reaches its work limit.
 
@@ -98,6 +104,8 @@ def resume_deferred_work(work: StepContext) -> None:
         while deferred.evaluations and work.budget > 0:
             name = deferred.evaluations.popleft()
             _evaluate_task(work, live, name, live.dag.tasks[name].needs)
+        if deferred.lists and work.budget > 0:
+            add_copies(work, live, deferred)
         while deferred.cache_lookups and work.budget > 0:
             prepare_items(work, live, deferred)
         while deferred.queue and work.budget > 0:
@@ -136,6 +144,9 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
         if spec.when and not is_approved and not evaluate_when(live, spec, work.meter):
             cause = Cause("expression", f"the `when` condition is false: {spec.when}")
             work.emit(ev.TaskEnded(workflow, name, "skipped", cause, _is_blocked(live, name)))
+            return
+        if spec.foreach is not None and live.dag.awaits_list(name):
+            work.state.deferred_work_for(live).lists[name] = None
             return
         foreach, item_count = None, 1
         if spec.is_fanout:

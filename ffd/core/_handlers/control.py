@@ -25,6 +25,7 @@ from ffd.core._quota.tenant_rules import max_priority
 from ffd.core._scheduler.fit.feasibility import refuse_roles
 from ffd.core._state.apply import State
 from ffd.core._state.reload import load_ended
+from ffd.core._workflow.computed_lists import discarded_tasks, kept_expansions
 from ffd.core._workflow.live import RETRYABLE_STATES, LiveWorkflow
 from ffd.core._workflow.requeue_plan import plan_requeue
 from ffd.core._workflow.retry_code import older_code_error, with_downstream
@@ -156,7 +157,7 @@ def retry(work: StepContext, command: Retry) -> None:
         review = review_retry(live, command)
         plan = review.plan
         if command.mended is not None:
-            check_retry_fits(state, command.mended, plan.names())
+            check_retry_fits(state, review.diff.dag.spec, plan.names())
         check_weakened_gates(live, review.weakened_gates, command)
         if (plan.lost or plan.lost_checkpoints) and not command.may_lose:
             raise discarded_results_error(row, plan.lost, plan.lost_checkpoints, review.resumable)
@@ -201,7 +202,8 @@ def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None
 def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
     """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself."""
     row, diff, plan = live.row, review.diff, review.plan
-    waiting = tuple(name for name in plan.waiting if name in live.tasks)
+    discarded = discarded_tasks(diff.dag, plan.names())
+    waiting = tuple(name for name in plan.waiting if name in live.tasks and name not in discarded)
     tasks = diff.dag.tasks
     need_approval = tuple(name for name, _ in plan.partly if tasks[name].approve)
     partly = [entry for entry in plan.partly if entry[0] not in need_approval]
@@ -226,12 +228,14 @@ def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: 
         only=command.task,
         code=command.code,
         code_commit=command.code_commit,
-        older_code=with_downstream(diff.dag, review.older_code),
+        older_code=tuple(name for name in with_downstream(diff.dag, review.older_code) if name not in discarded),
         continued=command.continue_tasks,
+        expansions=kept_expansions(diff.dag, plan.names()),
+        removed=tuple(name for name in live.tasks if name in discarded or name not in tasks),
     )
     if command.mended is None:
         return event
-    return replace(event, mended=compact_row(msgspec.msgpack.encode(diff.dag.spec)), params=diff.params)
+    return replace(event, mended=compact_row(msgspec.msgpack.encode(diff.dag.definition)), params=diff.params)
 
 
 def loaded_state(rows: Any, state: State) -> State | None:

@@ -181,7 +181,7 @@ def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
 def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
     """Exempt a task, or those of its items that have infeasible requests of their own, from `max_parallel`."""
     task, vertex = live.tasks[name], live.dag.vertices[name]
-    if task.row.state != "open" or not (vertex.spec.max_parallel or live.dag.spec.max_parallel):
+    if task.row.state != "open" or not live.dag.has_bound(name):
         return
     if vertex.spec.request_fields:
         specs = enumerate((vertex.variant(request).spec for request in task.row.requests), 1)

@@ -109,7 +109,7 @@ def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: Res
             live.row.id,
             command.task,
             command.by,
-            compact_row(msgspec.msgpack.encode(diff.dag.spec)),
+            compact_row(msgspec.msgpack.encode(diff.dag.definition)),
             diff.params,
             diff.given,
             command.file_digests,
@@ -119,6 +119,7 @@ def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: Res
             review.outdated_checkpoints,
             with_downstream(diff.dag, (*review.older_code, *review.outdated_items)),
             review.weakened_gates,
+            diff.dag.computed.expansions,
         )
     )
     work.contents.clear()
@@ -178,7 +179,7 @@ def _select_items(live: LiveWorkflow, command: Restart) -> Items:
 def _check_update(state: State, live: LiveWorkflow, command: Restart, review: RestartReview) -> None:
     """Raise `Refusal` if the sender may not make the update, or if it cannot be made at this moment."""
     for name in review.gates:
-        approvers = live.dag.tasks[name].approve
+        approvers = live.dag.with_templates().tasks[name].approve
         if not may_approve(approvers, command):
             raise Refusal(
                 f"{command.by or 'an unnamed user'} is not allowed to change the approval of {live.handle}/{name}, "

@@ -29,6 +29,7 @@ class DeferredWork:
     Attributes:
         retries: (task, next item index) for each retried task whose unsuccessful items must still be made ready.
         evaluations: Waiting tasks that can be evaluated because enough of their dependencies have finished.
+        lists: Waiting join tasks whose computed lists can be evaluated.
         queue: (task, item indices) for ready items that have not been added to the ready queue yet.
         cache_lookups: (task, item indices) for ready items that need a cache lookup or a per-item resource request
             before they can be queued.
@@ -36,18 +37,24 @@ class DeferredWork:
             have finished or are stopping.
     """
 
-    __slots__ = ("cache_lookups", "evaluations", "finalize_from", "queue", "retries")
+    __slots__ = ("cache_lookups", "evaluations", "lists", "finalize_from", "queue", "retries")
 
     def __init__(self) -> None:
         self.retries: deque[tuple[str, int]] = deque()
         self.evaluations: deque[str] = deque()
+        self.lists: dict[str, None] = {}
         self.queue: deque[tuple[str, Sequence[int]]] = deque()
         self.cache_lookups: deque[tuple[str, Sequence[int]]] = deque()
         self.finalize_from: tuple[int, int] | None = None
 
     def __bool__(self) -> bool:
         return bool(
-            self.retries or self.evaluations or self.queue or self.cache_lookups or self.finalize_from is not None
+            self.retries
+            or self.evaluations
+            or self.lists
+            or self.queue
+            or self.cache_lookups
+            or self.finalize_from is not None
         )
 
     def is_queued(self, name: str, number: int) -> bool:

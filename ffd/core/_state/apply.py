@@ -19,7 +19,7 @@ from ffd.core._quota.tenant_rules import max_run_ms
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW
 from ffd.core._resources import amounts_on
 from ffd.core._role_request import resources_of_rank
-from ffd.core._state import apply_recovery, apply_requeue, apply_restart, apply_retry
+from ffd.core._state import apply_graph, apply_recovery, apply_requeue, apply_restart, apply_retry
 from ffd.core._state.apply_numbers import (
     attempts_skipped,
     leave_lost_checkpoints,
@@ -224,6 +224,8 @@ class State(TenantState):
         live, task = self._transition_task(e.workflow, e.task, TASK_ENDED[e.state])
         task.row.ended_at_ms, task.row.cause, task.row.blocked = at_ms, e.cause, e.blocked
         self._count_ended_task(live, task)
+        if live.dag.has_bounds and e.task in live.dag.limited:
+            self._enqueue_granted(live, live.release_copy_slots(e.task))
         if e.state == "failed" and e.cause and live.row.cause is None and not live.dag.is_failure_allowed(e.task):
             self._touch(e.workflow).row.cause = replace(e.cause, task=e.task)  # the workflow reports its first failure
 
@@ -468,6 +470,7 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.WorkflowEnded: State._workflow_ended,
     ev.WorkflowForgotten: State._workflow_forgotten,
     ev.WorkflowReopened: apply_retry.workflow_reopened,
+    ev.CopiesAdded: apply_graph.copies_added,
     ev.ItemsRequeued: apply_requeue.items_requeued,
     ev.WorkflowUpdated: apply_restart.workflow_updated,
     ev.TaskRestarted: apply_restart.task_restarted,

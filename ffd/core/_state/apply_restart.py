@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from ffd.core import events as ev
 from ffd.core._state.persistence import PersistentState
+from ffd.core._workflow.computed_copies import run_dag
 from ffd.core._workflow.dag import dag_of
 from ffd.core._workflow.live import WAITING, LiveWorkflow
 from ffd.core.model import Attempt, Task, Workflow
@@ -39,7 +40,9 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
     row.mended, row.params, row.given, row.file_digests = e.spec, e.params, e.given, e.file_digests
     row.retried_by = e.by
     _set_code(row, e.code, e.code_commit)
-    live.dag, live.critical_paths, live.upstream_artifacts = dag_of(e.spec), [], {}
+    row.expansions = e.expansions
+    live.dag = run_dag(dag_of(e.spec), e.expansions, live.dag.names)
+    live.critical_paths, live.upstream_artifacts = [], {}
     for name, task in live.tasks.items():
         task.vertex = live.dag.vertices[name]
     set_flag(state, live, "was_updated", (e.task,))

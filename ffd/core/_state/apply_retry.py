@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from ffd.core import events as ev
 from ffd.core._lifecycle import ITEM, TASK, WORKFLOW, advance
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW
 from ffd.core._state import apply_restart
+from ffd.core._state.apply_graph import replace_graph
 from ffd.core._state.apply_numbers import (
     skips_of,
 )
 from ffd.core._state.persistence import PersistentState
-from ffd.core._workflow.dag import dag_of
-from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow
+from ffd.core._workflow.computed_copies import run_dag
+from ffd.core._workflow.computed_lists import used_directories
+from ffd.core._workflow.dag import Dag, dag_of
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.model import (
     AttemptId,
     Task,
-    _Skip,
 )
 
 
@@ -34,7 +34,10 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         row.code, row.code_commit, row.base_dir = e.code, e.code_commit, ""
     since_round = row.round if e.notes_round else 0
     if e.mended:
-        _replace_spec(state, live, e.mended, e.params, since_round)
+        row.mended, row.params = e.mended, e.params
+        _replace_spec(state, live, run_dag(dag_of(e.mended), e.expansions), since_round)
+    elif len(e.expansions) != len(row.expansions):
+        _replace_spec(state, live, run_dag(Dag(live.dag.definition), e.expansions), since_round)
     for name in e.waiting:
         _reset_task(state, live, name, since_round, forgets=e.forgets)
     for name in e.continued:
@@ -66,38 +69,12 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         state._queue(live, name, numbers)
 
 
-def _replace_spec(
-    state: PersistentState, live: LiveWorkflow, encoded_spec: bytes, params: dict[str, Any], since_round: int
-) -> None:
-    """Switch the workflow to an updated definition during a manual retry.
-
-    Tasks that exist in both definitions keep their state. The highest attempt number of each removed task is saved.
-    If a later update adds the task again, its attempt numbers continue from there, so attempt IDs stay unique.
-    """
-    row, dag, old = live.row, dag_of(encoded_spec), live.tasks
-    removed = dict(row.gone)
-    for name, task in old.items():
-        if name not in dag.vertices:
-            removed[name] = task.highest_attempt
-    tasks: dict[str, LiveTask] = {}
-    for name, vertex in dag.vertices.items():
-        if name in old:
-            tasks[name] = old[name]
-            tasks[name].vertex = vertex
-            continue
-        attempts = removed.pop(name, None)
-        new = WAITING
-        if attempts is not None:
-            new = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
-            if row.id < state.restored_below:  # it is no longer known which of the earlier attempts were lost
-                new.skips = (_Skip(attempts, 0, {}, ()),)
-        tasks[name] = LiveTask(new, vertex, len(vertex.spec.needs))
-        state._dirty_tasks[(row.id, name)] = new
-    state._count_live_items(row, sum(max(1, len(task.items)) for task in tasks.values()))
-    state._count_live_items(row, -sum(max(1, len(task.items)) for task in old.values()))
-    row.mended, row.params, row.gone = encoded_spec, params, removed
-    live.dag, live.tasks, live.critical_paths = dag, tasks, []
-    state._clear_lookup_cache()
+def _replace_spec(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
+    """Switch to the graph of a retry, and remember which run directories its computed copies must not reuse."""
+    if dag.computed.templates or live.dag.computed.templates:
+        kept = {copy.prefix for copy in dag.spec.subworkflows}
+        live.row.removed_copies = {key: used for key, used in used_directories(live).items() if key not in kept}
+    replace_graph(state, live, dag, since_round)
 
 
 def _reset_task(state: PersistentState, live: LiveWorkflow, name: str, since_round: int, *, forgets: bool) -> None:

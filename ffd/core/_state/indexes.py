@@ -38,6 +38,7 @@ from ffd.core._quota.tenant_rules import capped_duration_ms, max_run_ms
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW, TenantTree
 from ffd.core._role_request import RoleRequest, by_rank, on_nodes, resources_of_rank
 from ffd.core._state.allocations import Allocations
+from ffd.core._workflow.computed_copies import run_dag
 from ffd.core._workflow.dag import Dag, dag_of, has_queue_timer
 from ffd.core._workflow.duration_estimates import DurationEstimates, estimate_key, estimate_ms
 from ffd.core._workflow.live import LiveTask, LiveWorkflow, SchedulableItems
@@ -240,12 +241,16 @@ class IndexedState(EligibilitySource):
 
     # --------------------------------------------------------------------------------------------------- indexes
 
-    def _add_workflow(self, row: Workflow, tasks: dict[str, LiveTask] | None = None) -> LiveWorkflow:
+    def _add_workflow(
+        self, row: Workflow, tasks: dict[str, LiveTask] | None = None, dag: Dag | None = None
+    ) -> LiveWorkflow:
         tenancy, path = self.tenancy, row.user_tenant or row.project
         if path not in tenancy.nodes and len(tenancy.nodes) + tenancy.new_count(path) > self.limits.tenants_count:
             tenancy.drop_idle()
             self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
-        dag, prebuilt = dag_of(row.mended) if row.mended else self.dags[row.spec], self.prebuilt
+        if dag is None:
+            dag = run_dag(dag_of(row.mended) if row.mended else self.dags[row.spec], row.expansions)
+        prebuilt = self.prebuilt
         if prebuilt is not None and prebuilt.dag is dag:
             tasks = prebuilt.tasks
         live = LiveWorkflow(row, dag, tenancy.tenant(path), tasks)

@@ -207,11 +207,13 @@ class PersistentState(IndexedState):
         other = loaded.workflows.pop(workflow)
         row, tasks = other.row, other.tasks
         dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
-        if not row.mended and dag is not other.dag:  # share the DAG that is already in memory
+        if row.mended or other.dag.computed.templates:
+            dag = other.dag
+        if dag is not other.dag:  # share the DAG that is already in memory
             for name, task in tasks.items():
                 task.vertex = dag.vertices[name]
         self._count_live_items(row, loaded.item_count - len(tasks))
-        live = self._add_workflow(row, tasks)
+        live = self._add_workflow(row, tasks, dag)
         self._recount_dependencies(live)
         return live
 
@@ -247,6 +249,7 @@ class PersistentState(IndexedState):
             name: [n for n, item in enumerate(task.items) if item.state == "ready"] for name, task in live.tasks.items()
         }
         if live.dag.has_bounds:
+            live.restore_copy_slots()
             ready = {name: self._restore_slots(live, name, numbers) for name, numbers in ready.items()}
         for name, numbers in ready.items():
             if numbers:
@@ -254,9 +257,12 @@ class PersistentState(IndexedState):
 
     def _recount_dependencies(self, live: LiveWorkflow) -> None:
         """Recompute a workflow's counts of unfinished tasks and unmet dependencies. Reset its `max_parallel` usage."""
-        live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
         live.clear_slots()
         live.fingerprints = None
+        self._count_dependencies(live)
+
+    def _count_dependencies(self, live: LiveWorkflow) -> None:
+        live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
         for task in live.tasks.values():
             task.unfinished_needs = task.unmet = len(task.vertex.spec.needs)
         for task in live.tasks.values():

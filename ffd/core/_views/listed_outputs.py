@@ -24,7 +24,7 @@ def listed_outputs(live: LiveWorkflow) -> tuple[dict[str, Any], int]:
     if best := best_trial(live):
         outputs[f"{best.task}.{best.output}.best"] = best.value
     omitted_count = 0
-    for name in live.dag.names:
+    for name in live.dag.file_order:
         task = live.tasks[name]
         if task.row.state != "succeeded" or live.dag.tasks[name].is_workflow:  # its own tasks have the outputs
             continue

@@ -29,6 +29,7 @@ from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.requeue_plan import plan_requeue
 from ffd.core._workflow.retry_plan import RetryPlan
 from ffd.core._workflow.retry_review import review_retry
+from ffd.core._workflow.same_work import visible_params
 from ffd.core._workflow.skipped_attempts import attempt_numbers
 from ffd.core._workflow.subworkflows import failed_inner_task
 from ffd.core.commands import Retry
@@ -116,8 +117,9 @@ def task_display_state(task: LiveTask, counts: dict[str, int]) -> str:
 def task_pages(state: State, workflow: int, after: str = "", limit: int = 1000, now_ms: int = 0) -> list[TaskPage]:
     """List a workflow's tasks in definition order, with `finally` tasks last, starting after the task `after`."""
     live = state.workflows[workflow]
-    start = live.dag.vertices[after].order + 1 if after in live.dag.vertices else 0
-    return [_task_page(state, live, name, now_ms or state.now_ms) for name in live.dag.names[start : start + limit]]
+    start = live.dag.position(after) + 1 if after in live.dag.vertices else 0
+    names = live.dag.file_order[start : start + limit]
+    return [_task_page(state, live, name, now_ms or state.now_ms) for name in names]
 
 
 def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> TaskPage:
@@ -328,7 +330,7 @@ def retry_preview(live: LiveWorkflow, command: Retry) -> RetryPage:
 def _plan_page(live: LiveWorkflow, dag: Dag, plan: RetryPlan) -> RetryPage:
     row, existing = live.row, live.tasks
     names, counts = plan.names(), dict(plan.partly)
-    shown = [name for name in dag.names if name in names][:MAX_RETRY_PREVIEW_TASKS]
+    shown = [name for name in dag.file_order if name in names][:MAX_RETRY_PREVIEW_TASKS]
     pages = [
         RetryTaskPage(
             task=name,
@@ -452,6 +454,8 @@ def task_inputs(state: State, attempt: AttemptId) -> dict[str, Any]:
     for prefix in _subworkflow_prefixes(live, attempt.task):
         outputs = {**outputs, **_within(prefix, outputs)}
         params, start = _within(prefix, params), start + prefix
+    if attempt.task in live.dag.enclosing:
+        params = dict(visible_params(live.dag, live.row.params, attempt.task))
     params = {name: value for name, value in params.items() if not _is_subworkflow_param(live, start, name)}
     return {
         "workflow": live.row.id,

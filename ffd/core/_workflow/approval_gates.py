@@ -58,6 +58,7 @@ def skipped_rejection(live: LiveWorkflow) -> Cause | None:
 
 def weakened_gates(old: Dag, new: Dag) -> list[str]:
     """Return the gates of `old` that `new` removes, opens to other approvers, or lets a protected task bypass."""
+    old, new = old.with_templates(), new.with_templates()
     suspects: dict[str, None] = {}  # only a gate upstream of a removed dependency can have been bypassed
     for name, task in old.tasks.items():
         if name in new.tasks:
@@ -70,6 +71,7 @@ def weakened_gates(old: Dag, new: Dag) -> list[str]:
         if task.approve
         and (
             _is_weakened(task, new.tasks.get(name))
+            or not _computed_lists(name, new) <= _computed_lists(name, old)
             or _can_be_skipped_from_upstream(name, old, new)
             or (name in suspects and _is_bypassed(name, old, new))
         )
@@ -83,6 +85,11 @@ def _is_weakened(old: Task, new: Task | None) -> bool:
     has_items = new.foreach is None or (isinstance(new.foreach, tuple) and bool(new.foreach))
     loses_combinations = all(old.matrix.values()) and not all(new.matrix.values())
     return new.when not in ("", old.when) or loses_combinations or not (has_items or new.foreach == old.foreach)
+
+
+def _computed_lists(name: str, dag: Dag) -> set[str]:
+    """Return the expressions of the lists that decide whether a task of a template gets any copy."""
+    return {copy.template.foreach for copy in dag.enclosing.get(name, ()) if copy.template is not None}
 
 
 def _can_be_skipped_from_upstream(gate: str, old: Dag, new: Dag) -> bool:

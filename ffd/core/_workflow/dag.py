@@ -1,12 +1,14 @@
 """The dependency graph (DAG) of a workflow definition, with critical paths and other derived data.
 
 All workflows with the same spec share one read-only `Dag`, so it must not hold the state of any particular run.
+A run with computed lists has a `Dag` of its own instead (see `computed_copies`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import lru_cache
+from typing import Any, Final
 
 import msgspec
 
@@ -18,6 +20,7 @@ from ffd.core._workflow.duration_estimates import estimate_key, estimate_ms
 from ffd.core._workflow.interruptible import interruptible
 from ffd.core._workflow.outcomes import SATISFYING_OUTCOMES
 from ffd.core._workflow.spec_rows import decode_spec
+from ffd.core.model import _Expansions
 from ffd.core.spec import (
     INTERN_CACHE_SIZE,
     Gang,
@@ -38,7 +41,8 @@ class Vertex:
     """A task and its position in the dependency graph.
 
     Attributes:
-        order: The task's index in the workflow file, with `finally` tasks last.
+        order: The task's index in the workflow file, with `finally` tasks last. Tasks that join a running workflow
+            get the next indexes instead, because the scheduler refers to tasks by index.
         ask: The request that the scheduler uses for the task's gang (see `_role_request`).
         children: The tasks that depend directly on this task, each with the outcomes that satisfy the dependency. Edges
             never connect main tasks and `finally` tasks.
@@ -109,11 +113,28 @@ def _cached_amounts(request: Resources, replicas: int, models: tuple[str, ...]) 
     return amounts_on(request, replicas, models)
 
 
+class ComputedCopies(msgspec.Struct, frozen=True):
+    """What a run's graph was made from, if it has sub-workflows with computed lists."""
+
+    definition: Spec  # as it is stored
+    with_templates: Spec  # has both the templates and their copies
+    templates: dict[str, SubworkflowCopy]  # by join task
+    expansions: _Expansions
+    params: dict[str, Any]  # the values that differ between the copies, which `Workflow.params` does not have
+    lists_from: dict[str, list[str]]  # for each task, the joins in `expansions` whose lists it has produced
+
+
+NO_COMPUTED_COPIES: Final = ComputedCopies(Spec("", ()), Spec("", ()), {}, {}, {}, {})
+
+
 class Dag:
     """The dependency graph of a workflow definition.
 
     Attributes:
         tasks: The definitions of all main and `finally` tasks, keyed by name.
+        names: The names of the tasks, by `Vertex.order`.
+        file_order: The same names in the order of the workflow file, with `finally` tasks last.
+        limited: For each main task, those of its `enclosing` copies that have `max_parallel`.
         vertices: The graph vertex of each task, keyed by name.
         copies: For each join task, the copies of its sub-workflow, in item order.
         enclosing: For each task of a sub-workflow, the sub-workflow copies that contain it, outermost first.
@@ -126,16 +147,21 @@ class Dag:
         "_after_failure",
         "_critical_paths",
         "_first_after_failure",
+        "_positions",
         "_programs",
         "_requests",
         "_reverse_order",
         "_scope",
+        "_with_templates",
+        "computed",
         "copies",
         "enclosing",
+        "file_order",
         "finally_names",
         "followers",
         "has_bounds",
         "has_item_requests",
+        "limited",
         "main_names",
         "names",
         "spec",
@@ -143,25 +169,40 @@ class Dag:
         "vertices",
     )
 
-    def __init__(self, spec: Spec) -> None:
+    def __init__(self, spec: Spec, order: tuple[str, ...] = ()) -> None:
+        """Build the graph. The tasks in `order` get the first indexes."""
         self.spec = spec
+        self.computed = NO_COMPUTED_COPIES
+        self._with_templates: Dag | None = None
         self.tasks: dict[str, Task] = {t.name: t for t in (*spec.tasks, *spec.finally_tasks)}
         share_parts(interruptible(self.tasks.values()))
-        self.names: tuple[str, ...] = tuple(self.tasks)
+        self.file_order: tuple[str, ...] = tuple(self.tasks)
+        self.names: tuple[str, ...] = self.file_order
         self.main_names: tuple[str, ...] = self.names[: len(spec.tasks)]
         self.finally_names: tuple[str, ...] = self.names[len(spec.tasks) :]
         self.vertices: dict[str, Vertex] = self._vertices()
+        self._positions: dict[str, int] | None = None
+        if order:
+            self._positions = {name: vertex.order for name, vertex in self.vertices.items()}
+            self.names = tuple(dict.fromkeys((*order, *self.file_order)))
+            for index, name in enumerate(self.names):
+                self.vertices[name].order = index
+        self.limited: dict[str, list[SubworkflowCopy]] = {}
         self.enclosing: dict[str, list[SubworkflowCopy]] = {}
         self.copies: dict[str, list[SubworkflowCopy]] = {}
         for copy in spec.subworkflows:
             self.copies.setdefault(copy.task, []).append(copy)
             for name in copy.tasks:
                 self.enclosing.setdefault(name, []).append(copy)
+                if copy.max_parallel and not self.vertices[name].is_final:
+                    self.limited.setdefault(name, []).append(copy)
         self.followers: dict[str, list[Task]] = {}
         for task in self.tasks.values():
             for name in task.gang.topology_with:
                 self.followers.setdefault(name, []).append(task)
-        self.has_bounds = bool(spec.max_parallel) or any(task.max_parallel for task in self.tasks.values())
+        self.has_bounds = bool(spec.max_parallel or self.limited) or any(
+            task.max_parallel for task in self.tasks.values()
+        )
         self.has_item_requests = any(task.request_fields for task in self.tasks.values())
         self._after_failure: dict[str, frozenset[str]] = {}
         self._first_after_failure: dict[str, int] = {}
@@ -170,6 +211,46 @@ class Dag:
         self._critical_paths: list[int] | None = None
         self._reverse_order: list[tuple[int, str, int, tuple[int, ...]]] | None = None
         self._programs: dict[tuple[str, str, bool, Expect], Program] = {}
+
+    @property
+    def definition(self) -> Spec:
+        """The spec as it is stored, which has templates instead of their copies."""
+        if self.computed.templates:
+            return self.computed.definition
+        return self.spec
+
+    def with_templates(self) -> Dag:
+        """Return a graph that also has the templates' tasks, for checks that must cover future copies."""
+        if not self.computed.templates:
+            return self
+        if self._with_templates is None:
+            self._with_templates = Dag(self.computed.with_templates)
+            self._with_templates.computed = self.computed
+        return self._with_templates
+
+    def awaits_list(self, name: str) -> bool:
+        """Return whether the task is a join whose list has not been computed."""
+        return name in self.computed.templates and name not in self.computed.expansions
+
+    def position(self, name: str) -> int:
+        """Return the task's index in `file_order`."""
+        if self._positions is None:
+            return self.vertices[name].order
+        return self._positions[name]
+
+    def first_finally(self) -> int:
+        """Return the lowest index of a `finally` task. There must be one."""
+        if self._positions is None:
+            return len(self.main_names)
+        return min([self.vertices[name].order for name in self.finally_names])
+
+    def has_bound(self, name: str) -> bool:
+        """Return whether any `max_parallel` applies to the task."""
+        return bool(self.spec.max_parallel or self.tasks[name].max_parallel) or name in self.limited
+
+    def reuse_programs(self, smaller: Dag) -> None:
+        """Take over the compiled expressions of the graph from which this one has grown."""
+        self._programs = smaller._programs
 
     def program(self, task: Task, source: str, *, once: bool, expect: Expect) -> Program:
         """Compile an expression, and cache the result for the lifetime of the DAG.
@@ -274,18 +355,31 @@ class Dag:
         """
         if name not in self._after_failure:
             reached = dict.fromkeys(child for child, ends in self.vertices[name].children if "failed" in ends)
+            for join in self.computed.lists_from.get(name, ()):
+                if join in reached:
+                    reached.update(dict.fromkeys(self.inner_tasks(join)))
             self.add_downstream(reached)
             needs = (need.task for task in reached for need in self.tasks[task].needs)
             self._after_failure[name] = frozenset((*reached, *(n for n in needs if self.tasks[n].resolves_python)))
         return self._after_failure[name]
 
     def add_downstream(self, names: dict[str, None]) -> None:
-        """Add every task that depends on one of `names`, directly or indirectly, to `names`."""
+        """Add every task that depends on one of `names`, directly or indirectly, to `names`.
+
+        The copies for a computed list count as depending on the list's producers.
+        """
         stack = list(names)
         while stack:
-            children = [child for child, _ in self.vertices[stack.pop()].children if child not in names]
+            name = stack.pop()
+            children = [child for child, _ in self.vertices[name].children if child not in names]
+            for join in self.computed.lists_from.get(name, ()):
+                children += [inner for inner in self.inner_tasks(join) if inner not in names]
             names.update(dict.fromkeys(children))
             stack.extend(children)
+
+    def inner_tasks(self, join: str) -> list[str]:
+        """Return the main tasks of all copies of a sub-workflow."""
+        return [name for copy in self.copies.get(join, ()) for name in copy.tasks if not self.vertices[name].is_final]
 
     def first_after_failure(self, name: str) -> int:
         """Return the index of the first task, in file order, that still runs after the task `name` fails.

@@ -29,7 +29,7 @@ from ffd.core._workflow.fanout import binding, item_count
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.skipped_attempts import attempt_numbers
 from ffd.core._workflow.subworkflow_results import required_results, result_sources, results_read
-from ffd.core._workflow.subworkflows import run_state
+from ffd.core._workflow.subworkflows import run_state, task_state
 from ffd.core._workflow.succeeded_items import succeeded_items
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Task, Template, Text
 
@@ -163,13 +163,15 @@ class ExprContext(Mapping[str, Any]):
     # ----------------------------------------------------------------------------------------------------------- lookup
 
     def _param(self, name: str) -> Any:
-        return self._live.row.params[name]
+        if name in self._live.row.params:
+            return self._live.row.params[name]
+        return self._live.dag.computed.params[name]
 
     def _task_field(self, rest: str) -> Any:
         name, _, attribute = rest.partition(".")
         task = self._live.tasks[name]
         if attribute == "state":
-            return task.row.state
+            return task_state(self._live, name)
         if attribute == "attempts":
             if task.row.skips:
                 return max(
@@ -193,6 +195,8 @@ class ExprContext(Mapping[str, Any]):
 
     def _result(self, name: str, key: str) -> Any:
         """Return a result of the sub-workflow `name`. For a fan-out, return a list with one value per copy."""
+        if self._live.dag.awaits_list(name):
+            raise NoValue(f"{name} has no copies, because its list was not computed")
         values = _require_values(self._copy_results(name, key))
         copies = self._live.dag.copies.get(name)
         if copies and not copies[0].label:
@@ -245,6 +249,8 @@ class ExprContext(Mapping[str, Any]):
         if kind == "index":
             return list(items)
         if kind in ("item", "matrix"):
+            if name in self._live.dag.computed.expansions:
+                return [self._live.dag.computed.expansions[name][index].variables[attribute] for index in items]
             task = self._live.dag.tasks[name]
             values = (binding(task, foreach_values(self._live, task), index)[kind] for index in items)
             return [value[key] if key else value for value in values]
@@ -405,8 +411,8 @@ def _subworkflow_outputs(live: LiveWorkflow, name: str) -> dict[str, Any]:
     copies: dict[str, dict[str, Any]] = {}  # task name prefix -> outputs, in reverse order
     prefix_pattern = re.compile(rf"{name}(_\d+)?{SUBWORKFLOW_SEPARATOR}")
     is_fanout = False
-    for order in range(live.dag.vertices[name].order - 1, -1, -1):  # the sub-workflow's tasks directly precede it
-        inner = live.dag.names[order]
+    for position in range(live.dag.position(name) - 1, -1, -1):  # the sub-workflow's tasks directly precede it
+        inner = live.dag.file_order[position]
         start = prefix_pattern.match(inner)
         if start is None:
             break

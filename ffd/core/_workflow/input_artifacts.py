@@ -219,6 +219,10 @@ def referenced_tasks(live: LiveWorkflow, task: Task) -> list[str]:
 def _variables(live: LiveWorkflow, task: Task) -> list[str]:
     foreach = task.foreach.expressions if isinstance(task.foreach, Template) else ()
     expressions = (*sources(task if task.cache is None else replace(task, cache=None)), *foreach)
+    for copy in live.dag.enclosing.get(task.name, ()):  # The item of a computed list can be an artifact.
+        source = live.dag.computed.templates.get(copy.task)
+        if source is not None and source.template is not None:
+            expressions += (source.template.foreach,)
     direct = [name for source in expressions for name in references(source)]
     return direct + variables_behind(live.dag, expressions)
 

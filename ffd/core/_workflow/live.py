@@ -13,11 +13,12 @@ from typing import Any, Final, cast
 
 from ffd.core._queue.groups import NOWHERE, Lane
 from ffd.core._quota.tenant_tree import Tenant
+from ffd.core._workflow.copy_slots import CopySlots
 from ffd.core._workflow.dag import Dag, Vertex
 from ffd.core._workflow.interruptible import interruptible
 from ffd.core._workflow.outcomes import task_outcome
-from ffd.core.model import Item, Summary, Task, Workflow
-from ffd.core.spec import Request
+from ffd.core.model import TERMINAL, Item, Summary, Task, Workflow
+from ffd.core.spec import Request, SubworkflowCopy
 from ffd.core.spec import Task as TaskSpec
 
 RETRYABLE_STATES: Final = frozenset({"failed", "cancelled"})  # a manual retry reruns items in these states
@@ -185,6 +186,7 @@ class LiveWorkflow:
     """
 
     __slots__ = (
+        "_copy_slots",
         "artifact_checks",
         "backlogged",
         "changing_items",
@@ -217,6 +219,7 @@ class LiveWorkflow:
         self.finally_left = len(dag.finally_names)
         self.slot_holders: set[tuple[int, int]] = set()  # for membership tests only; the order is not deterministic
         self.backlogged: list[int] = []
+        self._copy_slots: CopySlots | None = None
         self.infeasible: set[int] = set()  # indices of tasks that cannot run on this cluster and need no slots
         self.infeasible_requests: dict[str, frozenset[int]] = {}  # the same for per-item requests, by their numbers
         # The lanes in which items were queued. A task's current lane can differ once its duration estimate changes.
@@ -303,7 +306,7 @@ class LiveWorkflow:
     def runs_from(self) -> int:
         """Return the index of the first task that can still start in an aborted workflow, or `NOWHERE` if none can."""
         dag, row = self.dag, self.row
-        first = len(dag.main_names) if dag.finally_names and not row.skip_finally else NOWHERE
+        first = dag.first_finally() if dag.finally_names and not row.skip_finally else NOWHERE
         return min(first, dag.first_after_failure(row.cause.task)) if row.cause and self.failure_handlers else first
 
     def is_waiting(self) -> bool:
@@ -350,7 +353,7 @@ class LiveWorkflow:
 
     def is_bounded(self, name: str) -> bool:
         dag = self.dag
-        if not dag.has_bounds or not (dag.spec.max_parallel or dag.tasks[name].max_parallel):
+        if not dag.has_bounds or not dag.has_bound(name):
             return False
         return not self.infeasible or dag.vertices[name].order not in self.infeasible
 
@@ -366,9 +369,43 @@ class LiveWorkflow:
         return requests is not None and self.tasks[name].request_number(number) in requests
 
     def is_full(self, name: str) -> bool:
-        """Return whether the task has reached its own `max_parallel` limit."""
+        """Return whether the task has reached its own `max_parallel` limit, or that of a sub-workflow around it."""
+        if self.blocked_copy(name) is not None:
+            return True
         limit = self.dag.tasks[name].max_parallel
         return bool(limit) and self.tasks[name].active >= limit
+
+    def copy_slots(self) -> CopySlots:
+        if self._copy_slots is None:
+            self._copy_slots = CopySlots()
+        return self._copy_slots
+
+    def blocked_copy(self, name: str) -> SubworkflowCopy | None:
+        """Return the copy of a sub-workflow around the task that `max_parallel` holds back, if there is one."""
+        if name not in self.dag.limited:
+            return None
+        return self.copy_slots().blocked(self.dag.limited[name])
+
+    def has_ended(self, copy: SubworkflowCopy) -> bool:
+        """Return whether all main tasks of a copy of a sub-workflow have ended."""
+        return all(self.tasks[name].row.state in TERMINAL or self.is_finally(name) for name in reversed(copy.tasks))
+
+    def release_copy_slots(self, name: str) -> SchedulableItems:
+        """Free the slots of the copies that end with the task. Return the items that take their place."""
+        for copy in self.dag.limited[name]:
+            if self.has_ended(copy):
+                for order in self.copy_slots().release(copy):
+                    heappush(self.backlogged, order)
+        return self._grant_slots()
+
+    def restore_copy_slots(self) -> None:
+        """Give the free slots of a loaded workflow to the copies that are between two attempts."""
+        for name, copies in self.dag.limited.items():
+            task = self.tasks[name]
+            if task.highest_attempt > task.row.attempts_before:
+                unfinished = [copy for copy in copies if not self.has_ended(copy)]
+                if self.copy_slots().blocked(unfinished) is None:
+                    self.copy_slots().take(unfinished)
 
     def request_slots(self, name: str, numbers: Sequence[int]) -> SchedulableItems:
         """Apply the `max_parallel` limit to newly ready task instances, and return those that can be scheduled now.
@@ -392,6 +429,8 @@ class LiveWorkflow:
         if self.is_bounded(name):
             self.slot_holders.add((self.dag.vertices[name].order, number))
             self.tasks[name].active += 1
+            if name in self.dag.limited:
+                self.copy_slots().take(self.dag.limited[name])
 
     def release_slot(self, name: str, number: int) -> SchedulableItems:
         """Stop counting a task instance toward `max_parallel`. Return the waiting instances that take its place."""
@@ -438,6 +477,7 @@ class LiveWorkflow:
     def clear_slots(self) -> None:
         self.slot_holders, self.backlogged, self.infeasible = set(), [], set()
         self.infeasible_requests = {}
+        self._copy_slots = None
         for task in self.tasks.values():
             task.active, task.backlog = 0, None
 
@@ -451,6 +491,9 @@ class LiveWorkflow:
             order = heappop(self.backlogged)
             name = self.dag.names[order]
             task = self.tasks[name]
+            if (blocked := self.blocked_copy(name)) is not None:
+                self.copy_slots().wait(blocked, order)
+                continue
             numbers = []
             while task.backlog and not self.is_full(name) and not self._is_at_limit():
                 number = task.backlog.popleft()
@@ -462,6 +505,8 @@ class LiveWorkflow:
                 heappush(self.backlogged, order)
             if numbers:
                 granted.append((name, sorted(numbers)))
+                if name in self.dag.limited:
+                    self.copy_slots().take(self.dag.limited[name])
         return granted
 
     def _is_at_limit(self) -> bool:

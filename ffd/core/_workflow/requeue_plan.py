@@ -138,6 +138,9 @@ def _obstacle(live: LiveWorkflow, name: str, downstream: list[str]) -> str:
     """Return why the task's failed items must wait for the end of the workflow, or ""."""
     if live.dag.tasks[name].approve:
         return "it needs a new approval"
+    for other in (name, *downstream):
+        if joins := live.dag.computed.lists_from.get(other):
+            return f"its downstream task {joins[0]} has already computed its list"
     for other in downstream:
         if live.tasks[other].items:
             return f"its downstream task {other} has started"

@@ -26,7 +26,14 @@ from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.live import RETRYABLE_STATES, LiveTask, LiveWorkflow
 from ffd.core._workflow.retry_code import has_new_code
 from ffd.core._workflow.retry_plan import has_results
-from ffd.core._workflow.same_work import Inputs, has_same_checkpoint_path, has_same_items, has_same_work, visible_params
+from ffd.core._workflow.same_work import (
+    Inputs,
+    has_same_checkpoint_path,
+    has_same_items,
+    has_same_work,
+    param_value,
+    visible_params,
+)
 from ffd.core._workflow.spec_diff import SpecDiff, diff_spec
 from ffd.core.commands import Restart
 from ffd.core.model import Task
@@ -136,9 +143,16 @@ def _graph_changes(old: Dag, new: Dag) -> Iterator[str]:
             for field in FIXED_TASK_FIELDS:
                 if getattr(task, field) != getattr(new.tasks[name], field):
                     yield f"change `{field}` of {name}"
+    for join in {**old.computed.templates, **new.computed.templates}:
+        if _list_of(old, join) != _list_of(new, join):
+            yield f"change the list of {join}"
     for attribute, field in FIXED_WORKFLOW_FIELDS.items():
         if getattr(old.spec, attribute) != getattr(new.spec, attribute):
             yield f"change the workflow's `{field}`"
+
+
+def _list_of(dag: Dag, join: str) -> tuple[bool, bool, list[str]]:
+    return join in dag.computed.templates, dag.awaits_list(join), [copy.label for copy in dag.copies.get(join, ())]
 
 
 def _task_changes(live: LiveWorkflow, target: str, old: Inputs, new: Inputs) -> Iterator[str]:
@@ -183,7 +197,7 @@ def moved_checkpoints(name: str, old: Inputs, new: Inputs, *, has_code: bool) ->
         sources = task.workdir.expressions if isinstance(task.workdir, Template) else ()
         used = [each.removeprefix("params.") for source in sources for each in sorted(references(source))]
         return {
-            "workdir": (task.workdir, [inputs.params.get(each) for each in used]),
+            "workdir": (task.workdir, [param_value(inputs, each) for each in used]),
             "volumes": [volume for volume in task.volumes if not volume.read_only],
             "template": task.template,
             "inputs": has_code or any(variable.startswith(INPUT) for variable in task.env),

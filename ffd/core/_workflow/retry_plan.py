@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from ffd.core._text import did_you_mean, some
 from ffd.core._workflow.checkpoint_owner import checkpoint_owner
+from ffd.core._workflow.computed_lists import discarded_tasks
 from ffd.core._workflow.dag import Dag, is_met
 from ffd.core._workflow.input_artifacts import producers_of_lost_inputs
 from ffd.core._workflow.live import RETRYABLE_STATES, LiveTask, LiveWorkflow
@@ -185,13 +186,14 @@ def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None
     dag.add_downstream(rerun)
     if main:
         rerun.update(dict.fromkeys(finally_tasks_to_rerun(live, dag, {*rerun, *changed})))
+    reset = {*changed, *lost, *discarded_tasks(dag, rerun)}
     waiting: list[str] = []
     partly: list[tuple[str, int]] = []
     for name in filter(rerun.__contains__, dag.names):
         is_downstream = any(need.task in rerun for need in dag.tasks[name].needs) or (
             main and dag.vertices[name].is_final
         )
-        items = () if is_downstream or name in changed or name in lost else live.tasks[name].items
+        items = () if is_downstream or name in reset else live.tasks[name].items
         if items and name in diff.continued:
             partly.append((name, len(items)))
         elif items and live.tasks[name].failed + live.tasks[name].cancelled:

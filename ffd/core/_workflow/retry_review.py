@@ -14,7 +14,9 @@ from msgspec.structs import replace
 from ffd.core._text import some
 from ffd.core._workflow.approval_gates import may_approve, outdated_approvals, weakened_gates
 from ffd.core._workflow.checkpoint_owner import checkpoint_owner
+from ffd.core._workflow.computed_lists import discarded_tasks
 from ffd.core._workflow.live import RETRYABLE_STATES, LiveWorkflow
+from ffd.core._workflow.outcomes import is_rejected
 from ffd.core._workflow.retry_code import has_new_code, kept_from_older_code
 from ffd.core._workflow.retry_continue import (
     check_continued_tasks,
@@ -114,12 +116,21 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
         () if command.keep_checkpoints else tuple(resumable),
         tuple(name for name in edited if has_results(live.tasks[name])),
         tuple(name for name in resumed if name in partly and has_checkpoints(live.tasks[name], in_any_path=True)),
-        tuple(weakened_gates(live.dag, diff.dag)) if command.mended else (),
+        _weakened_gates(live, diff, plan),
         older_code=kept_from_older_code(live, diff.dag, reset, is_new_code),
     )
     reminder = (SAME_CODE_WARNING,) if row.code and command.mended is None else ()
     warnings = (*_warnings(live, review, reasked, old, new), *_fresh_start_warnings(live, command, plan, old, new))
     return replace(review, warnings=(*warnings, *reminder))
+
+
+def _weakened_gates(live: LiveWorkflow, diff: SpecDiff, plan: RetryPlan) -> tuple[str, ...]:
+    """Return the gates that an updated file weakens, and the rejected ones that a new list could leave out."""
+    discarded = discarded_tasks(diff.dag, plan.names())
+    gates = [name for name in discarded if name in live.tasks and is_rejected(live.tasks[name].row)]
+    if diff.dag is not live.dag:
+        gates += weakened_gates(live.dag, diff.dag)
+    return tuple(dict.fromkeys(gates))
 
 
 def _fresh_start_warnings(

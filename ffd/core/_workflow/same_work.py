@@ -24,6 +24,7 @@ import msgspec
 from ffd.core._document.cache import input_sources, outputs_read, requires_same_result, template_sources
 from ffd.core._expr import references
 from ffd.core._roles import role_tasks
+from ffd.core._workflow.computed_copies import list_producers
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.subworkflow_results import results_read, sources_behind, variables_behind
@@ -52,6 +53,11 @@ class Inputs(NamedTuple):
     dag: Dag
     params: Mapping[str, Any]
     file_digests: Mapping[str, str]
+
+
+def param_value(inputs: Inputs, name: str) -> Any:
+    """Return a param of the workflow or of a computed copy, or None if there is no such param."""
+    return inputs.params.get(name, inputs.dag.computed.params.get(name))
 
 
 def program(task: Task, name: str) -> tuple[list[Any], tuple[Any, ...]]:
@@ -93,7 +99,7 @@ def visible_params(dag: Dag, params: Mapping[str, Any], name: str) -> Mapping[st
     copies = dag.enclosing.get(name)
     if not copies:
         return params
-    prefix = copies[-1].prefix
+    prefix = copies[-1].template_prefix or copies[-1].prefix
     return {param.removeprefix(prefix): value for param, value in params.items() if param.startswith(prefix)}
 
 
@@ -139,7 +145,25 @@ def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
         found[need.task] = None
         if not parent.items and not (is_direct and _depends_on_inner_task(live.dag, task, need)):
             stack += ((earlier, False) for earlier in parent.vertex.spec.needs)
+    found.update(dict.fromkeys(_producers_of_paths(live, task.name)))
     return sorted(found)
+
+
+def _producers_of_paths(live: LiveWorkflow, name: str) -> list[str]:
+    """Return the tasks that computed the items of the copies around a task, for the items that look like paths."""
+    dag = live.dag
+    producers: list[str] = []
+    for copy in dag.enclosing.get(name, ()):
+        if copy.task not in dag.computed.expansions:
+            continue
+        index = int(copy.prefix.removeprefix(copy.task).strip("_"))
+        if _has_path([dag.computed.expansions[copy.task][index].variables["item"]]):
+            template = dag.computed.templates[copy.task]
+            assert template.template is not None
+            behind = variables_behind(dag, [template.template.foreach])
+            producers += list_producers(template)
+            producers += [variable.split(".")[1] for variable in behind if variable.startswith("tasks.")]
+    return producers
 
 
 def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
@@ -155,7 +179,11 @@ def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
 def _passes_path(parent: LiveTask, task: Task, indirect: list[str]) -> bool:
     """Return whether `task` reads an output of `parent` that looks like a path, whose data may have changed."""
     outputs = outputs_read(task, parent.vertex.spec, indirect)
-    values = [item.outputs.get(output) for item in parent.items if item.outputs for output in outputs]
+    return _has_path([item.outputs.get(output) for item in parent.items if item.outputs for output in outputs])
+
+
+def _has_path(values: list[Any]) -> bool:
+    """Return whether a string anywhere in the JSON values looks like a path. This consumes the list."""
     while values:
         value = values.pop()
         if isinstance(value, str) and _PATH.search(value):
@@ -244,5 +272,5 @@ def _params_in(sources: Iterable[str], inputs: Inputs) -> dict[str, Any]:
     for behind in results.values():
         expressions += behind
     names = (name for source in expressions for name in references(source))
-    values = {name: inputs.params.get(name.removeprefix("params.")) for name in names if name.startswith("params.")}
+    values = {name: param_value(inputs, name.removeprefix("params.")) for name in names if name.startswith("params.")}
     return {**values, **{f"tasks.{result}": behind for result, behind in results.items()}}

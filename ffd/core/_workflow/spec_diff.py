@@ -12,8 +12,9 @@ from typing import Any
 import msgspec
 
 from ffd.core._document import resolve_params
+from ffd.core._workflow.computed_lists import updated_dag
 from ffd.core._workflow.dag import Dag
-from ffd.core._workflow.live import LiveWorkflow
+from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow
 from ffd.core._workflow.same_work import Inputs, has_same_work
 from ffd.core._workflow.subworkflows import with_previous_run_dirs
 from ffd.core.spec import Spec
@@ -39,11 +40,13 @@ def diff_spec(
     A param keeps the value that a user set, unless `given` overrides it. Other params get their new defaults.
     `file_digests` holds the current digests of `cache.files`. Raise `Refusal` if a param is missing or invalid.
     """
-    row, dag = live.row, Dag(with_previous_run_dirs(spec, live.dag))
+    row = live.row
     declared = {param.name for param in spec.params}
     values = {name: value for name, value in given_params(live).items() if name in declared} | dict(given)
+    params = resolve_params(spec, values)
+    dag = updated_dag(live, Dag(with_previous_run_dirs(spec, live.dag.with_templates())), params)
     old = Inputs(live.dag, row.params, row.file_digests)
-    new = Inputs(dag, resolve_params(spec, values), row.file_digests if file_digests is None else file_digests)
+    new = Inputs(dag, params, row.file_digests if file_digests is None else file_digests)
     gone = tuple(name for name in live.dag.names if name not in dag.tasks)
     loses_main_task = any(name not in dag.vertices or dag.vertices[name].is_final for name in live.dag.main_names)
     changed = [
@@ -51,10 +54,36 @@ def diff_spec(
         for name, task in dag.tasks.items()
         if name not in live.tasks
         or not has_same_work(live.tasks[name], old, new)
+        or _generations(live.dag, name) != _generations(dag, name)
+        or not _awaits_same_copies(name, old, new)
         or (live.tasks[name].row.state == "failed" and task.allow_failure != live.dag.tasks[name].allow_failure)
         or (loses_main_task and dag.vertices[name].is_final)  # `run.state` may change
     ]
     return SpecDiff(dag, dict(new.params), frozenset(changed), gone, tuple(sorted(values)))
+
+
+def _generations(dag: Dag, name: str) -> dict[str, int]:
+    """Return what changes when a computed copy around the task gets another value, and with it new directories."""
+    return {copy.prefix: copy.generation for copy in dag.enclosing.get(name, ()) if copy.generation}
+
+
+def _awaits_same_copies(name: str, old: Inputs, new: Inputs) -> bool:
+    """Compare the templates of a join that has no list yet. Return True for any other task."""
+    if not old.dag.awaits_list(name) or not new.dag.awaits_list(name):
+        return old.dag.awaits_list(name) == new.dag.awaits_list(name)
+    template = old.dag.computed.templates[name]
+    old = Inputs(old.dag.with_templates(), old.params, old.file_digests)
+    new = Inputs(new.dag.with_templates(), new.params, new.file_digests)
+    for inner in template.tasks:
+        if _templates_around(old.dag, inner) != _templates_around(new.dag, inner):
+            return False
+        if not has_same_work(LiveTask(WAITING, old.dag.vertices[inner]), old, new):
+            return False
+    return True
+
+
+def _templates_around(dag: Dag, name: str) -> list[Any]:
+    return [(copy.tasks, copy.template, copy.late_params) for copy in dag.enclosing.get(name, ()) if copy.template]
 
 
 def given_params(live: LiveWorkflow) -> dict[str, Any]:

@@ -20,11 +20,14 @@ def run_subdir(dag: Dag, name: str) -> str:
     """Return the task's run directory relative to that of the whole workflow, or "" if they are the same.
 
     For example, if `trial` and `fold` are both sweeps, the task `trial_0__fold_2__fit` gets `trial_0/fold_2`.
+    If a retry computes another value for `trial_0`, its directory becomes `trial_0-2`.
     """
     parts, parent_prefix = [], ""
     for copy in dag.enclosing.get(name, ()):
         if copy.has_run_dir:
             parts.append(copy.prefix.removeprefix(parent_prefix).removesuffix(SUBWORKFLOW_SEPARATOR))
+            if copy.generation:
+                parts[-1] += f"-{copy.generation + 1}"
             parent_prefix = copy.prefix
     return "/".join(parts)
 
@@ -52,6 +55,15 @@ def run_state(live: LiveWorkflow, name: str) -> str:
     tasks = _main_tasks(live, copies[-1])
     outcomes = {task.row.state for task in tasks if not (task.row.state == "failed" and task.vertex.spec.allow_failure)}
     return next((state for state in ("failed", "cancelled") if state in outcomes), "succeeded")
+
+
+def task_state(live: LiveWorkflow, name: str) -> str:
+    """Return `tasks.<name>.state`. For copies that are known at submission, the compiler adds this check."""
+    if name in live.dag.computed.expansions:
+        for inner in live.dag.inner_tasks(name):
+            if live.tasks[inner].row.state == "failed" and not live.dag.tasks[inner].allow_failure:
+                return "failed"
+    return live.tasks[name].row.state
 
 
 def unstarted_subworkflow(live: LiveWorkflow, name: str) -> str:
@@ -123,8 +135,8 @@ def failing_inner_task(live: LiveWorkflow, name: str) -> str:
     if not dag.tasks[name].is_workflow:
         return ""
     first_failure = live.row.cause.task if live.row.cause else ""
-    for order in range(dag.vertices[name].order - 1, -1, -1):
-        inner = dag.names[order]
+    for position in range(dag.position(name) - 1, -1, -1):
+        inner = dag.file_order[position]
         index, separator, _ = inner.removeprefix(name).partition(SUBWORKFLOW_SEPARATOR)
         if not (inner.startswith(name) and separator and (not index or (index[0] == "_" and index[1:].isdigit()))):
             break

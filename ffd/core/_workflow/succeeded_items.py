@@ -41,7 +41,7 @@ def _succeeded_copies(live: LiveWorkflow, name: str) -> dict[int, dict[str, Any]
     """Return the outputs of each copy of a sub-workflow that ran without failing, keyed by index."""
     pattern = re.compile(rf"{name}_(\d+){SUBWORKFLOW_SEPARATOR}")
     copies: dict[int, list[LiveTask]] = {}
-    for inner in live.dag.names[: live.dag.vertices[name].order]:
+    for inner in live.dag.file_order[: live.dag.position(name)]:
         if match := pattern.match(inner):
             copies.setdefault(int(match[1]), []).append(live.tasks[inner])
     return {

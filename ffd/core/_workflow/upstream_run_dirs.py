@@ -22,8 +22,8 @@ from ffd.core.effects import Launch
 from ffd.core.spec import SUBWORKFLOW_SEPARATOR
 
 MAX_DIRECTORIES_COUNT: Final = 20
-_INDEX: Final = re.compile(r"_\d+(?=/|$)")
-_LATER_COPY: Final = re.compile(r"_[1-9]\d*(?=/|$)")
+_INDEX: Final = re.compile(r"_\d+(?:-\d+)?(?=/|$)")
+_LATER_COPY: Final = re.compile(r"_[1-9]\d*(?=[/-]|$)")
 _ANY_INDEX: Final = "_[0-9]*"
 _MENTION: Final = re.compile(r"""\$\{?FFD_RUN_DIR\}?"?/"?(\.\.|[^\s/]+(?=/))""")  # the first directory of a path
 

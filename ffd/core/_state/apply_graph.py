@@ -1,0 +1,55 @@
+"""Replace the graph of a workflow, when copies of a sub-workflow are added or in a manual retry."""
+
+from __future__ import annotations
+
+from ffd.core import events as ev
+from ffd.core._state.apply_restart import set_flag
+from ffd.core._state.persistence import PersistentState
+from ffd.core._workflow.computed_copies import grown_dag
+from ffd.core._workflow.dag import Dag
+from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow
+from ffd.core.model import Task, _Skip
+
+
+def copies_added(state: PersistentState, e: ev.CopiesAdded, at_ms: int) -> None:
+    live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
+    replace_graph(state, live, grown_dag(live.dag, e.expansions), live.row.round)
+    state._count_dependencies(live)
+    for join in e.expansions:
+        if live.tasks[join].row.has_older_code:  # Its copies, too, compute from results that must not reach the cache.
+            set_flag(state, live, "has_older_code", tuple(live.dag.inner_tasks(join)))
+
+
+def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_round: int) -> None:
+    """Switch the workflow to another graph. The caller must then count the dependencies again.
+
+    Tasks that exist in both graphs keep their state. The highest attempt number of each removed task is saved.
+    If the task is added again later, its attempt numbers continue from there, so attempt IDs stay unique.
+    """
+    row, old = live.row, live.tasks
+    removed = dict(row.gone)
+    change = 0
+    for name, task in old.items():
+        if name not in dag.vertices:
+            removed[name] = task.highest_attempt
+            change -= max(1, len(task.items))
+    tasks: dict[str, LiveTask] = {}
+    for name, vertex in dag.vertices.items():
+        if name in old:
+            tasks[name] = old[name]
+            tasks[name].vertex = vertex
+            continue
+        attempts = removed.pop(name, None)
+        new = WAITING
+        if attempts is not None:
+            new = Task(attempts_before=attempts, forgotten_count=attempts, since_round=since_round)
+            if row.id < state.restored_below:  # it is no longer known which of the earlier attempts were lost
+                new.skips = (_Skip(attempts, 0, {}, ()),)
+            state._dirty_tasks[(row.id, name)] = new
+        tasks[name] = LiveTask(new, vertex, len(vertex.spec.needs))
+        change += 1
+    state._count_live_items(row, change)
+    row.gone = removed
+    row.expansions = dag.computed.expansions
+    live.dag, live.tasks, live.critical_paths = dag, tasks, []
+    state._clear_lookup_cache()

@@ -1,0 +1,44 @@
+"""Enforce `max_parallel` beside `use`, which limits how many copies of a sub-workflow are in progress.
+
+A copy takes a slot when its first item enters the queue, and keeps it until all of its main tasks have ended. Without
+one, its ready items wait in their tasks' backlogs, as for any other `max_parallel` (see `LiveWorkflow`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ffd.core.spec import SubworkflowCopy
+
+
+class CopySlots:
+    """The slots of one workflow. A `copies` argument lists the limited copies around one task."""
+
+    __slots__ = ("_waiting", "holders")
+
+    def __init__(self) -> None:
+        self.holders: dict[str, dict[str, None]] = {}  # by join, the prefixes of the copies that have a slot
+        self._waiting: dict[str, dict[int, None]] = {}  # by join, the indexes of the tasks that found no slot
+
+    def blocked(self, copies: Sequence[SubworkflowCopy]) -> SubworkflowCopy | None:
+        """Return the first copy that has no slot and cannot get one, or None."""
+        for copy in copies:
+            holders = self.holders.get(copy.task)
+            if holders and copy.prefix not in holders and len(holders) >= copy.max_parallel:
+                return copy
+        return None
+
+    def take(self, copies: Sequence[SubworkflowCopy]) -> None:
+        for copy in copies:
+            self.holders.setdefault(copy.task, {})[copy.prefix] = None
+
+    def wait(self, copy: SubworkflowCopy, order: int) -> None:
+        self._waiting.setdefault(copy.task, {})[order] = None
+
+    def release(self, copy: SubworkflowCopy) -> list[int]:
+        """Free the copy's slot if it has one, and return the indexes of the tasks that should try again."""
+        holders = self.holders.get(copy.task, {})
+        if copy.prefix not in holders:
+            return []
+        del holders[copy.prefix]
+        return list(self._waiting.pop(copy.task, {}))
