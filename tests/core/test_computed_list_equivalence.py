@@ -12,8 +12,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
+from support import effort
 
 from ffd._source import compile_source
 from ffd.core._limits import Limits
@@ -25,7 +24,7 @@ from ffd.errors import FfdError
 from ffd.testing._builders import nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster
 
-pytestmark = [pytest.mark.safety, pytest.mark.scaled]
+pytestmark = pytest.mark.safety
 
 
 def expr(source: str) -> str:
@@ -67,6 +66,8 @@ def sweep(random: Random, seed: int, depth: int, edit: int, is_computed: bool) -
     child["params"] = {"k": 0.5, "mixed": 0, "fixed": "default"}
     if is_nested:
         child["outputs"] = {"score": expr("tasks.trial.succeeded.outputs.score")}
+    elif depth:  # For an undeclared output, the key of the outer `best` covers more tasks if the list is given.
+        child["outputs"] = {"score": expr("[tasks.a.outputs.score]")}
     if random.random() < 0.3:
         child["finally"] = {"tidy": {"command": ["tidy", expr("run.state"), expr("params.k")]}}
     arguments = {"k": expr(f"item + {random.choice([0, 0, edit])}"), "fixed": "given"}
@@ -169,6 +170,7 @@ def history(seed: int, is_computed: bool) -> list[Any]:
     return [*sorted(attempts), *observed]
 
 
-@given(st.integers(0, 10**6))
+@pytest.mark.scaled
+@pytest.mark.parametrize("seed", effort.seeds(range(40), fresh=300, quick=4))
 def test_a_computed_list_behaves_like_a_given_one(seed: int) -> None:
     assert history(seed, is_computed=True) == history(seed, is_computed=False)

@@ -37,7 +37,7 @@ class DeferredWork:
             have finished or are stopping.
     """
 
-    __slots__ = ("cache_lookups", "evaluations", "lists", "finalize_from", "queue", "retries")
+    __slots__ = ("cache_lookups", "evaluations", "finalize_from", "lists", "queue", "retries")
 
     def __init__(self) -> None:
         self.retries: deque[tuple[str, int]] = deque()

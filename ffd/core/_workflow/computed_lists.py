@@ -209,10 +209,10 @@ def _with_dag(live: LiveWorkflow, dag: Dag, params: dict[str, Any]) -> LiveWorkf
     """Return a view of a run's results under another definition, for evaluating expressions."""
     tasks: dict[str, LiveTask] = {}
     for name, vertex in dag.vertices.items():
-        tasks[name] = LiveTask(WAITING, vertex)
         if name in live.tasks:
-            tasks[name].row = live.tasks[name].row
-            tasks[name].items = live.tasks[name].items
+            tasks[name] = live.tasks[name].view_as(vertex)
+        else:
+            tasks[name] = LiveTask(WAITING, vertex)
     return LiveWorkflow(replace(live.row, params=params), dag, live.tenant, tasks)
 
 

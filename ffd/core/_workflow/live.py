@@ -87,6 +87,12 @@ class LiveTask:
         """The highest attempt number among all instances of the task, including those from before a manual retry."""
         return max(self.row.attempts_before, max((item.number for item in self.items), default=0))
 
+    def view_as(self, vertex: Vertex) -> LiveTask:
+        """Return the task's state and results under another definition, for reading only."""
+        view = LiveTask(self.row, vertex)
+        view.items = self.items
+        return view
+
     def request_number(self, number: int) -> int:
         """Return the position (from 1) of an item's own request in `row.requests`, or 0 if it has none."""
         numbers = self.row.request_numbers

@@ -212,7 +212,9 @@ def _failed_producers(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:
     cause = live.tasks[name].row.cause
     if cause is None or cause.kind not in MISSING_INPUT_CAUSES:
         return ()
-    return [need.task for need in dag.tasks[name].needs if live.tasks[need.task].row.state == "failed"]
+    needs = [need.task for need in dag.tasks[name].needs]
+    producers = [*needs, *(inner for need in needs for inner in dag.inner_tasks(need) if inner in live.tasks)]
+    return [producer for producer in producers if live.tasks[producer].row.state == "failed"]
 
 
 # --------------------------------------------------------------------------------------------------------------- errors

@@ -112,5 +112,4 @@ expected:
     shard succeeded
     train succeeded
     eval succeeded
-    old succeeded
     extra succeeded
