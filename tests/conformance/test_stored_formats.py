@@ -472,3 +472,14 @@ def test_format_10_stores_the_results_of_a_sub_workflow(tmp_path: Path) -> None:
             assert output_values(live, "trial") == {"twice": [2, 4]}
 
     asyncio.run(job())
+
+
+def test_format_10_stores_a_task_that_needs_its_usual_gpu_model(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, "10-gpu-model")) as store:
+            assert await check(store) == []
+            task = State.load((await store.load(None)).rows).workflows[1].tasks["a"]
+            assert task.row.needs_usual_model
+            assert (task.items[0].number, task.items[0].user_failures) == (1, 0)
+
+    asyncio.run(job())
