@@ -292,3 +292,26 @@ def test_results_do_not_depend_on_the_process() -> None:
     )
     actual = {subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout for _ in range(3)}
     assert len(actual) == 1
+
+
+@given(st.integers(-5, 5), st.integers(-5, 5))
+def test_range_with_two_arguments_is_as_in_python(start: int, stop: int) -> None:
+    assert value(f"range(params.n, max([{stop}, -9]))", {"params.n": start}) == list(range(start, stop))
+    assert value(f"sum(range({start}, params.j).map(i, i * 10))", {"params.j": stop}) == 10 * sum(range(start, stop))
+
+
+@pytest.mark.parametrize(
+    ("source", "message"),
+    [
+        ("range(1, 9, 2)", "one or two arguments"),
+        ("range(1,)", "one or two arguments"),
+        ("range(0.5, 2.5)", "takes an integer"),
+        ("range(1, params.s)", "takes integers"),
+        ("range([1, 4])", "takes an integer"),
+        ("range(dyn([1, 4]))", "takes a non-negative integer"),
+        ("range(-100000, 1)", "range_items"),
+        ("range(-9223372036854775807, 9223372036854775807)", "range_items"),
+    ],
+)
+def test_range_refuses_other_arguments(source: str, message: str) -> None:
+    assert message in failure(source)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
+
+import pytest
 
 from ffd.core import effects as ef
 from ffd.core import events as ev
 from ffd.core import reports as rp
-from ffd.core._expr import LIMITS
+from ffd.core._expr import LIMITS, ExprError, parse_text, render_content, render_text
 from ffd.core._state.apply import State
 from ffd.core._step import step
 from ffd.testing._builders import attempt, from_yaml, nodes, submit
@@ -81,3 +84,27 @@ def test_escaping_or_duplicate_file_paths_fail_the_attempt() -> None:
     assert "not a path inside" in causes(decision_after(document, {}, {"name": "../up"}))[0]
     assert "two entries evaluate to the same path" in causes(decision_after(document, {}, {"name": "a"}))[0]
     assert len(launches(decision_after(document, {}, {"name": "b"}))) == 1
+
+
+@pytest.mark.parametrize(("render", "limit"), [(render_text, "text_bytes"), (render_content, "files_bytes")])
+def test_rendering_stops_at_the_limit(render: Any, limit: str) -> None:
+    values = iter(["x" * 100_000] * (getattr(LIMITS, limit) // 100_000 + 1))  # One more evaluation would fail.
+    with pytest.raises(ExprError, match=limit):
+        render(parse_text("${{ params.a }}" * 1_000), lambda source: next(values))
+
+
+COPIES = ["${{ tasks.big.outputs.xs }}"] * 700
+
+
+@pytest.mark.parametrize(
+    ("fields", "limit"),
+    [
+        ({"command": ["echo", "".join(COPIES)]}, "text_bytes"),
+        ({"command": ["echo", *COPIES]}, "rendered_chars"),
+        ({"call": "m:f", "with": {"xs": COPIES}}, "rendered_chars"),
+    ],
+)
+def test_many_copies_of_a_large_value_fail_the_attempt(fields: dict[str, Any], limit: str) -> None:
+    document = json.dumps({"tasks": {"big": {"run": "work", "outputs": {"xs": "json"}}, "use": fields}})
+    (message,) = causes(decision_after(document, {"xs": ["x" * 100_000]}))
+    assert limit in message and len(message) < 500

@@ -57,3 +57,12 @@ def test_limits_count_the_evaluated_list(body, limit):
 def test_a_port_number_gets_a_hint_about_names():
     roles = {"a": {"run": "x"}, "b": {"run": "x", "service": True, "ports": [8000]}}
     assert "ffd picks" in compile_document({"tasks": {"t": {"roles": roles}}}).faults[0].hint
+
+
+@pytest.mark.parametrize("values", [LRS, [1, "${{ params.one }}"]])
+def test_a_matrix_under_defaults_is_evaluated_as_in_a_task(values):
+    own = document(values)
+    inherited = {**own, "defaults": {"matrix": own["tasks"]["t"]["matrix"]}, "tasks": {"t": RUN}}
+    compiled, expected = (compile_document(each, given=Given({"lrs": [0.1, 0.2]})) for each in (inherited, own))
+    assert compiled.faults == () and compiled.by_params
+    assert compiled.spec == expected.spec

@@ -245,8 +245,10 @@ def trial(k: int, data: ffd.Pickled[Data]):
     fit = train.step(k, data)
     return {"loss": fit.loss, "model": fit.model}
 @ffd.workflow
+def convert(model: ffd.Pickled[set]): return freeze.step(model)
+@ffd.workflow
 def finish(ks: list, models: list[ffd.Pickled[set]], best: ffd.Pickled[set]):
-    check.step(ks, freeze.map(model=models), best, [])
+    check.step(ks, freeze.map(model=convert.map(model=models)), best, [])
 @ffd.workflow
 def w(ks: list = [2, 1]):
     trials = trial.map(k=ks, fixed={"data": load.step()})

@@ -320,3 +320,34 @@ def test_a_process_pool_accepts_a_task_function(load, tmp_path):
     load("(x: int)", "pass")
     program = "import flow, multiprocessing\nwith multiprocessing.Pool(1) as pool: print(pool.map(flow.t, [2, 3]))"
     assert subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, text=True) == "[2, 3]\n"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "count"),
+    [
+        ("t.map(x=p['ks'])", "x=p['ks'], y=a", 1),
+        ("t.map(x=range(2))", "x=[0, 1], y=a.succeeded.result", 1),
+        ("t.map(x=[p['k'], 2])", "y=[p['k'], 2], x=a", 1),
+        ("t.options(name='chained').map(x=t.map(x=[1, 2]))", "x=[1, 2], y=a", 1),
+        ("child.map(x=[1, 2])", "x=[1, 2], y=a", 1),
+        ("t.map(x=p['ks'])", "x=p['others'], y=a", 0),
+        ("t.map(x=[1, 2])", "x=[1, 2], y=a.result[0]", 0),
+        ("t.map(x=[1])", "x=[1], y=a", 0),
+        ("t.step([1, 2])", "x=[1, 2], y=a", 0),
+    ],
+)
+def test_crossing_a_fan_out_with_its_own_list_gets_a_warning(load, capsys, first, second, count):
+    load("(x, y=0) -> list", f"a = {first}; t.options(name='b').map({second})").w.document()
+    assert capsys.readouterr().err.count("not only with its own") == count
+
+
+@pytest.mark.parametrize(
+    ("body", "hint"),
+    [
+        ("a = t.step(1); t.options(name='b').map(x=a, y=a)", "put them in an @ffd.workflow"),
+        ("import datetime; t.options(timeout=datetime.timedelta(minutes=20)).step(1)", '"20m"'),
+    ],
+)
+def test_a_habit_from_another_tool_gets_a_hint(load, body, hint):
+    with pytest.raises(AuthoringError, match=hint):
+        load("(x, y=0) -> list", body).w.document()

@@ -29,6 +29,8 @@ STORED_URI: Final = re.compile(r"ffd://(\S+)/([0-9a-f]{64})")
 BUCKET_SCHEMES: Final = (S3_SCHEME, "gs://", "az://")
 _BUCKET_URI: Final = re.compile(r"(?:s3|gs|az)://[A-Za-z0-9][\w.-]{1,254}(/[^\x00-\x1f]{0,1024})?", re.ASCII)
 _ARTIFACT_URI: Final = re.compile(r"\btasks\.(\w+)\.(?:succeeded\.)?artifacts\.(\w+)\.uri\b")
+_FETCHED_WHOLE: Final = "a stored directory is fetched whole"
+_SUBPATH_HINT: Final = "remove the path after the URI and open the file inside the input, or store the file by itself"
 
 
 def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[str, Text]:
@@ -83,6 +85,8 @@ def uri_error(uri: str, *, is_destination: bool = False, project: str = "") -> s
         examples = "s3://bucket/key, gs://bucket/key or az://container/key"
         return "" if is_valid else f"expected a URI such as {examples}, got {quote(uri)}"
     match = STORED_URI.fullmatch(uri)
+    if match is None and (directory := STORED_URI.match(uri)) and uri.startswith("/", directory.end()):
+        return f"{_FETCHED_WHOLE}, so its URI cannot be followed by {quote(uri[directory.end() :])}; {_SUBPATH_HINT}"
     if match is None and uri.startswith(STORED_SCHEME):
         return f"expected ffd://PROJECT/DIGEST, as `ffd artifact ls` shows it, got {quote(uri)}"
     if match is None:
@@ -127,9 +131,17 @@ def check_staging(main: Sequence[Task], final: Sequence[Task], final_path: Path,
                     message = f"the input {quote(target)} needs a stored artifact, but {artifact} is only a path"
                     hint = f"add `store: true` to the artifact {artifact} of `{producer.name}`"
                     faults.add((*path, task.name, "inputs"), message, hint=hint, key=True)
+                elif producer.is_stored_artifact(artifact) and _has_subpath(text):
+                    message = f"the input {quote(target)} will fail, because {_FETCHED_WHOLE}"
+                    faults.add((*path, task.name, "inputs"), message, hint=_SUBPATH_HINT, key=True, warning=True)
         places: list[Path] = [("roles", role.name) for role in task.gang.roles] or [()]
         for each, place in zip(role_tasks(task), places, strict=True):
             _check_arguments(each, known, (*path, task.name, *place), faults)
+
+
+def _has_subpath(text: Text) -> bool:
+    """Return whether a path follows the first expression, as in `${{ uri }}/part-1`."""
+    return isinstance(text, Template) and text.parts[2].startswith("/")
 
 
 def _check_arguments(task: Task, known: Mapping[str, Task], path: Path, faults: Diagnostics) -> None:

@@ -68,7 +68,7 @@ class SubmitTimeEvaluator:
         """Return the workflow with submit-time expressions replaced by their values. The input is not modified."""
         evaluated = dict(self._evaluate_fields(self.mapping, DOCUMENT_FIELDS, ()))
         if "defaults" in evaluated:
-            evaluated["defaults"] = self._evaluate_fields(evaluated["defaults"], TASK_FIELDS, ("defaults",))
+            evaluated["defaults"] = self._evaluate_task(evaluated["defaults"], ("defaults",))
         for group in GROUPS:
             tasks = evaluated.get(group)
             if isinstance(tasks, dict):

@@ -344,7 +344,14 @@ class SubworkflowReader:
 
     def _render(self, value: Any, binding: Mapping[str, Any], path: Path, scope: Scope) -> Any:
         if isinstance(value, dict) and set(value) == {"$cel"}:
-            return render_text(Template(tuple(value["$cel"])), lambda source: self._value(source, binding, path, scope))
+            template = Template(tuple(value["$cel"]))
+            try:
+                rendered = render_text(template, lambda source: self._value(source, binding, path, scope))
+            except ExprError as error:
+                self.faults.add(path, error.message, code=error.code)
+                raise _Unresolved(is_later=False) from None
+            self._budget.add("expanded_bytes", self._budget.size(rendered))  # before further values are built
+            return rendered
         if isinstance(value, dict):
             return {key: self._render(child, binding, path, scope) for key, child in value.items()}
         return [self._render(child, binding, path, scope) for child in value] if isinstance(value, list) else value

@@ -330,7 +330,10 @@ class TaskReader:
             self._check_variable(key, (*path, key))
             if key in env:
                 self.faults.add((*path, key), f"{key} is set in both `env` and `secrets`: remove one of them", key=True)
-            if not is_secret_reference(secret):
+            if "${{" in secret:
+                hint = "write the secret's name; to choose between secrets, list them all and choose in the program"
+                self.faults.add((*path, key), "expressions are not allowed in `secrets`", hint=hint)
+            elif not is_secret_reference(secret):
                 message = f"expected the name of a secret, such as wandb or wandb/api-key, got {quote(secret)}"
                 self.faults.add((*path, key), message, hint=_SECRET_HINT)
             secrets[key] = secret if "/" in secret else f"{secret}/{key}"

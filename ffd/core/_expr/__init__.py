@@ -5,7 +5,7 @@ Expressions can read `params`, `tasks`, `item`, `matrix` and `run`, but not the 
 
 ffd implements these functions itself:
 
-- `range(n)` returns [0, 1, ..., n - 1], for n from 0 to `limits.range_items`.
+- `range(n)` returns [0, 1, ..., n - 1], for n from 0 to `limits.range_items`. `range(a, n)` starts at a.
 - `sum(list)` returns an int for ints and a float otherwise. `sum([])` is 0. A 64-bit overflow is an error.
 - `min(list)` and `max(list)` accept numbers or strings. An empty list is an error.
 - `avg(list)` always returns a float. An empty list is an error.

@@ -32,6 +32,8 @@ def apply(call: Computed, value: Any, limits: ExprLimits) -> Any:
         if not isinstance(value, list | dict | str):
             raise ExprError(f"`size` takes a list, a map or a string, not {describe(value)}")
         return len(value)
+    if call.has_start:
+        return _range_between(value[0], value[1], limits)
     if function == "range":
         return _range(value, limits)
     if function == "replace":
@@ -65,6 +67,16 @@ def _range(value: Any, limits: ExprLimits) -> list[int]:
     if value > limits.range_items:
         raise ExprError(f"`range({value})` exceeds the limit of {limits.range_items} items", field="range_items")
     return list(range(value))
+
+
+def _range_between(start: Any, stop: Any, limits: ExprLimits) -> list[int]:
+    for bound in (start, stop):
+        if type(bound) is not int:
+            raise ExprError(f"`range` takes integers, got {bound!r:.40} ({describe(bound)})")
+    if stop - start > limits.range_items:
+        message = f"`range({start}, {stop})` exceeds the limit of {limits.range_items} items"
+        raise ExprError(message, field="range_items")
+    return list(range(start, stop))
 
 
 def _sum(value: list[Any], empty: float) -> float:

@@ -14,7 +14,7 @@ import msgspec
 
 from ffd.core._expr.limits import Problem
 
-FUNCTIONS = ("sum", "min", "max", "argmin", "argmax", "avg", "range")  # Implemented by ffd. Each takes one argument.
+FUNCTIONS = ("sum", "min", "max", "argmin", "argmax", "avg", "range")  # Implemented by ffd.
 REPLACE_COUNT = 32  # Calls of the method `replace` in one expression. Each one nests the compilation further.
 LOOPS = ("all", "exists", "exists_one", "map", "filter")  # CEL's built-in macros.
 BUILDING_LOOPS = ("map", "filter")
@@ -59,7 +59,7 @@ class Call(msgspec.Struct, frozen=True, gc=False):
     """A function call that ffd evaluates in Python instead of CEL, such as `sum(...)` or `size(params.x)`.
 
     The call spans the offsets [start, end), and its argument spans [inner_start, inner_end). In the method call
-    `text.replace(old, new)`, `text` spans [start, target_end).
+    `text.replace(old, new)`, `text` spans [start, target_end). `commas` counts those that separate arguments.
     """
 
     function: str
@@ -68,6 +68,7 @@ class Call(msgspec.Struct, frozen=True, gc=False):
     inner_start: int
     inner_end: int
     target_end: int = 0
+    commas: int = 0
 
 
 class Loop(msgspec.Struct, frozen=True, gc=False):
@@ -251,7 +252,8 @@ class _Reader:
                     start = self.tokens[self._target(index - 2)[0]].start
                     calls = [call for call in calls if call.start < start]  # The others are part of the target.
                     end, target_end = self.tokens[closing].end, self.tokens[index - 1].start
-                    calls.append(Call("replace", start, end, inner_start, inner_end, target_end))
+                    commas = self._count_commas(index + 1, closing)
+                    calls.append(Call("replace", start, end, inner_start, inner_end, target_end, commas))
                 continue
             if token.text == "size":
                 first, last = self.tokens[index + 2], self.tokens[closing - 1]
@@ -259,8 +261,17 @@ class _Reader:
                     continue
             elif token.text not in FUNCTIONS:
                 continue
-            calls.append(Call(token.text, token.start, self.tokens[closing].end, inner_start, inner_end))
+            commas = self._count_commas(index + 1, closing)
+            calls.append(Call(token.text, token.start, self.tokens[closing].end, inner_start, inner_end, 0, commas))
         return calls
+
+    def _count_commas(self, opening: int, closing: int) -> int:
+        """Count the commas between the brackets at two token positions, except those in nested brackets."""
+        depth, commas = 0, 0
+        for token in self.tokens[opening + 1 : closing]:
+            depth += (token.text in _CLOSER) - (token.text in ")]}")
+            commas += token.text == "," and depth == 0
+        return commas
 
     def _check_calls(self, calls: list[Call], loops: list[Loop]) -> None:
         """Report an error if a function such as `sum` is given several arguments or a loop variable.
@@ -270,16 +281,14 @@ class _Reader:
         if sum(token.text == "replace" for token in self.tokens) > REPLACE_COUNT:
             self.problems.append(Problem(f"an expression can call `replace` at most {REPLACE_COUNT} times"))
         for call in calls:
-            depth, commas, last = 0, 0, ""
-            for token in self.tokens:
-                if not call.inner_start <= token.start < call.inner_end:
-                    continue
-                depth += (token.text in _CLOSER) - (token.text in ")]}")
-                commas += token.text == "," and depth == 0
-                last = token.text
-            if call.target_end and (commas != 1 or last == ","):
+            last = next(token.text for token in reversed(self.tokens) if token.start < call.inner_end)
+            has_two_arguments = call.commas == 1 and last != ","
+            if call.function == "replace" and not has_two_arguments:
                 self.problems.append(Problem("`replace` takes two arguments", call.start, 'write x.replace("/", "-")'))
-            elif commas and not call.target_end:
+            elif call.function == "range" and call.commas and not has_two_arguments:
+                hint = "write range(stop) or range(start, stop); for steps of 10, write range(5).map(i, i * 10)"
+                self.problems.append(Problem("`range` takes one or two arguments", call.start, hint))
+            elif call.commas and call.function not in ("replace", "range"):
                 hint = f"write {call.function}([a, b])"
                 self.problems.append(Problem(f"`{call.function}` takes a single argument", call.start, hint))
             for loop in loops:

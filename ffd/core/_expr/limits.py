@@ -52,6 +52,9 @@ class ExprLimits(msgspec.Struct, frozen=True):
     # Total size of the rendered `files` of one attempt, or of each of its gang roles. It is checked only if the task
     # has `with`, or an expression to evaluate at launch.
     files_bytes: int = 16 << 20
+    # Total length of the rendered arguments, variables, paths and `with` values that have an expression, for one
+    # attempt or for each of its gang roles.
+    rendered_chars: int = 64 << 20
 
 
 LIMITS = ExprLimits()

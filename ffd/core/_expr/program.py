@@ -100,13 +100,15 @@ class Input(msgspec.Struct, frozen=True, gc=False):
 class Computed(msgspec.Struct, frozen=True):
     """A call to a function such as `sum`, which ffd evaluates in Python before the rest of the expression.
 
-    `slot` names the placeholder variable that passes the result to the CEL library.
+    `slot` names the placeholder variable that passes the result to the CEL library. If `has_start` is set, the call is
+    `range(start, stop)`, and `argument` gives the list `[start, stop]`.
     """
 
     slot: str
     function: str
     argument: Program
     in_loops: int
+    has_start: bool = False
 
 
 class Program(msgspec.Struct, frozen=True):
@@ -276,10 +278,16 @@ class _Builder:
         if call.target_end:  # `text.replace(old, new)` takes the list `[text, old, new]`.
             target = self.source[call.start : call.target_end]
             inner, offset = f"[{target},".ljust(call.inner_start - call.start + 1) + f"{inner}]", call.start - 1
+        has_start = call.function == "range" and call.commas == 1
+        if has_start:
+            inner, offset = f"[{inner}]", offset - 1
         names = read(inner).names
         try:
             argument = _compile(inner, tuple((name, self.types[name]) for name in names), "any")
-            kind = _result_type(call.function, argument.type)
+            argument_type = argument.type
+            if has_start:
+                argument_type = element_type(argument_type)
+            kind = _result_type(call.function, argument_type)
         except ExprError as error:
             raise ExprError.of(
                 [
@@ -288,7 +296,7 @@ class _Builder:
                 ]
             ) from None
         slot = self._new_slot(kind)
-        self.computed.append(Computed(slot, call.function, argument, int(self._in_loop(call.start))))
+        self.computed.append(Computed(slot, call.function, argument, int(self._in_loop(call.start)), has_start))
         return slot
 
 

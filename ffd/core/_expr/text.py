@@ -83,15 +83,32 @@ def render_text(text: Text, evaluate: Callable[[str], Any], *, limit_bytes: int 
         return text
     if len(text.parts) == 3 and not text.parts[0] and not text.parts[2]:
         return evaluate(text.parts[1])
-    pieces = [part if index % 2 == 0 else render_string(evaluate(part)) for index, part in enumerate(text.parts)]
-    return _check_string("".join(pieces), limit_bytes)
+    return _check_string(_render_up_to(text, evaluate, limit_bytes), limit_bytes)
 
 
 def render_content(text: Text, evaluate: Callable[[str], Any]) -> str:
-    """Render a template as file contents, with no restrictions on length or characters."""
+    """Render a template as file contents, which may have any characters and at most `files_bytes` of them."""
     if isinstance(text, str):
         return text
-    return "".join(part if index % 2 == 0 else stringify(evaluate(part)) for index, part in enumerate(text.parts))
+    content = _render_up_to(text, evaluate, LIMITS.files_bytes)
+    if len(content) > LIMITS.files_bytes:
+        raise ExprError(f"a file in `files` is longer than {LIMITS.files_bytes:,} bytes", field="files_bytes")
+    return content
+
+
+def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: int) -> str:
+    """Join a template's pieces, but stop after the one that exceeds the limit. The caller must refuse such a result."""
+    pieces: list[str] = []
+    length = 0
+    for index, part in enumerate(text.parts):
+        piece = part
+        if index % 2:
+            piece = stringify(evaluate(part))
+        pieces.append(piece)
+        length += len(piece)
+        if length > limit_chars:
+            break
+    return "".join(pieces)
 
 
 def render_string(value: Any, *, limit_bytes: int = LIMITS.text_bytes) -> str:

@@ -24,6 +24,7 @@ from ffd.core._expr import (
     render_string,
     render_text,
 )
+from ffd.core._expr.text import stringify
 from ffd.core._text import utc_text
 from ffd.core._workflow.fanout import binding, item_count
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
@@ -38,7 +39,7 @@ _REASON_CHARS = 1_000  # Each result in a chain adds to the start of the message
 
 def _too_long_error(sources: tuple[str, ...]) -> ExprError:
     """Build the error for a value that is too long for a command line, suggesting other ways to pass it."""
-    expressions = " and ".join(f"`{source}`" for source in sources)
+    expressions = " and ".join(f"`{source}`" for source in dict.fromkeys(sources))
     reference = re.search(r"tasks\.(\w+)\.outputs\.(\w+)", expressions)
     sdk_hint = f', or read it with ffd.get_input("{reference[1]}.{reference[2]}")' if reference else ""
     limit = f"the text_bytes limit is {LIMITS.text_bytes:,} bytes"
@@ -67,6 +68,7 @@ class ExprContext(Mapping[str, Any]):
         self._task = task
         self._index = index
         self._meter = meter
+        self._rendered_chars = 0
         self._succeeded_items: dict[str, dict[int, dict[str, Any]]] = {}
         self._results: dict[tuple[str, str], list[Any]] = {}  # see `_copy_results`
 
@@ -105,11 +107,20 @@ class ExprContext(Mapping[str, Any]):
         if isinstance(text, str):
             return text
         try:
-            return render_string(render_text(text, self.evaluate_source))
+            rendered = render_string(render_text(text, self.evaluate_source))
         except ExprError as error:
             if error.field != "text_bytes":
                 raise
             raise _too_long_error(text.expressions) from None
+        self._count_rendered(rendered)
+        return rendered
+
+    def _count_rendered(self, rendered: str) -> None:
+        """Limit the total, because many copies of a large value take little space in the workflow file."""
+        self._rendered_chars += len(rendered)
+        if self._rendered_chars > LIMITS.rendered_chars:
+            message = f"the task's expressions give more than {LIMITS.rendered_chars:,} characters in total"
+            raise ExprError(f"{message}: pass large data as an artifact", field="rendered_chars")
 
     def env_pieces(self, env: dict[str, str]) -> dict[str, tuple[str, ...]]:
         """Tell apart written and substituted text in the evaluated variables `env`. See `effects.split_variables`."""
@@ -156,7 +167,9 @@ class ExprContext(Mapping[str, Any]):
         """Recursively evaluate the templates in a JSON value. A template is encoded as `{"$cel": [part, ...]}`."""
         if isinstance(value, dict):
             if set(value) == {"$cel"}:
-                return render_text(Template(tuple(value["$cel"])), self.evaluate_source)
+                rendered = render_text(Template(tuple(value["$cel"])), self.evaluate_source)
+                self._count_rendered(stringify(rendered))
+                return rendered
             return {key: self.render_json(child) for key, child in value.items()}
         return [self.render_json(child) for child in value] if isinstance(value, list) else value
 

@@ -364,5 +364,12 @@ def plain(value: Any, where: str) -> Any:
         raise AuthoringError(f"{where} contains the repr() of a value that is not known yet", hint=hint)
     if value is None or isinstance(value, (str, int)) or (isinstance(value, float) and math.isfinite(value)):
         return value
-    hint = "pass numbers, strings, lists and dicts with string keys, or return it from another task as ffd.Pickled[T]"
-    raise AuthoringError(f"{where} is not a JSON value: {type(value).__name__} {value!r:.60}", hint=hint)
+    raise AuthoringError(f"{where} is not a JSON value: {type(value).__name__} {value!r:.60}", hint=_json_hint(value))
+
+
+def _json_hint(value: Any) -> str:
+    from datetime import timedelta  # Running tasks do not need it.
+
+    if isinstance(value, timedelta):
+        return 'write a duration as a string, such as "90s", "20m" or "1h30m"'
+    return "pass numbers, strings, lists and dicts with string keys, or return it from another task as ffd.Pickled[T]"
