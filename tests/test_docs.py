@@ -45,6 +45,18 @@ def test_examples_produce_the_documented_output(path: Path, tmp_path: Path) -> N
         runner.close()
 
 
+@pytest.mark.slow
+def test_the_main_example_of_the_python_guide_passes_mypy(tmp_path: Path) -> None:
+    _, _, example = FENCE.findall((ROOT / "docs/how-to/python-workflows.md").read_text())[0]
+    # Strict mode reports an unused `ignore`, so this checks that `Pickled[T]` is `T` and not `Any`.
+    mistake = "wrong: ffd.Pickled[int] = ''  # type: ignore[assignment]\n"
+    (tmp_path / "flow.py").write_text(example + mistake)
+    options = ["--strict", "--follow-imports=silent", f"--cache-dir={tmp_path}/cache"]
+    command = [sys.executable, "-m", "mypy", *options, str(tmp_path / "flow.py")]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
 def test_wrong_output_or_exit_code_is_detected(tmp_path: Path) -> None:
     runner = PageRunner(tmp_path)
     assert runner.run("```console\n$ ffd version\nffd 0...\n```\n") == 1
