@@ -11,6 +11,7 @@ BENCHES = (
     "python_tasks",  # Tasks with `code`, `metrics` or `call`, and Metaflow. `python_tasks 10 1 20` is smaller.
     "noop",  # 1 -> 5000 -> 1 no-op tasks on the virtual runtime.
     "diamonds",  # 300 workflows of 4 no-op tasks, submitted concurrently over gRPC.
+    "computed_copies",  # 1,000 copies of a sub-workflow for a computed list. `computed_copies 1` runs one round.
     "wfinstances",  # 87 real workflow graphs at once, with every dependency verified.
     "big",  # Submission time, memory use and run time of a workflow with 100,000 tasks.
     "stall",  # API latency while the daemon handles a huge workflow. `stall 5` runs only case 5.

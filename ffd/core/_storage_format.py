@@ -42,7 +42,8 @@ Format versions:
    and a checkpoint in the run directory. Rows in format 8 need no migration.
 10. Rows in format 9 need no migration. It adds:
     * Tasks of the kind `sbatch`.
-    * Sub-workflows that fan out over a list that a task computes, or that have `max_parallel`.
+    * Sub-workflows that fan out over a list that a task computes, or that have `max_parallel`. A workflow stores
+      its lists (`CopiesAdded`), from which `_workflow.computed_copies` rebuilds its graph.
 
 A new field in a row or event does not need a new format, provided that it comes last and has a default. Increase
 `FORMAT` only if an older release could not read the data or would misread it. If existing rows must be rewritten:

@@ -59,6 +59,8 @@ def random_parent(rng: Random, child: Project) -> tuple[Parent, dict[str, dict[s
 
     if shape == "sweep":
         uses = {"sub": use("${{ item }}") | {"foreach": values}}
+        if len(child.main.steps) % 2:
+            uses["sub"] |= {"foreach": f'tasks.pick.outputs.b == "" ? [] : {json.dumps(values)}', "max_parallel": 1}
     else:
         uses = {f"sub_{index}": use(value) for index, value in enumerate(values)}
     tasks |= uses | {"after": {"needs": dict.fromkeys(uses, "done"), "run": rng.choice(["true", "false"])}}

@@ -277,6 +277,7 @@ class Follower:
         if printer is None:
             return
         async for batch in client.follow_log(self.ref, self._logged_task, cursor=self._log_cursor):
+            await printer.add_new_tasks(client, self.ref, batch.lines)
             printer.take(batch.lines)
             self._log_cursor = batch.cursor
         printer.end()

@@ -186,6 +186,7 @@ def logs(
             cursor = await _print_tail(query, tail, printer)
         if tail is None or follow:
             async for batch in query.batches(follow=follow, cursor=cursor):
+                await printer.add_new_tasks(client, target.workflow, batch.lines)
                 printer.take(batch.lines)
                 if follow:
                     printer.show_unfinished(batch.lines)
@@ -416,6 +417,7 @@ class Printer:
 
     def __init__(self, tasks: Mapping[str, TaskPage], is_one: bool, grep: re.Pattern[bytes] | None = None) -> None:
         self.tasks = tasks
+        self._looked_up: set[str] = set()  # the tasks that had logs but were not in `tasks`
         self.grep = grep
         self.is_raw = not sys.stdout.isatty()
         self.colour = terminal.use_color(sys.stdout)
@@ -426,6 +428,13 @@ class Printer:
         self.losses: set[str] = set()  # the reasons for the reported gaps, other than truncation
         self._started: set[Stream] = set()  # the streams whose current line has been printed in part
         self._open: Stream | None = None  # the one of them that printed last, so that its line can be continued
+
+    async def add_new_tasks(self, client: Client, ref: str, batch: Iterable[LogLines]) -> None:
+        """Read the workflow's tasks again if a log is from one that a computed list may have added."""
+        unknown = {lines.task for lines in batch if lines.task not in self.tasks} - self._looked_up
+        if unknown:
+            self.tasks = {page.name: page async for page in client.all_tasks(ref)}
+            self._looked_up |= unknown
 
     def take(self, batch: Iterable[LogLines]) -> None:
         """Print the complete lines in a batch of log data, and buffer any partial lines."""

@@ -63,7 +63,10 @@ export function taskPanel(signal, data, name, buttons) {
   const extras = tab !== "details" ? undefined : poll(signal, async () => {
     /** @type {{tasks: import("./command.js").Program[], finally_tasks?: import("./command.js").Program[]}} */
     const spec = await get(url`workflows/${data.run.id}/spec`, {}, signal);
-    program = [...spec.tasks, ...(spec.finally_tasks ?? [])].find((each) => each.name === name);
+    const programs = [...spec.tasks, ...(spec.finally_tasks ?? [])];
+    // The copy `trial_3__fit` for a computed list runs the program of the template `trial_n__fit`.
+    program = programs.find((each) => each.name === name)
+      ?? programs.find((each) => new RegExp(`^${each.name.replaceAll("_n__", "_(n|\\d+)__")}$`).test(name));
     draw();
     if (subject.item?.attempt) trackers = await readLinks(data.run.id, subject.item, signal);
     draw();

@@ -33,6 +33,8 @@ def warn_of_unshared_files(inlined: Spec, faults: Diagnostics) -> None:
         shared = (names & outer_names) - (artifacts & outer_artifacts)  # If both produce it, each has its own.
         if shared:
             name, directory = min(shared), copy.prefix.rstrip("_")
+            if copy.template is not None:
+                directory = f"{copy.task}_0"
             message = f"`$FFD_RUN_DIR/{name}` is not shared with `{use_task}`, whose copies have their own directories"
             hint = (
                 f"in a copy, write $FFD_RUN_DIR/../{name}; in this file, write $FFD_RUN_DIR/{directory}/{name}; "
@@ -70,7 +72,8 @@ def warn_of_overwritten_files(inlined: Spec, faults: Diagnostics) -> None:
 def warn_of_files_that_copies_share(inlined: Spec, faults: Diagnostics) -> None:
     """Warn if copies with `share_run_dir: true` name the same file, unless another task does too and may provide it."""
     sharing = [copy for copy in inlined.subworkflows if copy.shares_run_dir]
-    if len(sharing) < 2:
+    templates = {copy.prefix for copy in sharing if copy.template is not None}  # Each stands for several copies.
+    if len(sharing) < 2 and not templates:
         return
     separate = {name for copy in inlined.subworkflows if copy.has_run_dir for name in copy.tasks}
     owners = {name: copy for copy in sharing for name in copy.tasks}  # the innermost
@@ -81,7 +84,8 @@ def warn_of_files_that_copies_share(inlined: Spec, faults: Diagnostics) -> None:
             users.setdefault(path, {})[copy.prefix if copy else ""] = copy.task if copy else ""
     for path, copies in users.items():
         use_task = next(reversed(copies.values()))
-        if len(copies) > 1 and "" not in copies and SUBWORKFLOW_SEPARATOR not in use_task:  # Nested ones are done.
+        is_shared = len(copies) > 1 or not templates.isdisjoint(copies)
+        if is_shared and "" not in copies and SUBWORKFLOW_SEPARATOR not in use_task:  # Nested ones are done.
             message = f"the copies of `{use_task}` share `$FFD_RUN_DIR/{path}` and may overwrite each other's file"
             hint = "put a parameter in the file's name, or remove `share_run_dir`"
             faults.add(("tasks", use_task), message, hint=hint, key=True, warning=True)

@@ -139,6 +139,7 @@ def _fresh_start_warnings(
     """Name the tasks that leave their checkpoints although they have results, or despite `keep_checkpoints`."""
     rerun = plan.names()
     lost = set(plan.lost)
+    discarded = discarded_tasks(new.dag, rerun)
     names = [
         name
         for name in plan.waiting
@@ -150,7 +151,7 @@ def _fresh_start_warnings(
         if command.keep_checkpoints:
             text = f"--keep-checkpoints does not apply to {name}, which will start over"
         reason = obstacle(live, command, name, old, new)
-        if any(need.task in rerun for need in new.dag.tasks[name].needs):
+        if name in discarded or any(need.task in rerun for need in new.dag.tasks[name].needs):
             reason = "a dependency runs again"
         if reason:
             yield f"{text}, because {reason}"
