@@ -11,7 +11,6 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
 from ffd._view.formatting import ENDING, subworkflow_hint
 from ffd.core._event_text import any_of
@@ -138,9 +137,17 @@ class WorkflowTracker:
         self.state = "accepted"
         self.verdict = ""
         self.accepted_at_ms = 0
-        self.rows = {page.name: Row(page) for page in tasks}
+        self._pages = {page.name: page for page in tasks}
+        self.rows = {name: Row(page) for name, page in self._pages.items()}
         self.by_state: dict[str, dict[str, Row]] = {"waiting": dict(self.rows)}
         self.counts: dict[str, int] = {"waiting": len(self.rows)} if self.rows else {}
+
+    def update_pages(self, tasks: Iterable[TaskPage]) -> None:
+        """Take the current definitions of the tasks. Call this before applying a `workflow.expanded` event."""
+        for page in tasks:
+            self._pages[page.name] = page
+            if page.name in self.rows:
+                self.rows[page.name].page = page
 
     def apply(self, event: PublicEvent) -> list[Change]:
         """Apply an event and return the changes to report to the user. Unknown event types are ignored."""
@@ -169,7 +176,8 @@ class WorkflowTracker:
         A task can be unknown because `ffd retry --with` removed it from the workflow. Its old events remain in the log.
         """
         if name not in self.rows:
-            row = self.rows[name] = Row(TaskPage(workflow=self.handle, name=name, state="waiting"))
+            page = self._pages.get(name) or TaskPage(workflow=self.handle, name=name, state="waiting")
+            row = self.rows[name] = Row(page)
             self.by_state["waiting"][name] = row
             self._count(row, 1)
         return self.rows[name]
@@ -185,7 +193,8 @@ class WorkflowTracker:
             self._reopen(event)
             return [Change(f"{self.state}: {event.text}")]
         if event.type == "workflow.expanded":
-            self._add_copies(event)
+            for name in event.data["tasks"]:
+                self._row(name)
             return [Change(f"{self.state}: {event.text}")]
         if event.type == "workflow.ending":
             self.verdict = event.data["state"]
@@ -199,12 +208,6 @@ class WorkflowTracker:
             return []
         self.state = WORKFLOW_STATES[event.type]
         return [Change(self.state, detail=event.text)]
-
-    def _add_copies(self, event: PublicEvent) -> None:
-        fanouts = set(event.data["fanouts"])
-        for name in (*event.data["subworkflows"], *event.data["tasks"]):
-            row = self._row(name)
-            row.page = replace(row.page, fanout=name in fanouts)
 
     def _reopen(self, event: PublicEvent) -> None:
         self.verdict = ""

@@ -196,17 +196,11 @@ class WorkflowReopened(Event, frozen=True, gc=False):
 
 
 class CopiesAdded(Event, frozen=True, gc=False):
-    """The lists of sub-workflows became known, so their copies joined the graph.
-
-    Attributes:
-        tasks: The names of the new tasks.
-        fanouts: Those of `tasks` that have `foreach` or `matrix`.
-    """
+    """The lists of sub-workflows became known, so their copies joined the graph with the new `tasks`."""
 
     workflow: int
     expansions: _Expansions
     tasks: tuple[str, ...]
-    fanouts: tuple[str, ...]
 
 
 class WorkflowUpdated(Event, frozen=True, gc=False):

@@ -97,6 +97,7 @@ def test_a_result_that_was_not_returned_is_searched_with_a_warning(build, capsys
     [
         ("trial.step(2).result * 0.5", 4.5),
         ("trial.map(k=[1, 2])", [8, 9]),
+        ("trial.options(max_parallel=1).map(k=count.map(lr=[1.0, 2.0]))", [14, 14]),
         ("trial.map(k=ks).result.max()", 13),
         ("trial.map(k=ks).succeeded.k", [5, 6]),
         ("trial.map(k=range(2)).succeeded.k", [0, 1]),

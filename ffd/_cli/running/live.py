@@ -137,7 +137,8 @@ class Live:
         return terminal.cell("  ".join(part for part in (elapsed, self.steps.get(row.name), nodes, attempt) if part))
 
     def _dependency_status(self, row: Row) -> str:
-        unmet = [need for need in row.page.needs if self.board.rows[need].word not in ("succeeded", "skipped")]
+        rows = self.board.rows  # The page can name copies of a sub-workflow that the events have yet to add.
+        unmet = [need for need in row.page.needs if need in rows and rows[need].word not in ("succeeded", "skipped")]
         if not unmet:
             return "runs at the end" if row.page.finally_ else ""
         return f"waiting for {formatting.truncated_list(unmet, 3)}"

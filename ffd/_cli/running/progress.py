@@ -285,6 +285,8 @@ class Follower:
     async def _stream_events(self, client: Client, board: WorkflowTracker) -> None:
         """Apply each event to the workflow tracker and pass the event to the progress view, until the workflow ends."""
         async for batch in client.events(self.ref, token=self.token):
+            if any(event.type == "workflow.expanded" for event in batch.events):
+                board.update_pages([page async for page in client.all_tasks(self.ref)])
             for event in batch.events:
                 changes = board.apply(event)
                 commit, _, _ = event.id.partition(".")

@@ -35,6 +35,7 @@ def summary(spec: Spec) -> Summary:
     items = {task.name: items_count(task) for task in tasks}
     largest = max(tasks, key=lambda task: (_gpus_count(task), task.gang.replicas), default=None)
     replicas = largest.gang.replicas if largest else 0
+    has_templates = any(copy.template is not None for copy in spec.subworkflows)
     return Summary(
         tasks_count=len(spec.tasks),
         finally_count=len(spec.finally_tasks),
@@ -45,7 +46,7 @@ def summary(spec: Spec) -> Summary:
         largest_gang_task=largest.name if largest else "",
         largest_gang_replicas_count=replicas,
         largest_gang_gpus_count=_gpus_count(largest) if largest else 0,
-        is_exact=all(count is not None for count in items.values()),
+        is_exact=not has_templates and all(count is not None for count in items.values()),
     )
 
 

@@ -33,8 +33,7 @@ def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) ->
             work.emit(ev.TaskEnded(live.row.id, join, "failed", Cause("expression", str(error))))
     if not evaluator.expansions:
         return
-    fanouts = [name for name, spec in evaluator.tasks.items() if spec.is_fanout and not spec.is_workflow]
-    work.emit(ev.CopiesAdded(live.row.id, evaluator.expansions, tuple(evaluator.tasks), tuple(fanouts)))
+    work.emit(ev.CopiesAdded(live.row.id, evaluator.expansions, tuple(evaluator.tasks)))
     work.budget -= len(evaluator.tasks) + len(live.tasks) // TASKS_PER_WORK_UNIT
     if live.row.verdict:  # The join handles a failure, but not each of the new tasks must.
         deferred.finalize_from = (0, 0)

@@ -173,11 +173,11 @@ FORMS: Mapping[type, Form | None] = {
         "by", "round", is_mended=lambda event: bool(event.mended), tasks="waiting",
         items=lambda event: [{"task": task, "item": item} for task, item in event.items], large_tasks="later",
         weakened_approvals=lambda event: list(event.weakened_gates) or None,
-        removed_tasks=lambda event: list(event.removed) or None,
+        removed_tasks=lambda event: event.removed or None,
     ),
     ev.CopiesAdded: _form(
-        "workflow.expanded", "The lists of `subworkflows` are known. Of the new `tasks`, those in `fanouts` fan out.",
-        "tasks", "fanouts", subworkflows=lambda event: list(event.expansions),
+        "workflow.expanded", "The lists of `subworkflows` became known, and their copies added `tasks`.",
+        "tasks", subworkflows=lambda event: list(event.expansions),
     ),
     ev.ItemsRequeued: _form(
         "workflow.requeued", "A user retried failed `items` of the running workflow. Downstream `tasks` wait again.",

@@ -231,6 +231,8 @@ def _short_reason(state: State, live: LiveWorkflow, name: str, task_state: str) 
     if task_state == "ready":
         if live.row.state == "suspended":
             return "the workflow is suspended"
+        if (copy := live.blocked_copy(name)) is not None:
+            return f"{copy.task} is at its max_parallel limit of {copy.max_parallel}"
         items = enumerate(live.tasks[name].items if live.tasks[name].row.requests else ())
         number = next((number for number, item in items if item.state == "ready"), 0)
         if state.lane_of(live, name, False, number).kind.shape.blocked_at == state.capacity.version:

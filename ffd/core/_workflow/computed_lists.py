@@ -23,7 +23,7 @@ from ffd.core._workflow.expr_context import ExprContext
 from ffd.core._workflow.fanout import binding, item_count
 from ffd.core._workflow.live import WAITING, LiveTask, LiveWorkflow
 from ffd.core.model import _ComputedCopy, _Expansions
-from ffd.core.spec import SubworkflowCopy, Task, _CopyTemplate
+from ffd.core.spec import SubworkflowCopy, _CopyTemplate
 
 LIMITS: Final = DocumentLimits()
 _UNITS: Final = {
@@ -42,13 +42,13 @@ class ListEvaluator:
 
     Attributes:
         expansions: The copies for each list that `add` has accepted.
-        tasks: The template's task for each new task name.
+        tasks: The names of the new tasks.
     """
 
     def __init__(self, live: LiveWorkflow, directories: dict[str, tuple[str, int]], live_room: int) -> None:
         """Prepare to add at most `live_room` tasks. `directories` is the result of `used_directories`."""
         self.expansions: _Expansions = {}
-        self.tasks: dict[str, Task] = {}
+        self.tasks: list[str] = []
         self._live = live
         self._directories = directories
         self._live_room = live_room
@@ -93,13 +93,13 @@ class ListEvaluator:
             copies.append(_ComputedCopy(bindings[index], arguments, label, generation))
             _charge(totals, "param_bytes", _value_bytes(copies[-1]), count)
         self._totals = totals
-        self.tasks.update(tasks)
+        self.tasks += tasks
         self.expansions[join] = tuple(copies)
 
     def _new_tasks(
         self, copy: SubworkflowCopy, template: _CopyTemplate, count: int, totals: dict[str, int]
-    ) -> dict[str, Task]:
-        """Add `count` copies to `totals`, and return the template's task for each of their task names."""
+    ) -> list[str]:
+        """Add `count` copies to `totals`, and return the names of their tasks."""
         dag = self._live.dag
         inside = set(copy.tasks)
         nested = [each for each in dag.computed.with_templates.subworkflows if each.task in inside]
@@ -117,14 +117,14 @@ class ListEvaluator:
         if count * len(tasks) > room:
             message = f"the list adds {count * len(tasks)} tasks"
             raise ExprError(f"{message}, but limits.live_tasks_count leaves room for only {room}")
-        named: dict[str, Task] = {}
+        names: list[str] = []
         for index in range(count):
             for task in tasks:
                 name = copy_prefix(copy.task, index) + task.name.removeprefix(copy.prefix)
                 if not NAME.fullmatch(name):
                     raise ExprError(f"the task name {name} is longer than 63 characters; shorten its parts")
-                named[name] = task
-        return named
+                names.append(name)
+        return names
 
     def _size_bytes(self, template: SubworkflowCopy) -> int:
         return len(_encode([self._definitions[name] for name in template.tasks]))

@@ -264,5 +264,5 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.TaskRestarted(7, "train", 3, "me", ("n1",), True),
     ev.WorkflowUpdated(7, "train", "me", b"", {"lr": 0.1}, code="a" * 64, weakened_gates=("deploy",)),
     ev.ItemsRequeued(7, "me", {"train": (1, 3)}, ("deploy",)),
-    ev.CopiesAdded(7, {"trial": (_ComputedCopy({"item": 5}, {"k": 5.0}, "ab.1", 0),)}, ("trial_0__fit",), ()),
+    ev.CopiesAdded(7, {"trial": (_ComputedCopy({"item": 5}, {"k": 5.0}, "ab.1", 0),)}, ("trial_0__fit",)),
 )  # fmt: skip
