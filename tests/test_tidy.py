@@ -64,6 +64,7 @@ UNREFERENCED = {
 CATCH_ALL = {
     "_daemon/error_boundary.py",  # the error handler for the daemon's top-level tasks
     "plugins/_blobs/signing_key.py",  # botocore's errors have no common base class
+    "sdk/_authoring/pickle_files.py",  # pickle runs the code of the user's classes
 }
 
 
