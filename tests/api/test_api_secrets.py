@@ -237,3 +237,14 @@ def test_the_warning_about_short_values_agrees_with_the_masking() -> None:
     for _ in range(2_000):
         value = "".join(choose.choices("aaaa \n", k=choose.randrange(1, 16))).strip() or "a"
         assert bool(value_warning("a/b", value)) == (not spellings(value))
+
+
+async def test_the_secrets_of_future_copies_are_checked_at_submission(tmp_path: Path) -> None:
+    trial = {"use": json.loads(workflow()), "foreach": "range(tasks.plan.attempts)"}
+    source = json.dumps(
+        {"name": "w", "tasks": {"plan": {"run": "true", "approve": ["user:owner"]}, "trial": trial}}
+    ).encode()
+    async with daemon(tmp_path) as client:
+        accepted = await client.submit(source)
+        assert "wandb/key" in "".join(accepted.warnings)
+        await client.cancel(accepted.handle)

@@ -10,6 +10,7 @@ import os
 import signal
 import sqlite3
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
 
 import msgspec
@@ -32,6 +33,7 @@ from ffd.core._storage_format import FORMAT
 from ffd.core._views.usage import usage_report
 from ffd.core._views.workflows import attempt_ids
 from ffd.core._workflow.expr_context import output_values
+from ffd.core._workflow.subworkflows import run_subdir
 from ffd.core.commands import Retry
 from ffd.core.effects import Launch
 from ffd.core.events import PriorityChanged, SchedulePaused
@@ -481,5 +483,18 @@ def test_format_10_stores_a_task_that_needs_its_usual_gpu_model(tmp_path: Path) 
             task = State.load((await store.load(None)).rows).workflows[1].tasks["a"]
             assert task.row.needs_usual_model
             assert (task.items[0].number, task.items[0].user_failures) == (1, 0)
+
+    asyncio.run(job())
+
+
+def test_format_10_rebuilds_the_same_copies_from_stored_lists(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, "10-copies")) as store:
+            assert await check(store) == []
+            live = State.load(await store.read_workflow(1)).workflows[1]
+            assert output_values(live, "trial") == {"twice": [[4.0], []]}
+            assert run_subdir(live.dag, "trial_0__fold_0__fit") == "trial_0-2/fold_0-2"
+            # The graph is not stored. If this digest changes, so does the meaning of stored runs.
+            assert sha256(msgspec.json.encode(live.dag.spec)).hexdigest()[:16] == "f32bdca90bed2637"
 
     asyncio.run(job())

@@ -24,6 +24,7 @@ from ffd._daemon.jobs.long_term import open_logs
 from ffd._daemon.offline.fsck import check
 from ffd._daemon.queries import archive_format
 from ffd._daemon.queries.archive import Indexed
+from ffd._source import compile_source
 from ffd.core.commands import Approve, Cancel, Retry, SetPriority, Suspend
 from ffd.core.model import AttemptId
 from ffd.errors import PluginError, Refusal, Unavailable, WrongSettings
@@ -31,6 +32,7 @@ from ffd.plugins._logs import tiered
 from ffd.plugins._logs.files import FileLogs
 from ffd.plugins._store.memory import MemoryStore
 from ffd.plugins.ports import ListQuery
+from ffd.testing import _builders
 
 __all__ = ["without_threads"]  # fixtures
 
@@ -402,3 +404,17 @@ def test_invalid_settings(tables, message):
     with pytest.raises(Refusal, match=message) as caught:
         settings.build(tables, "ffd.toml")
     assert "hunter2" not in caught.value.message
+
+
+@run
+async def test_an_archived_workflow_keeps_its_computed_copies():
+    source = b"tasks: {a: {run: a}, b: {use: {tasks: {c: {run: c}}}, foreach: 'range(tasks.a.attempts)'}}"
+    site = Site(ARCHIVE)
+    async with site.daemon() as daemon:
+        workflow = (await daemon.engine.ask(_builders.submit(compile_source(source, "wf.yaml").spec))).workflow
+        await ended(daemon, workflow)
+        before = await answers(daemon.engine, workflow)
+        assert [each.name for each in before["tasks"]] == ["a", "b_0__c", "b"]
+        assert await site.sweep(daemon) == 1
+    async with site.daemon() as daemon:
+        assert await answers(daemon.engine, workflow) == before

@@ -354,3 +354,17 @@ def test_similar_runs_can_be_told_apart_and_found_by_label(daemon, page):
     page.get_by_label("State").select_option("succeeded")
     page.wait_for_url("**state=succeeded*")
     assert page.evaluate("() => new URLSearchParams(location.hash.split('?')[1]).getAll('label')") == ["of=a,x=y"]
+
+
+def test_computed_copies_appear_with_their_program(daemon, page, tmp_path):
+    plan = f'until test -e "{tmp_path}/go"; do sleep 0.1; done; echo "ks=[1, 2]" >> "$FFD_OUTPUT"'
+    trial = {"use": {"tasks": {"fit": {"run": "echo fitting"}}}, "foreach": "tasks.plan.outputs.ks"}
+    run = daemon.submit({"name": "grows", "tasks": {"plan": {"run": plan, "outputs": {"ks": "json"}}, "trial": trial}})
+    try:
+        page.goto(f"{daemon.url}/ui/#/runs/{run}")
+        page.get_by_role("link", name="trial", exact=True).first.wait_for()
+    finally:
+        (tmp_path / "go").touch()
+    page.get_by_role("link", name="trial_1__fit").first.wait_for()
+    page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/trial_1__fit?tab=details")
+    page.get_by_text("echo fitting").wait_for()

@@ -58,7 +58,7 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
         "roles": FieldDoc("Different programs that run at the same time as one gang, keyed by name, in place of `run`, `command` or `call`. A task can have up to eight. See [Gang roles](../how-to/gang-roles.md)."),
         "matrix": FieldDoc("Named lists of values. A list, or an element of one, can be an expression that uses only `params`. The task runs once for each combination of values. Combinations are ordered as in nested loops, with the last key as the innermost loop."),
         "foreach": FieldDoc("A list, or an expression that returns a list. The task runs one instance (item) per element. If `matrix` is also set, each element is paired with every matrix combination."),
-        "max_parallel": FieldDoc("The maximum number of concurrent instances (items) of this task. Items that are waiting for capacity count toward the limit, unless they can never fit the cluster or their quota.", default="unlimited"),
+        "max_parallel": FieldDoc("The maximum number of concurrent instances (items) of this task, or with `use`, of copies in progress. Items that are waiting for capacity count toward the limit, unless they can never fit the cluster or their quota.", default="unlimited"),
         "retry": FieldDoc("The number of retries after a failure, or a retry policy. A cancelled item, a queue timeout and the causes `input`, `output` and `expression` are never retried automatically.", default="0"),
         "timeout": FieldDoc("The time limit for running one attempt. Use the map form to limit queue, startup or idle time, or the time between two steps.", default="none"),
         "outputs": FieldDoc("The names and types of the task's outputs. The task sets them through the SDK or `$FFD_OUTPUT`."),
