@@ -41,6 +41,7 @@ Format versions:
    task, and a backoff can use no retry. Tasks can have `metrics.pause_on_nan`, `optional_checkpoint`, `written_needs`
    and a checkpoint in the run directory. Rows in format 8 need no migration.
 10. Rows in format 9 need no migration. It adds:
+    * Tasks that need their usual GPU model on Slurm, and the backoff that records this.
     * Tasks of the kind `sbatch`.
     * Sub-workflows that fan out over a list that a task computes, or that have `max_parallel`. A workflow stores
       its lists (`CopiesAdded`), from which `_workflow.computed_copies` rebuilds its graph.
