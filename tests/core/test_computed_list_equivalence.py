@@ -119,6 +119,8 @@ def history(seed: int, is_computed: bool) -> list[Any]:
     """Run the scenario, and return everything that a user could observe."""
     random = Random(seed)
     limits = Limits(portion_count=random.choice([3, 1000]))
+    if any(copy.max_parallel for copy in spec_of(seed, 0, is_computed=True).subworkflows):
+        limits = Limits()  # Otherwise, the ends of the batches decide which copy asks for a slot first.
     cluster = Cluster(nodes(), partial(behavior, seed), limits=limits)
     observed: list[Any] = []
 
