@@ -32,7 +32,7 @@ from ffd.core._queue.groups import (
     Shape,
 )
 from ffd.core._quota.admission import QuotaBlock, exceeded_limit
-from ffd.core._quota.guarantee import FULL, NONE, claims_of, common_ancestor
+from ffd.core._quota.guarantee import FULL, NONE, claims_of, common_ancestor, guarantee_below
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import MODEL_PREFIX, Amounts, amounts, amounts_on
 from ffd.core._role_request import RoleRequest
@@ -92,7 +92,8 @@ def choose_victims(
             if simulation.fits() is not None:
                 return None  # The attempts that are already stopping will free enough resources.
             victims = simulation.entitlement.victims(live.row.priority, candidates, now_ms, is_local=is_local)
-            if (solution := _search(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])) is not None:
+            solution = _search_uncovered_first(simulation, victims, runs_count=candidate.entry[ENTRY_ATTEMPT])
+            if solution is not None:
                 solutions.append(solution)
     if not solutions:
         return None
@@ -105,6 +106,27 @@ def choose_victims(
     lane, made_at_count = candidate.lane, state.ready_queue.admitted_count
     found = Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, victim_ids, lane)
     return found._replace(rules=tuple(rule_by_victim[attempt] for attempt in victim_ids))
+
+
+def _search_uncovered_first(
+    simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int
+) -> Solution | None:
+    """Reclaim only from gangs without a guarantee if they suffice, and otherwise search all `victims`.
+
+    A victim with a partial guarantee would reclaim from those gangs in order to restart, so both would lose their work.
+    """
+    borrowers = [victim for victim in victims if victim[0] == LENT]
+    uncovered: list[Victim] = []
+    for victim in borrowers:
+        live, _, _, usage = simulation.allocation_of(victim[4])
+        ancestor = common_ancestor(simulation.tenant, live.tenant)
+        if guarantee_below(ancestor, live.tenant, usage) == NONE:
+            uncovered.append(victim)
+    if len(uncovered) < len(borrowers):
+        solution = _search(simulation, uncovered, runs_count=runs_count)
+        if solution is not None:
+            return solution
+    return _search(simulation, victims, runs_count=runs_count)
 
 
 def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int) -> Solution | None:
