@@ -20,6 +20,7 @@ from ffd.plugins._runtime.local.environment import whole_environment
 
 INHERITING = {"run": "true", "inherit_env": True}
 WORKFLOWS = {
+    "sbatch": {"tasks": {"t": {"sbatch": ["job.sh"]}}},
     "task": {"tasks": {"t": INHERITING}},
     "defaults": {"defaults": INHERITING, "tasks": {"t": {}}},
     "final": {"tasks": {"t": {"run": "true"}}, "finally": {"f": INHERITING}},
@@ -85,6 +86,7 @@ def test_even_an_admin_cannot_reach_the_environment_of_the_daemon(user):
     ):
         ffd(user, line)
     eventually(lambda: user._ffd("exec", "own", "--", "true").returncode == 0)
+    assert "does not support `sbatch` tasks" in user._ffd("submit", "sbatch.json").stdout
     user.environment |= {"FFD_ADDRESS": address, "FFD_TOKEN": token}
     ffd(user, "submit plain.json")
     try:

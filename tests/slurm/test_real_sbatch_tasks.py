@@ -8,6 +8,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+from support.curves.event_writer import file_name, scalar, start
 from support.servers.slurm import ACCOUNTING, LOGIN, UID
 from support.slurm.slurm_user import slurm_user, until
 
@@ -225,3 +226,53 @@ def test_a_sweep_waits_at_the_sites_job_limit(user):
     assert len(list(user.home.glob("done-*"))) == 4
     done = user.cluster.run("ffd", "run", "--sbatch", "--", "--array=1-3", "--wrap=true", env=user.env, check=False)
     assert done.returncode == 1 and "QOSMaxSubmitJobPerUserLimit" in done.stdout + done.stderr
+
+
+@pytest.mark.full
+def test_scripts_and_allocations_share_the_limit_on_jobs():
+    with slurm_user(SETTINGS + 'max_jobs_count = 2\nidle_ms = "2s"\n') as user:
+        user.start_daemon()
+        user.submit({"name": "held", "tasks": {"t": {"sbatch": ["--hold", "--wrap=true"], "foreach": [1, 2, 3]}}})
+        until(lambda: len(queued(user)) == 2, "two jobs")
+        user.submit({"name": "ordinary", "tasks": {"t": {"run": "true"}}})
+        until(lambda: "as many jobs" in user.ffd("why", "ordinary"), "the reason")
+        assert user.jobs_count() == 2
+        user.cluster.run("scontrol", "release", "1,2")
+        assert user.wait("ordinary") == "succeeded"
+        until(lambda: user.jobs_count() == 4, "the third script")
+
+        user.ffd("cancel", "held")
+        user.cluster.run("scontrol", "update", "PartitionName=main", "State=DOWN", as_root=True)
+        user.submit({"name": "ahead", "priority": 900, "tasks": {"t": {"run": "true", "resources": {"gpus": 8}}}})
+        user.submit({"name": "behind", "tasks": {"t": {"sbatch": ["--partition=short", "--wrap=true"]}}})
+        assert user.wait("behind") == "succeeded"
+
+
+@pytest.mark.full
+def test_metrics_come_only_from_the_jobs_own_files():
+    with slurm_user(SETTINGS) as user:
+        runs = project(user, "runs", {})
+        (runs / file_name(1, "n0")).write_bytes(start() + scalar("loss", 1, 0.125))
+        tasks = {
+            "events": {
+                "sbatch": ["--begin=now+2", "--wrap", "until [ -e end ]; do sleep 0.2; done; echo ok"],
+                "metrics": {"tensorboard": "runs"},
+                "outputs": {"loss_min": "float"},
+            },
+            "mixed": {
+                "sbatch": ["--output=same.out", "--wrap", "echo loss ${{ item }}; sleep 5"],
+                "foreach": [1, 2],
+                "metrics": {"regex": r"loss (?P<loss>\d)"},
+                "outputs": {"loss": "int"},
+            },
+        }
+        user.start_daemon()
+        user.submit({"name": "w", "tasks": tasks})
+        until(lambda: list(user.home.glob("slurm-*.out")), "the job's start")
+        (runs / file_name(2, "n0")).write_bytes(start() + scalar("loss", 1, 0.5))
+        (user.home / "end").touch()
+        assert user.wait("w") == "succeeded"
+        for task, expected in (("events", [{"loss_min": 0.5}]), ("mixed", [{}, {}])):
+            items = json.loads(user.ffd("items", f"w/{task}", "-o", "json"))
+            assert [item.get("outputs", {}) for item in items] == expected
+        assert "several jobs write to" in user.ffd("logs", "w/mixed")

@@ -15,7 +15,7 @@ from ffd._cli import exit_codes, output
 from ffd._cli.lifecycle import runtime_choice
 from ffd._cli.lifecycle.runner import CONTAINERS, PRETEND, Run
 from ffd._cli.running.never_runs import cancel_if_too_large
-from ffd._cli.running.one_line.options import OneLineCommand, job_options, parse_job
+from ffd._cli.running.one_line.options import Job, OneLineCommand, job_options, parse_job
 from ffd._cli.running.progress import Follower, make_view, progress_option
 from ffd._cli.running.submit import WorkflowSubmission, params_options
 from ffd._cli.session import Session, pass_session, run_async
@@ -89,8 +89,6 @@ def run(
         from ffd._cli.running.one_line.results import print_next_steps, print_results
         from ffd._cli.running.one_line.workflow import build_workflow, find_destination
 
-        if job.sbatch:
-            runtime = runtime or "slurm"
         workflow = build_workflow(job, find_destination(session))
         if job.print:
             output.write(workflow.source.data.decode())
@@ -131,8 +129,13 @@ def run(
         if workflow and progress not in ("json", "quiet"):
             await print_results(client, workflow, str(page.id), page.handle, state)
 
-    runner = Run(session, begin, pretend, must_stay=detach, runtime=runtime or "", end=end, containers=containers)
+    runtime = runtime or _implied_runtime(job)
+    runner = Run(session, begin, pretend, must_stay=detach, runtime=runtime, end=end, containers=containers)
     return run_async(runner.run_to_completion)
+
+
+def _implied_runtime(job: Job | None) -> str:
+    return "slurm" if job and job.sbatch else ""
 
 
 def _read_single_file(file: str, extra_arguments: tuple[str, ...], code_dir: str) -> Source:

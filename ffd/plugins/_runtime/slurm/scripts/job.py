@@ -28,7 +28,6 @@ from ffd.plugins._runtime.launch import Unstartable
 from ffd.plugins._runtime.local.prepare import replica_path
 from ffd.plugins._runtime.slurm.protocol import TaskSettings
 from ffd.plugins._runtime.slurm.replicas import NEVER_STARTED
-from ffd.plugins._runtime.slurm.scripts.helper_client import Helper, ReadMetrics, Unpack
 from ffd.plugins._runtime.slurm.scripts.history import History, unknown_result
 from ffd.plugins._runtime.slurm.scripts.job_log import Disk, JobLog, now_ms
 from ffd.plugins._runtime.slurm.scripts.output_files import Position, paths_of
@@ -36,6 +35,7 @@ from ffd.plugins._runtime.slurm.scripts.poller import Followed, Poller
 from ffd.plugins._runtime.slurm.scripts.setup import Setup, set_up
 from ffd.plugins._runtime.slurm.scripts.submission import Submission, read_job
 from ffd.plugins._runtime.slurm.scripts.turns import Turns
+from ffd.plugins._runtime.slurm.scripts.wrapper_client import ReadMetrics, SharedWrapper, Unpack
 from ffd.plugins.ports import Credentials
 
 RECORD = ".json"
@@ -51,7 +51,7 @@ class Record(msgspec.Struct):
 
     Attributes:
         started_s: The Unix time from which the job may have written files, or 0 until it has started.
-        readers_count: The number of helper processes that have read its metrics.
+        readers_count: The number of wrapper processes that have read its metrics.
         doubt: Why its output files may have another job's lines, or "".
     """
 
@@ -74,7 +74,7 @@ class Context:
     report: Callable[[AnyReport], None]
     disk: Disk
     poller: Poller
-    helper: Helper
+    wrapper: SharedWrapper
     turns: Turns
     writers: dict[str, Record]
 
@@ -189,8 +189,8 @@ class ScriptJob:
     async def _set_up(self, launch: Launch) -> Setup:
         context = self._context
         if launch.staging and launch.staging.code:
-            request = Unpack(self._helper_variables(launch), launch.staging.code, f"{self._shared_prefix}.work")
-            response = await context.helper.ask(request)
+            request = Unpack(self._wrapper_variables(launch), launch.staging.code, f"{self._shared_prefix}.work")
+            response = await context.wrapper.ask(request)
             if response.error:
                 raise Unstartable(f"cannot unpack the code snapshot: {response.error}")
         setup = await context.disk.run(set_up, launch, context.runs_dir, context.settings.credential_variables)
@@ -254,12 +254,12 @@ class ScriptJob:
                 await self._log.note(f"warning: {record.doubt}")
 
     async def _read_metrics(self, history: History, result: Exit | None) -> dict[str, str]:
-        """Have the helper read the new points. Return the values of the outputs if `result` is a success."""
+        """Have the wrapper read the new points. Return the values of the outputs if `result` is a success."""
         record = self.record
         if not record.metrics or not record.started_s or self._launch is None:
             return {}
         request = ReadMetrics(
-            self._helper_variables(self._launch),
+            self._wrapper_variables(self._launch),
             record.attempt.path(),
             record.metrics,
             _first_paths(history),
@@ -269,7 +269,7 @@ class ScriptJob:
             has_succeeded=result is not None and result.code == 0,
             earlier_readers_count=record.readers_count,
         )
-        response = await self._context.helper.ask(request)
+        response = await self._context.wrapper.ask(request)
         record.readers_count += response.is_new_reader
         if response.notices:
             await self._log.write(response.notices.encode())
@@ -277,7 +277,7 @@ class ScriptJob:
             await self._log.note(f"metrics: {response.error}")
         return response.outputs
 
-    def _helper_variables(self, launch: Launch) -> dict[str, str]:
+    def _wrapper_variables(self, launch: Launch) -> dict[str, str]:
         return launch.identity() | self._credentials()
 
     async def _finish(self, history: History) -> ReplicaExited:

@@ -21,11 +21,11 @@ from ffd.core.model import AttemptId, Node
 from ffd.core.reports import AnyReport
 from ffd.plugins._runtime.slurm import layout
 from ffd.plugins._runtime.slurm.protocol import TaskSettings
-from ffd.plugins._runtime.slurm.scripts.helper_client import Helper
 from ffd.plugins._runtime.slurm.scripts.job import RECORD, Context, Record, ScriptJob
 from ffd.plugins._runtime.slurm.scripts.job_log import Disk
 from ffd.plugins._runtime.slurm.scripts.poller import Poller
 from ffd.plugins._runtime.slurm.scripts.turns import Turns
+from ffd.plugins._runtime.slurm.scripts.wrapper_client import SharedWrapper
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins.ports import Credentials, Found
 
@@ -55,7 +55,7 @@ class ScriptJobs:
         self._node_marker = Path()
         poll_s = settings.poll_ms / 1000
         turns = Turns(lambda: self.queued_count() + self.allocations_count(), settings.max_jobs_count, poll_s)
-        self._context = Context("", "", task_settings, report, disk, Poller(poll_s), Helper(), turns, {})
+        self._context = Context("", "", task_settings, report, disk, Poller(poll_s), SharedWrapper(), turns, {})
 
     async def open(self, own_dir: str, store_dir: str) -> None:
         """Take over the attempts of an earlier daemon. Each continues when the core repeats its request."""
@@ -73,7 +73,7 @@ class ScriptJobs:
         self._spawn(context.poller.run())
 
     async def close(self) -> None:
-        await self._context.helper.close()
+        await self._context.wrapper.close()
 
     async def add_node(self) -> None:
         if not self._has_node:

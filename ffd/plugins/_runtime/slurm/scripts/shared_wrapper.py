@@ -25,8 +25,8 @@ from ffd._runner.curves.reader import NICENESS
 from ffd._runner.curves.sender import Sender
 from ffd._runner.daemon_link import DaemonLink
 from ffd.errors import FfdError
-from ffd.plugins._runtime.slurm.scripts.helper_client import ReadMetrics, Response, Unpack
 from ffd.plugins._runtime.slurm.scripts.output_files import CHUNK_BYTES, Position, read_lines
+from ffd.plugins._runtime.slurm.scripts.wrapper_client import ReadMetrics, Response, Unpack
 from ffd.sdk._blobs.client import BlobClient
 from ffd.sdk._code.archive import unpack
 

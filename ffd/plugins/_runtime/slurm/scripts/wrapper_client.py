@@ -1,4 +1,4 @@
-"""Call the helper process, which all jobs share. Each request and each response is a line of JSON."""
+"""Call the wrapper process, which all jobs share. Each request and each response is a line of JSON."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class ReadMetrics(msgspec.Struct, tag=True):
         paths: The job's output files.
         since_s: Files from before this Unix time belong to another job.
         doubt: Why no output may take a metric's value, or "".
-        earlier_readers_count: How many helper processes have read these files before.
+        earlier_readers_count: How many wrapper processes have read these files before.
     """
 
     variables: dict[str, str]
@@ -52,28 +52,28 @@ class Response(msgspec.Struct):
     is_new_reader: bool = False
 
 
-class Helper:
-    """The helper process, which is started on demand."""
+class SharedWrapper:
+    """The wrapper process, which is started on demand."""
 
     def __init__(self) -> None:
         self._process: asyncio.subprocess.Process | None = None
         self._lock = asyncio.Lock()
 
     async def ask(self, request: Unpack | ReadMetrics) -> Response:
-        """Return the response. A helper that has died, for example of a site's CPU limit, is replaced once."""
+        """Return the response. A wrapper that has died, for example of a site's CPU limit, is replaced once."""
         async with self._lock:
             for _ in range(2):
                 try:
                     return await self._exchange(request)
                 except (OSError, ValueError, EOFError, msgspec.DecodeError) as error:
-                    problem = f"ffd's helper process failed: {error}"
+                    problem = f"ffd's wrapper process failed: {error}"
                     await self.close()
         return Response(error=problem)
 
     async def _exchange(self, request: Unpack | ReadMetrics) -> Response:
         if self._process is None:
             self._process = await asyncio.create_subprocess_exec(
-                *module_command(f"{__package__}.helper"),
+                *module_command(f"{__package__}.shared_wrapper"),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 cwd="/",
