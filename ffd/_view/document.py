@@ -10,6 +10,7 @@ from ffd._view import terminal
 INTERNAL_FIELDS = ("line", "rules", "file_names", "resources_by_gpus")  # Spec fields that the user did not write
 
 _TASK_WIDE_FIELDS = ("name", "inputs", "artifacts", "metrics", "outputs")  # not repeated in each gang role
+_OPTION_FIELDS = ("stored_on_failure", "optional_checkpoint", "read_only_inputs")  # shown in the entries they name
 SWITCHES = ("cache", "checkpoint")  # shown as `true` when they have no options
 
 
@@ -85,6 +86,8 @@ def _with_artifacts(task: dict[str, Any]) -> dict[str, Any]:
         if key.startswith(ARTIFACT)
     }
     inputs = {key.removeprefix(INPUT): uri for key, uri in task["env"].items() if key.startswith(INPUT)}
+    for path in task.get("read_only_inputs", ()):
+        inputs[path] = {"uri": inputs[path], "read_only": True}
     if not locations and not inputs:
         return task
     artifacts: dict[str, dict[str, Any]] = {}
@@ -97,7 +100,7 @@ def _with_artifacts(task: dict[str, Any]) -> dict[str, Any]:
         if name in task.get("optional_checkpoint", ()):
             artifacts[name]["optional_checkpoint"] = True
     return {
-        **{field: value for field, value in task.items() if field not in ("stored_on_failure", "optional_checkpoint")},
+        **{field: value for field, value in task.items() if field not in _OPTION_FIELDS},
         "env": {key: entry for key, entry in task["env"].items() if not key.startswith((ARTIFACT, INPUT, STORE))},
         "outputs": {key: entry for key, entry in task.get("outputs", {}).items() if key not in locations},
         **{field: value for field, value in (("inputs", inputs), ("artifacts", artifacts)) if value},

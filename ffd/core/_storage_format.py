@@ -43,6 +43,7 @@ Format versions:
 10. Rows in format 9 need no migration. It adds:
     * Tasks that need their usual GPU model on Slurm, and the backoff that records this.
     * Tasks of the kind `sbatch`.
+    * Inputs with `read_only`.
     * Sub-workflows that fan out over a list that a task computes, or that have `max_parallel`. A workflow stores
       its lists (`CopiesAdded`), from which `_workflow.computed_copies` rebuilds its graph.
 

@@ -66,6 +66,7 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     shell: dict[str, Any] | None = None  # the settings of `ffd shell` (see `core._views.shell_source`)
     progress_ms: int = 0  # `scheduling.progress_ms` if the task has `checkpoint`
     optional_checkpoint: tuple[str, ...] = ()  # the names in `stored` that have that field
+    read_only_inputs: tuple[str, ...] = ()  # the paths in `inputs` that tasks may share
 
     @property
     def is_private(self) -> bool:

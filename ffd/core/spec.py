@@ -343,6 +343,7 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     optional_checkpoint: tuple[str, ...] = ()  # the names of the artifacts with that field
     pause_on_nan: bool = False
     result_types: dict[str, str] = {}  # on a join task, the type in expressions of each of `SubworkflowCopy.results`
+    read_only_inputs: tuple[str, ...] = ()  # the paths that follow `INPUT` in `env`, of the inputs with `read_only`
 
     @property
     def is_fanout(self) -> bool:

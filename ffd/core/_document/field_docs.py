@@ -174,6 +174,10 @@ FIELD_DOCS: dict[str, dict[str, FieldDoc]] = {
         "version": FieldDoc("The Python version, in quotes, such as `\"3.12\"`.", default="that of `project`, or of `python3` on the task's `PATH`"),
         "system_packages": FieldDoc("Also use the packages of the `python3` on the task's `PATH`, and install only what is missing.", default="false"),
     },
+    "input": {
+        "uri": FieldDoc("An `ffd://`, `s3://`, `gs://` or `az://` URI, or a list of them."),
+        "read_only": FieldDoc("Fetch it [once for each machine and project](../how-to/artifacts.md#share-a-large-input), and give the task a link. The task fails if the input changes while it runs.", default="false"),
+    },
     "metrics": {
         "tensorboard": FieldDoc("The directory in or below which the program writes TensorBoard event files, relative to the working directory. It may contain variables such as `$FFD_CHECKPOINT_DIR`."),
         "regex": FieldDoc("A Python regular expression that is searched in each line of the program's output. The named group `step` is the step, and each other named group is a metric."),

@@ -160,6 +160,13 @@ class RawVolume(Raw, frozen=True, gc=False):
     sub_path: str | UnsetType = UNSET
 
 
+class RawInput(Raw, frozen=True, gc=False):
+    """An input with options. A URI or a list of URIs is short for `uri`."""
+
+    uri: str | list[str]
+    read_only: bool | UnsetType = UNSET
+
+
 class RawMetrics(Raw, frozen=True, gc=False):
     """Where ffd finds the metrics of a program that does not report them with the SDK."""
 
@@ -232,7 +239,7 @@ class RawTask(Raw, frozen=True, gc=False, rename={"with_": "with"}):
     artifacts: dict[str, RawArtifact] | UnsetType = UNSET
     use: str | dict[str, Any] | UnsetType = UNSET
     preemptible: bool | UnsetType = UNSET
-    inputs: dict[str, str | list[str]] | UnsetType = UNSET
+    inputs: dict[str, str | list[str] | RawInput] | UnsetType = UNSET
     python: bool | RawPython | UnsetType = UNSET
     share_run_dir: bool | UnsetType = UNSET
     metrics: RawMetrics | UnsetType = UNSET

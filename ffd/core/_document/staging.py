@@ -18,7 +18,7 @@ from msgspec import UNSET
 
 from ffd.core._document.diagnostics import Diagnostics, Path, quote
 from ffd.core._document.interpolation import TextReader
-from ffd.core._document.raw import RawTask
+from ffd.core._document.raw import RawInput, RawTask
 from ffd.core._document.scalars import is_file_path
 from ffd.core._roles import role_tasks
 from ffd.core.spec import INPUT, S3_SCHEME, STORE, STORED_SCHEME, Task, Template, Text
@@ -40,7 +40,7 @@ def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[
     taken = set(() if raw.files is UNSET else raw.files)
     directories = {parent for file in taken for parent in _parents(file)}
     for target, value in raw.inputs.items():
-        where = (*path, "inputs", target)
+        where: Path = (*path, "inputs", target)
         if "${{" in target or len(target) > PATH_CHARS or not is_file_path(target):
             message = f"expected a relative path without expressions, such as data/train.csv, got {quote(target)}"
             faults.add(where, message, key=True)
@@ -48,6 +48,9 @@ def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[
             faults.add(where, f"{quote(target)} overlaps another path in `inputs` or `files`", key=True)
         taken.add(target)
         directories.update(_parents(target))
+        if isinstance(value, RawInput):
+            where = (*where, "uri")
+            value = value.uri
         if isinstance(value, str):
             entries[f"{INPUT}{target}"] = read_uri(name, value, where, texts)
         elif not value:
@@ -61,6 +64,21 @@ def read_inputs(name: str, raw: RawTask, path: Path, texts: TextReader) -> dict[
         hint = "remove `workdir`, or make it relative"
         faults.add((*path, "workdir"), "inputs need a private working directory, so it cannot be absolute", hint=hint)
     return entries
+
+
+def read_only_inputs(raw: RawTask) -> tuple[str, ...]:
+    """Return the paths of the inputs with `read_only`, as `read_inputs` names them."""
+    if raw.inputs is UNSET:
+        return ()
+    paths: list[str] = []
+    for target, value in raw.inputs.items():
+        if not isinstance(value, RawInput) or value.read_only is not True:
+            continue
+        if isinstance(value.uri, str):
+            paths.append(target)
+        else:
+            paths += [f"{target}/{index}" for index in range(len(value.uri))]
+    return tuple(paths)
 
 
 def _parents(path: str) -> Iterator[str]:

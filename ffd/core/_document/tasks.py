@@ -26,7 +26,7 @@ from ffd.core._document.raw import RawCache, RawSecret, RawTask, RawVolume, Scal
 from ffd.core._document.resources import ResourceReader
 from ffd.core._document.sbatch import as_sbatch_task
 from ffd.core._document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
-from ffd.core._document.staging import read_inputs
+from ffd.core._document.staging import read_inputs, read_only_inputs
 from ffd.core._document.volumes import read_volumes
 from ffd.core._expr import nearest, references
 from ffd.core.spec import (
@@ -164,6 +164,7 @@ class TaskReader:
             written_needs=self._written_needs(raw, first_site),
             optional_checkpoint=optional_checkpoint(raw.artifacts),
             pause_on_nan=raw.metrics is not UNSET and raw.metrics.pause_on_nan is True,
+            read_only_inputs=read_only_inputs(raw),
         )
         if kind == "sbatch":
             return as_sbatch_task(task, raw, path, self.faults)

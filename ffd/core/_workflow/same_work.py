@@ -39,7 +39,7 @@ GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix")  # decide whether t
 EXECUTION_FIELDS: Final = (
     "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "approve",
     "preemptible", "request_fields", "resources_by_gpus", "stored_on_failure", "written_needs", "optional_checkpoint",
-    "pause_on_nan", "result_types",
+    "pause_on_nan", "result_types", "read_only_inputs",
 )  # fmt: skip
 
 EDITED_FILES_WARNING: Final = "cache.files"  # the key in `Item.warnings` that marks a result of edited files

@@ -61,6 +61,7 @@ def stage(live: LiveWorkflow, task: LiveTask, launch: Launch) -> Launch:
         metrics=_metrics(task, launch),
         stored_on_failure=task.vertex.spec.stored_on_failure if stored else (),
         optional_checkpoint=task.vertex.spec.optional_checkpoint,
+        read_only_inputs=task.vertex.spec.read_only_inputs,
     )
     if _SHELL in launch.env:
         shell = msgspec.json.decode(launch.env[_SHELL])
