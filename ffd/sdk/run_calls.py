@@ -15,7 +15,7 @@ from urllib.parse import quote
 
 from ffd._portable.subworkflow_files import decode_text, used_files
 from ffd.errors import FfdError, Refusal
-from ffd.sdk._results.artifact_download import Artifact, download_artifact, find_artifact
+from ffd.sdk._results.artifact_download import Artifact, download_artifact, find_artifact, is_one_stored_artifact
 from ffd.sdk._results.metric_rows import metric_rows
 from ffd.sdk.calls import Calls
 from ffd.sdk.lines import clean, notice
@@ -349,7 +349,7 @@ class RunCalls:
     ) -> str:
         """Download an artifact, and return its absolute path."""
         page, label = await self.task(task, item), f"{self.handle}/{task}" + ("" if item is None else f"[{item}]")
-        if page.get("fanout"):
+        if page.get("fanout") and not is_one_stored_artifact(page.get("outputs", {}), name):
             hint = f'use run["{task}"][0].download(...) for the first item'
             raise Refusal(f"{label} has several items; select one item to download from", hint=hint, field="item")
         value = find_artifact(label, page["state"], page.get("outputs", {}), name)

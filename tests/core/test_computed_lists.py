@@ -94,6 +94,23 @@ def test_a_template_is_checked_at_submission(fields: dict[str, Any], message: st
     assert message in str(compile_source(source_of(**fields), "main.json").faults)
 
 
+def test_an_item_reaches_resources_through_a_nested_typed_parameter() -> None:
+    fit = {"run": "x", "resources": {"memory": "${{ params.size }}Mi"}}
+    inner = {"use": {"params": {"size": 1}, "tasks": {"fit": fit}}, "with": {"size": "${{ params.k * 2 }}"}}
+    cluster = Cluster(nodes(memory_bytes=1 << 30), {"plan": plans([1, 2])})
+    cluster.send(submit(sweep(use={"params": {"k": 0}, "tasks": {"inner": inner}})))
+    cluster.run()
+    launches = [each for attempt, each in cluster.launch_requests.items() if attempt.task != "plan"]
+    assert sorted(each.resources.memory_bytes for each in launches) == [2 << 20, 4 << 20]
+
+
+def test_copies_get_the_image_and_the_volumes_of_their_template() -> None:
+    fit = {"image": "trainer:1", "volumes": [{"claim": "data", "mount": "/data"}]}
+    cluster = run(sweep(fit), {"plan": plans([1, 2])})
+    launches = [each for attempt, each in cluster.launch_requests.items() if "fit" in attempt.task]
+    assert [(each.image, each.volumes[0].claim) for each in launches] == [("trainer:1", "data")] * 2
+
+
 def test_a_nested_list_can_come_from_the_item_and_counts_toward_the_limit() -> None:
     inner = json.loads(source_of(foreach="params.k"))["tasks"]["trial"]
     spec = sweep(use={"params": {"k": [0]}, "tasks": {"fold": inner}})

@@ -58,6 +58,10 @@ SEEN = []
 def child(x: ffd.Pickled[Any]):
     one.step(x)
     return make.step()
+@ffd.workflow
+def either(n: int):
+    make.step(), fit.step()
+    return "${{ params.n > 0 ? tasks.make.artifacts.result.uri : tasks.fit.artifacts.model.uri }}"
 """
 
 
@@ -145,6 +149,7 @@ def test_only_the_first_process_of_a_launcher_writes(call, monkeypatch):
         ("child.map(x=make.step())", "is pickled.*index"),
         ("one.step(numbers.step())", "not a pickled result"),
         ("one.step(Fraction(1))", "not a pickled result"),
+        ("one.map(x=numbers.step())", "not a pickled result"),
         ("one.map(x=['a'])", "not a pickled result"),
         ("many.step([make.step(), 1])", "not a pickled result"),
         ("child.step(numbers.step())", "not a pickled result"),
@@ -172,6 +177,8 @@ def test_the_submitter_cannot_supply_a_pickle(load):
     [
         "one.step(None); many.step([])",
         "upload.step(make.step())",
+        "one.map(x=either.map(n=[0, 1]))",
+        "child.map(x=either.map(n=[0, 1]))",
         "many.step(make.map(n=[1]).result + [fit.step().model])",
         "one.step(ffd.step('s', run='x', artifacts={'m': {'path': 'm', 'store': True}}).m)",
         "ffd.step('g', roles={'a': make.role(), 'b': one.role(fit.step().model)})",

@@ -15,7 +15,9 @@ from ffd.testing._builders import nodes, submit
 from ffd.testing._cluster import Behaviour, Cluster
 
 TASKS = """
-import os, pathlib, typing, ffd
+import dataclasses, os, pathlib, types, typing, ffd
+Named = typing.NamedTuple("Named", [("loss", float)])
+Record = dataclasses.make_dataclass("Record", ["loss"])
 class Fit(typing.TypedDict):
     loss: float
 @ffd.task
@@ -78,6 +80,8 @@ def shown(text):
         ("f'{k}-{k}'", "", "1-1"),
         ("'${{ params.k > 0 ? 3 : 4 }}'", "", 3),
         ("None", "", 0.25),
+        ("Named(train.step(lr).loss * 2)", ".loss", 1.5),
+        ("Record(train.step(lr).loss * 2)", ".loss", 1.5),
     ],
 )
 def test_the_parent_gets_what_is_returned(build, capsys, call, returned, read, expected):
@@ -90,6 +94,13 @@ def test_the_parent_gets_what_is_returned(build, capsys, call, returned, read, e
 def test_a_result_that_was_not_returned_is_searched_with_a_warning(build, capsys, call, returned):
     assert shown(build(f"lr = choose.step(); return {returned}", f"show.step({call})")) == 0.25
     assert "trial does not return `result`" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("call", ["trial.step()", INCLUDED])
+def test_an_attribute_of_an_unsupported_object_is_searched_with_a_warning(build, capsys, call):
+    trial = "return types.SimpleNamespace(loss=train.step(1.0).loss * 2)"
+    assert shown(build(trial, f"show.step({call}.loss)")) == 0.75
+    assert "trial returns an unsupported object" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -117,6 +128,7 @@ def test_step_map_and_options(build, value, expected):
         ("choose.step()", "trial.step(write.step('a'))", "receives a file"),
         ("return write.step('a')", "count.step(trial.step())", "receives a file"),
         ("return choose.step()", "count.step(trial.map(k=ks))", "receives list"),
+        ("return choose.step(), k", "a, b = trial.step()", "unpacked.*TypedDict"),
         (INCLUDED, "trial.step()", "includes itself: trial -> trial; to repeat steps"),
         ("main.step()", "trial.step()", "includes itself: main -> trial -> main;"),
     ],
@@ -124,6 +136,14 @@ def test_step_map_and_options(build, value, expected):
 def test_mistakes_are_refused_during_the_build(build, trial, main, message):
     with pytest.raises(AuthoringError, match=message):
         build(trial, main)
+
+
+def test_a_task_joins_two_branches_without_a_warning(build):
+    branches = "choose.options(name='a', when=k > 0).step(); choose.options(name='b', when=k <= 0).step()"
+    either = "'${{ params.k > 0 ? tasks.a.outputs.result : tasks.b.outputs.result }}'"
+    join = f"count.options(needs=dict(a='not-failed', b='not-failed')).step({either})"
+    compiled = compile_source(build(f"{branches}; {join}", "trial.step()").encode())
+    assert (compiled.faults, compiled.warnings) == ((), ())
 
 
 def test_a_return_that_changes_no_result_leaves_the_document_as_it_is(build):
@@ -153,16 +173,55 @@ def main():
 """
 
 
-@pytest.mark.slow
-@pytest.mark.process
-def test_files_keep_their_names_on_the_way_in_and_out(tmp_path):
+@pytest.fixture
+def cli(tmp_path):
+    """Return a function that runs a command in the directory `project`, and returns its output."""
     project = tmp_path / "project"
     project.mkdir()
-    (project / "flow.py").write_text(TASKS + FILES)
     env = {"PATH": os.defpath, "HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}
     env["FFD_STATE"] = str(tmp_path / "state")
-    done = run_ffd("run", "flow.py:main", env=env, cwd=project, merges_stderr=True)
-    assert done.returncode == 0, done.stdout
+
+    def cli(command, exit_code=0):
+        done = run_ffd(*command.split(), env=env, cwd=project, merges_stderr=True)
+        assert done.returncode == exit_code, done.stdout
+        return done.stdout
+
+    return cli
+
+
+@pytest.mark.slow
+@pytest.mark.process
+def test_files_keep_their_names_on_the_way_in_and_out(tmp_path, cli):
+    (tmp_path / "project/flow.py").write_text(TASKS + FILES)
+    cli("run flow.py:main")
     mixed = "b.pt=B.PT d.csv=D.CSV s.txt=S.TXT s.txt=S.TXT 4=S.TXT"
     expected = ["d.csv=D.CSV", mixed, "a.pt=A.PT b.pt=B.PT", "s.txt=S.TXT"]
-    assert str(expected) in run_ffd("logs", "main/show", env=env, cwd=project).stdout
+    assert str(expected) in cli("logs main/show")
+    assert "last" in cli("artifact ls main/outer")
+    cli("artifact get main/outer last ../last")
+    assert (tmp_path / "last").read_text() == "B.PT"
+    assert "copies_0__write" in cli("artifact get main/copies result", exit_code=2)
+
+
+CHANGED_FILES = """
+@ffd.task
+def plan() -> list[str]: return ["a", "b" + os.environ["FFD_ATTEMPT"]]
+@ffd.task(typed=True)
+def where(data: ffd.File) -> str: return os.path.basename(os.environ["FFD_RUN_DIR"]) + "/" + os.path.basename(data)
+@ffd.workflow
+def trial(data: ffd.File): return where.step(data)
+@ffd.workflow
+def main():
+    files = write.map(name=plan.step()).result
+    show.step([trial.map(data=files), trial.options(name="listed").map(data=[files[1]])])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.process
+@pytest.mark.safety
+def test_a_copy_whose_file_has_changed_gets_a_fresh_run_directory(tmp_path, cli):
+    (tmp_path / "project/flow.py").write_text(TASKS + CHANGED_FILES)
+    cli("run flow.py:main")
+    cli("retry main/plan --yes")
+    assert str([["trial_0/a", "trial_1-2/b2"], ["listed_0-2/b2"]]) in cli("logs main/show")

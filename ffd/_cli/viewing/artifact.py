@@ -15,10 +15,17 @@ from ffd._cli.output import Column
 from ffd._cli.session import ClientCommand, Session, pass_session
 from ffd._view import terminal
 from ffd._view.expiry import print_expiry
+from ffd._view.formatting import subworkflow_hint
 from ffd.core._text import counted, some
 from ffd.errors import FfdError, Refusal
 from ffd.sdk._blobs.transfer import in_parallel, parse_uri
-from ffd.sdk._results.artifact_download import Artifact, artifacts_among, download_artifact, find_artifact
+from ffd.sdk._results.artifact_download import (
+    Artifact,
+    artifacts_among,
+    download_artifact,
+    find_artifact,
+    is_one_stored_artifact,
+)
 
 if TYPE_CHECKING:
     from ffd.client._client import Client
@@ -64,7 +71,7 @@ def list_artifacts(session: Session, target: refs.Target, form: str) -> None:
             tasks = [page async for page in client.all_tasks(pinned.workflow)]
         rows = []
         for task in tasks:
-            if not task.fanout:
+            if not task.fanout or target.task:  # A sub-workflow counts as a fan-out, but its results may be single.
                 rows += _rows(task.workflow, task.name, None, task.outputs)
             if task.opened_at_ms and (task.fanout or (task.attempt and task.state != "succeeded")):
                 async for page in client.all_items(pinned.workflow, task.name):
@@ -158,7 +165,10 @@ def get_artifact(session: Session, target: refs.Target, name: str, destination: 
         item = await refs.find_selected_item(client, pinned) if pinned.item >= 0 else None
         page = item or await refs.find_task(client, pinned)
         label = refs.format_ref(workflow.handle, target.task, item.item if item else -1)
-        if getattr(page, "fanout", False):
+        if getattr(page, "fanout", False) and not is_one_stored_artifact(page.outputs, name):
+            names = [task.name async for task in client.all_tasks(pinned.workflow)]
+            if message := subworkflow_hint(target.task, names):
+                raise Refusal(message, hint=f"`ffd artifact ls {workflow.handle}` lists their artifacts")
             raise Refusal(f"{label} has several items", hint=f"select one, e.g. '{label}[0]'")
         copies: list[FailureArtifactPage] = []
         if page.state != "succeeded" and page.attempt:

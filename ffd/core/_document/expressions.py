@@ -116,6 +116,8 @@ def _check_outputs(site: Site, program: Program, task: Task, tasks: Mapping[str,
         outcome = outcomes.get(parent, "done")  # `finally` tasks run however the other tasks end.
         if outcome == "success" and not tasks[parent].allow_failure:
             continue
+        if outcome == "not-failed" and "?" in site.source:  # This is how a task joins two branches.
+            continue
         state = f"tasks.{parent}.state"
         if any(state in text or "run.state" in text for text in guards):
             continue

@@ -58,7 +58,8 @@ PARAM_TYPES: Mapping[Any, str] = {**_SCALARS, list: "list", tuple: "list", dict:
 UNIONS = (typing.Union, getattr(types, "UnionType", typing.Union))  # the origins of Optional[int] and `int | None`
 _OPTIONAL_PICKLED = ((PICKLED, type(None)), (type(None), PICKLED))
 _PAIRING_HINT = "to run several steps for each item, put them in an @ffd.workflow and call its .map(...)"
-_WHOLE_RESULT = re.compile(r"\$\{\{ (?:range\(size\()?tasks\.(\w+)\.[\w.]+\)* \}\}")  # a task's list, or its indexes
+# A task's list, its indexes, or pairs of both.
+_WHOLE_RESULT = re.compile(r"\$\{\{ (?:range\(size\()?tasks\.(\w+)\.[\w.]+\)*(?:\.map\(i, .*\))? \}\}")
 # An argument's annotation -> the kinds of value that it accepts.
 _ACCEPTED: Mapping[Any, tuple[type, ...]] = {int: (int, bool), float: (float, int, bool), str: (str,), bool: (bool,)}
 _READS_TASKS = re.compile(r'(?:[^"]|"(?:[^"\\]|\\.)*")*?(?<![\w.])tasks\.')  # outside an expression's strings
@@ -290,7 +291,8 @@ class TaskFunction:
                 if is_typed:
                     arguments.update(call.file_name_argument(name, value, draft.tasks))
             elif holds_pickles(hints.get(name)) and value is not None:
-                check_pickled_argument(hints[name], value, f"the argument `{name}` of {own_name}")
+                where = f"the argument `{name}` of {own_name}"
+                check_pickled_argument(hints[name], value, where, fields.get("foreach"))
                 arguments[name] = f"{INPUTS_DIR}/{name}"
                 inputs[arguments[name]] = value
             else:
@@ -371,7 +373,12 @@ def merged_options(fields: Mapping[str, Any], options: Mapping[str, Any], task: 
 
 
 def map_fields(
-    fixed: Mapping[str, Any] | None, lists: dict[str, Any], prepare: Callable[[str, Any], Any], *, keeps_names: bool
+    fixed: Mapping[str, Any] | None,
+    lists: dict[str, Any],
+    prepare: Callable[[str, Any], Any],
+    *,
+    keeps_names: bool,
+    is_workflow: bool = False,
 ) -> tuple[dict[str, Any], dict[str, Any]]:
     """Return the `foreach` and `matrix` for the `map` of a task or a workflow, and the arguments of one item.
 
@@ -401,12 +408,25 @@ def map_fields(
         if name not in (from_outputs or computed[:1]):
             fan_out.setdefault("matrix", {})[name] = Value(cel(values)) if name in computed else values
             arguments[name] = Value(f"matrix.{name}", contains_file(values), kind)
-        elif keeps_names and contains_file(values) and not is_pickled(kind):  # An index selects a file and its name.
-            count = f"size({cel(values)})" if isinstance(values, Placeholder) else len(values)
-            fan_out["foreach"], arguments[name] = Value(f"range({count})"), Value(f"{cel(values)}[item]", True)
+        elif keeps_names and contains_file(values) and not is_pickled(kind):
+            fan_out["foreach"], arguments[name] = _indexed_files(values, is_workflow)
         else:
             fan_out["foreach"], arguments[name] = Value(cel(values)), Value("item", contains_file(values), kind)
     return fan_out, arguments
+
+
+def _indexed_files(files: Any, is_workflow: bool) -> tuple[Value, Value]:
+    """Return the `foreach` for a list of files, and one item's file. An index selects both a file and its name.
+
+    A sub-workflow's item is `[index, URI]`, because its copy gets a fresh run directory only if the item changes.
+    """
+    uris = cel(files)
+    indexes = f"range(size({uris}))"
+    if not isinstance(files, Placeholder):
+        indexes = f"range({len(files)})"
+    if is_workflow:
+        return Value(f"{indexes}.map(i, [i, {uris}[i]])"), Value(f"{uris}[item[0]]", True)
+    return Value(indexes), Value(f"{uris}[item]", True)
 
 
 def _warn_of_crossing(name: str, lists: Mapping[str, Any]) -> None:

@@ -39,7 +39,8 @@ else:
 
 PLACES_HINT = (
     "wrap the whole value, as in ffd.Pickled[list[T]]; use a TypedDict for several results, "
-    "and list[ffd.Pickled[T]] for an argument that receives the results of a fan-out"
+    "and list[ffd.Pickled[T]] for an argument that receives the results of a fan-out; "
+    "to fan out over parts, return a list of their keys, and map a task that selects one part"
 )
 
 

@@ -10,10 +10,13 @@ from ffd.sdk._authoring.pickled import PICKLED
 from ffd.sdk._authoring.placeholders import AuthoringError, ListOf, Placeholder, depends_on_run, kind_of, value_of
 
 
-def check_pickled_argument(hint: Any, value: Any, where: str) -> None:
-    """Refuse a value that cannot supply `hint`, which is `Pickled` or a list of it. `where` names the argument."""
+def check_pickled_argument(hint: Any, value: Any, where: str, foreach: Any) -> None:
+    """Refuse a value that cannot supply `hint`, which is `Pickled` or a list of it.
+
+    `where` names the argument, and `foreach` is that field of the receiving task, or None.
+    """
     kind = kind_of(value)
-    if not _may_be_files(value):
+    if not _may_be_files(value, foreach):
         advice = "pass the result of a task that returns ffd.Pickled[T]; to pass a constant, create it in such a task"
         raise AuthoringError(f"{where} receives a value that is not a pickled result", hint=advice)
     if isinstance(kind, ListOf) and isinstance(kind.element, ListOf):
@@ -26,9 +29,9 @@ def check_pickled_argument(hint: Any, value: Any, where: str) -> None:
         raise AuthoringError(f"{where} receives one pickled result", hint="annotate it as ffd.Pickled[list[T]]")
 
 
-def _may_be_files(value: Any) -> bool:
+def _may_be_files(value: Any, foreach: Any) -> bool:
     if isinstance(value, (list, tuple)):
-        return all(map(_may_be_files, value))
+        return all(_may_be_files(each, foreach) for each in value)
     if not isinstance(value, Placeholder):
         return isinstance(value, str) and depends_on_run(value)  # an expression that the user has written out
     placeholder = value_of(value)
@@ -36,7 +39,10 @@ def _may_be_files(value: Any) -> bool:
         return True
     if placeholder.kind not in (None, ListOf(None)):
         return False
+    source = placeholder.source
+    if source == "item" and isinstance(foreach, str):
+        source = foreach.removeprefix("${{ ")
     # Only the daemon knows the type of a result that a sub-workflow declares with an expression.
-    producer = re.match(r"tasks\.(\w+)", placeholder.source)
+    producer = re.match(r"tasks\.(\w+)", source)
     tasks = current_draft().tasks
     return producer is not None and producer[1] in tasks and "use" in tasks[producer[1]][1]

@@ -252,6 +252,10 @@ class Step(Placeholder):
     def __eq__(self, other: object) -> NoReturn:
         self._unknown("in a comparison", "compare one of its outputs, such as `.result`")
 
+    def __iter__(self) -> NoReturn:
+        hint = "run a task for each element with `.map(...)`, or return a TypedDict and read its keys as `step.loss`"
+        self._unknown("in a loop or unpacked", hint)
+
     def __hash__(self) -> int:
         return hash(self._name)
 

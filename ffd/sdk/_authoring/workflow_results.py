@@ -8,6 +8,7 @@ return {"loss": test.step(model), "model": model}      outputs:
 
 from __future__ import annotations
 
+import dataclasses
 import re
 from collections.abc import Mapping
 from typing import Any
@@ -31,12 +32,14 @@ class Results:
         declared: The results that the function returned.
         ignored: The reason for each returned value that a document cannot express.
         searched: The outputs of its tasks, which the daemon finds by name.
+        is_opaque: Whether the function returned another kind of object, whose attributes the parent may expect.
     """
 
     def __init__(self) -> None:
         self.declared: dict[str, Value] = {}
         self.ignored: dict[str, str] = {}
         self.searched: dict[str, Value] = {}
+        self.is_opaque = False
 
     def outputs(self, tasks: Mapping[str, tuple[int, dict[str, Any]]]) -> dict[str, str]:
         """Return the document's `outputs`, including the names of files."""
@@ -65,17 +68,22 @@ def results_of(returned: Any, draft: Draft) -> Results:
             results.declared[name] = _as_result(name, value)
         except AuthoringError as error:
             results.ignored[name] = error.message
+            results.is_opaque = value is returned
     if returned is not None and "result" not in results.declared:
         results.ignored.setdefault("result", "what it returns has no such name")
     return results
 
 
 def _named_values(returned: Any) -> dict[str, Any]:
-    """Return the entries of a dict, the outputs of a step, or any other value as `result`."""
+    """Return the fields of a dict, named tuple or dataclass, the outputs of a step, or any other value as `result`."""
     if returned is None:
         return {}
     if isinstance(returned, dict):
         return returned
+    if isinstance(returned, tuple) and hasattr(returned, "_fields"):
+        return dict(zip(returned._fields, returned))
+    if dataclasses.is_dataclass(type(returned)):
+        return {field.name: getattr(returned, field.name, None) for field in dataclasses.fields(returned)}
     if not isinstance(returned, Step):
         return {"result": returned}
     fields = returned._fields
@@ -130,6 +138,8 @@ class WorkflowStep(Step):
         if name in results.ignored:
             reason = results.ignored[name]
             warn(f"{self._name} does not return `{name}`, so ffd looks for a task with that output; {reason}")
+        elif name not in results.declared and results.is_opaque:
+            warn(f"{self._name} returns an unsupported object, so ffd looks for a task with the output `{name}`")
         inner = results.declared.get(name, results.searched.get(name))
         if inner is None:
             return self._argument_or_output(name)

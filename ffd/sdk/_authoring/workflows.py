@@ -88,6 +88,7 @@ class Workflow:
         if parent is not None:  # The outputs of `ffd.step(use=...)` have no types, so it needs only the warnings.
             untyped = Results()
             untyped.ignored = results.ignored
+            untyped.is_opaque = results.is_opaque
             parent.documents.append((document, functools.partial(WorkflowStep, results=untyped)))
         return document
 
@@ -175,7 +176,7 @@ class WorkflowCall:
         return WorkflowCall(self._included, merged_options(self._fields, fields, self._name))
 
     def map(self, /, fixed: Mapping[str, Any] | None = None, **lists: Any) -> Step:
-        fan_out, arguments = map_fields(fixed, lists, lambda name, value: value, keeps_names=True)
+        fan_out, arguments = map_fields(fixed, lists, lambda name, value: value, keeps_names=True, is_workflow=True)
         return self.options(**fan_out).step(**arguments)
 
     def step(self, /, *args: Any, **kwargs: Any) -> Step:
@@ -193,7 +194,8 @@ class WorkflowCall:
             if holds_files(hints.get(name)):
                 arguments[name] = plain(value, f"`with` of {self._name}")
             elif holds_pickles(hints.get(name)):
-                check_pickled_argument(hints[name], value, f"the argument `{name}` of {self._name}")
+                where = f"the argument `{name}` of {self._name}"
+                check_pickled_argument(hints[name], value, where, self._fields.get("foreach"))
                 arguments[name] = plain(value, f"`with` of {self._name}")
             else:
                 arguments[name] = json_argument(self._name, name, hints.get(name), value)

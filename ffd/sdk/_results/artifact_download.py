@@ -58,6 +58,12 @@ def artifacts_among(outputs: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def is_one_stored_artifact(outputs: Mapping[str, Any], name: str) -> bool:
+    """Return whether an output can be downloaded without an item, as from a sub-workflow, which counts as a fan-out."""
+    value = artifacts_among(outputs).get(name)
+    return value is not None and value["uri"].startswith("ffd://")
+
+
 def find_artifact(label: str, state: str, outputs: Mapping[str, Any], name: str) -> Mapping[str, Any]:
     """Return the artifact `name` among the outputs of the task instance `label`, or raise `Refusal`."""
     artifacts = artifacts_among(outputs)
