@@ -110,8 +110,8 @@ BUGS = [
         "a retried task does not wait for its dependencies",
         "S21",
         "core/_workflow/retry_plan.py",
-        "items = () if is_downstream or name in changed or name in lost else",
-        "items = () if name in changed or name in lost else",
+        "items = () if is_downstream or name in reset else",
+        "items = () if name in reset else",
         golden("rule_7_retry_waits"),
     ),
     Bug(
@@ -142,8 +142,8 @@ BUGS = [
         "a retry drops other workflow changes from the same step",
         "test_retry_preserves_other_changes_in_same_step",
         "core/_state/persistence.py",
-        "        live = self._add_workflow(row, tasks)\n",
-        "        live = self._add_workflow(row, tasks)\n        self._dirty_workflows = {}\n",
+        "        live = self._add_workflow(row, tasks, dag)\n",
+        "        live = self._add_workflow(row, tasks, dag)\n        self._dirty_workflows = {}\n",
         core("state", "test_retry_preserves_other_changes_in_same_step"),
     ),
     Bug(
