@@ -49,7 +49,7 @@ def _with_cause(summary: str, cause: Cause | None) -> str:
 
 def _retry_text(e: ev.ItemBackedOff) -> str:
     if e.needs_usual_model:
-        return f"{_attempt_label(e)} ran out of GPU memory, and returns to its usual GPU model without using a retry"
+        return f"{_attempt_label(e)} failed on another GPU model, and returns to its usual one without using a retry"
     return f"{_attempt_label(e)} will be retried"
 
 

@@ -528,7 +528,7 @@ class ItemBackedOff(Event, frozen=True, gc=False):
     retry_at_ms: int
     infra: bool  # an infrastructure failure, which does not count against the task's retry limit
     is_free: bool = False  # the attempt counts against no limit, e.g. because it tried a suspect node again
-    needs_usual_model: bool = False  # it ran out of memory on other GPUs (see `_cluster.substitute_gpus`)
+    needs_usual_model: bool = False  # it failed on another GPU model (see `_cluster.substitute_gpus`)
 
 
 class ItemReady(Event, frozen=True, gc=False):

@@ -533,7 +533,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     was_updated: bool = False  # a restart replaced the definition, so an active attempt may have its own `request`
     is_continued: bool = False  # a manual retry continued it from its checkpoints, so it bypasses the result cache
     has_needed_attention: bool = False  # spares views a search through the items of all other tasks
-    needs_usual_model: bool = False  # an item ran out of memory on other GPUs (see `_cluster.substitute_gpus`)
+    needs_usual_model: bool = False  # an item failed on another GPU model (see `_cluster.substitute_gpus`)
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from ffd.core import events as ev
-from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL, is_out_of_gpu_memory
+from ffd.core._cluster.substitute_gpus import SUBSTITUTE_LABEL
 from ffd.core._scheduler.demand import demand
 from ffd.core.commands import SetQuota
-from ffd.core.model import AttemptId, Cause, Node, _BatchPool
+from ffd.core.model import AttemptId, Node, _BatchPool
 from ffd.core.reports import InventoryReported, ReplicaExited, _BatchPoolsReported
-from ffd.core.spec import Gang, Resources
+from ffd.core.spec import Gang, Resources, Timeouts
 from ffd.testing._builders import gpus, spec, submit, task
 from ffd.testing._cluster import Cluster
 
@@ -72,9 +72,10 @@ def test_a_multi_node_gang_stays_off_the_substitutes_of_other_tasks():
 
 
 @pytest.mark.parametrize("node", [SUBSTITUTE, replace(SUBSTITUTE, gpu_type="H100"), OTHER])
-def test_a_task_that_runs_out_of_gpu_memory_returns_to_its_usual_model_once(node):
+@pytest.mark.parametrize("tail", [OUT_OF_MEMORY, "CUDA error: no kernel image is available", ""])
+def test_a_task_that_fails_on_another_model_returns_to_its_usual_one_once(node, tail):
     world = started([task("a", resources=gpus(8))], node)
-    fail(world, 1, OUT_OF_MEMORY)
+    fail(world, 1, tail)
     assert world.ledger.compare(world.state) == [], "the stored rows differ"
     assert world.state.workflows[1].tasks["a"].items[0].user_failures == 0
     assert accepting(world) == [(1, False)]
@@ -90,24 +91,29 @@ def test_no_substitute_is_requested_for_a_task_that_waits_behind_a_returned_one(
     assert accepting(world) == [(2, False)]
 
 
-@pytest.mark.parametrize(("resources", "tail"), [(gpus(8), "KeyError: 'lr'"), (gpus(8, "A100"), OUT_OF_MEMORY)])
-def test_other_failures_on_a_substitute_are_not_free(resources, tail):
-    world = started([task("a", resources=resources)], SUBSTITUTE)
-    fail(world, 1, tail)
-    assert world.states()["a"] == "failed"
+def test_a_task_that_is_too_slow_on_a_substitute_returns():
+    world = started([task("a", resources=gpus(8), timeouts=Timeouts(run_ms=50))], replace(SUBSTITUTE, gpu_type="H100"))
+    world.run(60_000)
+    assert [each.cause.kind for each in world.of(ev.AttemptEnded)] == ["timeout"]
+    assert accepting(world) == [(1, False)]
+
+
+def test_a_lost_substitute_says_nothing_about_its_model():
+    world = started([task("a", resources=gpus(8))], SUBSTITUTE)
+    world.send(ReplicaExited(AttemptId(1, "a", 0, 1), 0, kind="node-lost"))
+    assert [each.needs_usual_model for each in world.of(ev.ItemBackedOff)] == [False]
 
 
 @pytest.mark.parametrize(
-    ("tail", "expected"),
+    ("resources", "gang", "nodes"),
     [
-        ("torch.OutOfMemoryError: HIP out of memory.", True),
-        ("RuntimeError: CUDA error: out of memory", True),
-        ("failed to allocate 4.00GiB: CUDA_ERROR_OUT_OF_MEMORY", True),
-        ("RuntimeError: CUDA error: CUBLAS_STATUS_ALLOC_FAILED when calling `cublasCreate(handle)`", True),
-        ("XlaRuntimeError: RESOURCE_EXHAUSTED: Out of memory while trying to allocate 8 bytes.", True),
-        ("using cuda\njava.lang.OutOfMemoryError: Java heap space", False),
-        ("RESOURCE_EXHAUSTED: Quota exceeded", False),
+        (gpus(8), Gang(), [USUAL]),
+        (gpus(8, "A100"), Gang(), [SUBSTITUTE]),
+        (gpus(8), Gang(2), [OTHER, replace(OTHER, name="second")]),
     ],
 )
-def test_the_errors_that_mean_too_little_gpu_memory(tail, expected):
-    assert is_out_of_gpu_memory(Cause("error", tail=tail)) == expected
+def test_a_failure_is_not_free_if_ffd_has_substituted_no_model(resources, gang, nodes):
+    world = started([task("a", resources=resources, gang=gang)], *nodes)
+    fail(world, 1, OUT_OF_MEMORY)
+    world.run(60_000)
+    assert world.states()["a"] == "failed"

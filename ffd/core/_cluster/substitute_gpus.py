@@ -4,26 +4,21 @@ A partition has three H100 nodes and one A100 node, so the *usual* model for `gp
 
     the job for an H100 has to wait        the runtime asks for any model instead
     that job starts on the A100 node       the node is a *substitute*, and has `SUBSTITUTE_LABEL`
-    an item runs out of GPU memory there   it uses no retry, and all items of the task now need the usual model
+    an item fails there                    it uses no retry, and all items of the task now need the usual model
 """
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from ffd.core._cluster.batch_pools import BatchFit, pack
 from ffd.core._role_request import ask_of, groups_of
-from ffd.core.model import Cause, Node
+from ffd.core.model import Node
 from ffd.core.spec import Task
 
 SUBSTITUTE_LABEL: Final = "slurm-substitute-for"  # its value is the usual model
-_OUT_OF_GPU_MEMORY: Final = re.compile(
-    r"(?i:\b(?:cuda|hip)[^\n]{0,40}out.?of.?memory)"  # PyTorch, CuPy, NCCL and the drivers
-    r"|cudaErrorMemoryAllocation|(?:BLAS|CUDNN)_STATUS_ALLOC_FAILED"
-    r"|RESOURCE_EXHAUSTED: Out of memory|OOM when allocating tensor"  # JAX and TensorFlow
-    r"|No available memory for the cache blocks|larger than the available KV cache memory"  # vLLM
-)
+# The failures that a smaller, older or slower GPU can cause. A script that hides its program's error ends in `output`.
+MODEL_CAUSES: Final = frozenset({"error", "oom", "timeout", "output", "gpu-error"})
 
 
 def leaves_model_open(task: Task) -> bool:
@@ -47,7 +42,3 @@ def is_other_model(model: str, fit: BatchFit) -> bool:
 
 def is_substitute(node: Node) -> bool:
     return SUBSTITUTE_LABEL in node.labels
-
-
-def is_out_of_gpu_memory(cause: Cause) -> bool:
-    return cause.kind == "error" and _OUT_OF_GPU_MEMORY.search(cause.tail) is not None

@@ -19,7 +19,7 @@ from ffd.core._handlers.attention import check_ended_attempt
 from ffd.core._handlers.cache_lookup import store_result
 from ffd.core._handlers.item_requests import prepare_items
 from ffd.core._handlers.progress import assess_attempt
-from ffd.core._handlers.recovery import has_outgrown_other_model, is_free_retry, start_recovery
+from ffd.core._handlers.recovery import has_failed_on_other_model, is_free_retry, start_recovery
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._quota.teams import team_of
 from ffd.core._workflow.approval_gates import skipped_rejection
@@ -205,7 +205,7 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
         has_progressed = has_progressed or ended.saves.last_at_ms > 0
     left_ms = window_left_ms(spec, progress_after(spec, item, ended, cause, state.policy, state.now_ms), state.now_ms)
     is_requeued = cause.kind in REQUEUED_CAUSES
-    needs_usual_model = has_outgrown_other_model(state, attempt, ended, cause)
+    needs_usual_model = has_failed_on_other_model(state, attempt, ended, cause)
     is_free = is_requeued or needs_usual_model or is_free_retry(state, spec, item, ended, cause)
     if not is_free and not will_retry(spec, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms):
         work.emit(ev.ItemEnded(attempt, "failed", with_window_note(spec, cause, left_ms)))

@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from ffd.core import events as ev
-from ffd.core._cluster.substitute_gpus import is_other_model, is_out_of_gpu_memory, is_substitute, leaves_model_open
+from ffd.core._cluster.substitute_gpus import MODEL_CAUSES, is_other_model, is_substitute, leaves_model_open
 from ffd.core._handlers.step_context import StepContext
 from ffd.core._queue.groups import NEVER
 from ffd.core._quota.admission import permanent_quota_block
 from ffd.core._resources import amounts
 from ffd.core._role_request import ask_of
 from ffd.core._scheduler.end_times import FOREVER_MS
-from ffd.core._scheduler.node_expiry import node_needs
+from ffd.core._scheduler.node_expiry import is_eligible_for_substitutes, node_needs
 from ffd.core._scheduler.proposal import Proposal
 from ffd.core._scheduler.recovery_holds import (
     MAX_BACKOFF_MS,
@@ -66,19 +66,20 @@ def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause:
     return can_run_without(state, task, (item.avoided.suspect,))
 
 
-def has_outgrown_other_model(state: State, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> bool:
-    """Return whether an attempt ran out of GPU memory on a model that ffd chose in place of the task's usual one."""
-    if not state.capacity.batch_pools or not is_out_of_gpu_memory(cause):
+def has_failed_on_other_model(state: State, attempt_id: AttemptId, attempt: Attempt, cause: Cause) -> bool:
+    """Return whether an attempt may have failed because ffd chose another GPU model than the task's usual one."""
+    if not state.capacity.batch_pools or cause.kind not in MODEL_CAUSES:
         return False
     live = state.workflows[attempt_id.workflow]
     task = live.spec_of(attempt_id.task, attempt_id.item)
     fit = node_needs(state, live, task).fit
-    if fit is None or task.gang.topology_with or not leaves_model_open(task):
+    if fit is None or not leaves_model_open(task):
         return False
-    known = state.capacity.nodes.get(cause.node)  # The allocation may have ended while no daemon was running.
-    if known is not None and is_substitute(known.node):
-        return True
-    return any(is_other_model(model, fit) for model in attempt.models)
+    for place in attempt.places:
+        known = state.capacity.nodes.get(place.node)  # The allocation may have ended while no daemon was running.
+        if known is not None and is_substitute(known.node):
+            return True
+    return is_eligible_for_substitutes(live, task, fit) and any(is_other_model(model, fit) for model in attempt.models)
 
 
 def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> int:

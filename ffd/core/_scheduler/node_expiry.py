@@ -66,8 +66,11 @@ def estimate_ms(state: State, live: LiveWorkflow, task: Task) -> int:
 
 def accepts_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
     """Return whether a task's job may have any GPU model (see `_cluster.substitute_gpus`)."""
-    if live.tasks[task.name].row.needs_usual_model:
-        return False
+    return not live.tasks[task.name].row.needs_usual_model and is_eligible_for_substitutes(live, task, fit)
+
+
+def is_eligible_for_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
+    """Return whether a task accepts any GPU model for as long as it has not failed on one."""
     if task.gang.topology_with or live.dag.followers.get(task.name):  # One of them could not return alone.
         return False
     if any(resource.startswith(MODEL_PREFIX) for resource in live.tenant.quota_resources):
