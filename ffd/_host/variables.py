@@ -14,6 +14,7 @@ WITHHELD = re.compile(
     r"|(CUDA|ROCR)_VISIBLE_DEVICES|GPU_DEVICE_ORDINAL|ZE_AFFINITY_MASK"
     r"|_|PWD|OLDPWD|SHLVL|NOTIFY_SOCKET"  # These describe the process that has them.
 )
+_SLURM_SETTING = re.compile(r"(SLURM|SRUN)_(?!JWT$).*")
 _NOT_UTF8 = re.compile("[\ud800-\udfff]")
 
 
@@ -26,9 +27,23 @@ def inheritable(environ: Mapping[str, str]) -> dict[str, str]:
     }
 
 
+def slurm_settings(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that only an `sbatch` task inherits, such as SLURM_CLUSTERS and SLURM_MPI_TYPE.
+
+    Inside a job there are none, because they cannot be told from the variables that describe that job.
+    """
+    if "SLURM_JOB_ID" in environ:
+        return {}
+    return {
+        name: value
+        for name, value in environ.items()
+        if _SLURM_SETTING.fullmatch(name) and not _NOT_UTF8.search(name + value)
+    }
+
+
 def submitted_variables() -> dict[str, str]:
     """Return the variables that this process sends with a submission. The list of GPUs serves only for a warning."""
-    variables = inheritable(os.environ)
+    variables = inheritable(os.environ) | slurm_settings(os.environ)
     gpus = os.environ.get(GPU_LIST, "")
     if gpus and gpus.isascii():
         variables[GPU_LIST] = gpus

@@ -8,6 +8,7 @@ only in a workflow. The first call prints a warning about these limits.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
@@ -27,6 +28,10 @@ _UNREACHABLE = (
     "this task has no address or token for the daemon: barriers do not wait, and checkpoints and progress are not "
     "sent; on Kubernetes, ask the operator to set daemon.advertise_to_tasks"
 )
+_IN_JOB_SCRIPT = (
+    "an `sbatch` task has no connection to the daemon: outputs work, but barriers do not wait, and checkpoints and "
+    "progress are not sent; for curves, use `metrics`"
+)
 
 
 class Outside:
@@ -38,6 +43,7 @@ class Outside:
         self._outputs = OutputFile(env.output_path, env.output_bytes)
         self._checkpoint: str | None = None
         self._has_warned = False
+        self._is_job_script = bool(env.task) and "SLURM_JOB_ID" in os.environ  # No other task gets that variable.
 
     def wait(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine without an event loop, which works because this session's coroutines never suspend."""
@@ -54,6 +60,12 @@ class Outside:
         return await work
 
     async def inputs(self) -> Inputs:
+        if self._is_job_script:
+            raise Refusal(
+                "inputs and parameters are not available in an `sbatch` task",
+                code="unsupported",
+                hint="pass them as arguments of the script, or with `env`",
+            )
         raise Refusal(
             "inputs and parameters are not available outside an ffd task (FFD_TASK is not set)",
             code="unsupported",
@@ -84,6 +96,12 @@ class Outside:
         return None
 
     def _warn_once(self) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            notice(_UNREACHABLE if self.env.task else _NO_TASK)
+        if self._has_warned:
+            return
+        self._has_warned = True
+        if self._is_job_script:
+            notice(_IN_JOB_SCRIPT)
+        elif self.env.task:
+            notice(_UNREACHABLE)
+        else:
+            notice(_NO_TASK)

@@ -201,6 +201,15 @@ def test_a_task_without_the_daemons_address_is_told_that_barriers_do_not_wait(fr
     assert "barriers do not wait" in line and "daemon.advertise_to_tasks" in line
 
 
+def test_a_job_script_is_told_what_sbatch_tasks_lack(fresh_session, capsys) -> None:
+    fresh_session.setenv("FFD_TASK", "train")
+    fresh_session.setenv("SLURM_JOB_ID", "7")
+    with pytest.raises(Refusal, match="in an `sbatch` task"):
+        ffd.params()
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "`sbatch` task" in line and "Kubernetes" not in line
+
+
 def test_cli_environment_is_not_mistaken_for_a_task(fresh_session: pytest.MonkeyPatch) -> None:
     """A user who runs the program manually may have FFD_ADDRESS and FFD_TOKEN set for the CLI."""
     fresh_session.setenv("FFD_ADDRESS", "unix:/no/such/socket")

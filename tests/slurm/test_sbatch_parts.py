@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import os
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
+from ffd._host.variables import slurm_settings
 from ffd.core._workflow.retry_rules import FINAL_CAUSES
 from ffd.plugins._runtime.slurm.scripts.history import History
 from ffd.plugins._runtime.slurm.scripts.output_files import Position, paths_of, read_lines
-from ffd.plugins._runtime.slurm.scripts.status import Description, Row
+from ffd.plugins._runtime.slurm.scripts.status import Description, Row, _queued_row
 from ffd.plugins._runtime.slurm.scripts.submission import Submission
+from ffd.plugins._runtime.slurm.scripts.wrapper_client import SharedWrapper, Unpack
 
 NOW_S = 1_000_000
 FAILED = "sbatch: error: Batch job submission failed:"
@@ -74,12 +77,40 @@ def test_the_pending_elements_of_a_cancelled_array_share_one_row():
         ("5_2", "/w%j/slurm-7.out", "/w%j/slurm-5_2.out"),
         ("5_2", "/logs/%u/%x-%A-%3a-%j-%N-%%", "/logs/me/a%j-5-002-7-n1-%"),
         ("7+0", "e%J-%s-%a", "/w%j/e7-batch-4294967294"),
+        ("7", "%j.%2r", "/w%j/7.00"),
         ("7", r"a\%j", "/w%j/a%j"),
     ],
 )
 def test_file_name_patterns(label, pattern, expected):
     description = Description("a%j", "me", "/w%j", pattern, pattern)
     assert paths_of(row(label, "RUNNING", host="n1", description=description)) == [expected]
+
+
+@pytest.mark.parametrize(
+    ("status", "stdout", "stderr", "expected"),
+    [
+        ("768", "/w/slurm-7.out", "/w/slurm-7.out", (3, 0)),
+        ("9", "slurm-%j.out", "slurm-%j.out", (0, 9)),
+        ("3:0", "/w/slurm-%j.out", "(null)", (3, 0)),
+        ("0:9", "(null)", "", (0, 9)),
+    ],
+)
+def test_the_rows_of_old_and_new_versions_of_squeue(status, stdout, stderr, expected):
+    parsed = _queued_row(["7", "7", "FAILED", status, "1", "2", "0", "n1", "None", "job", "me", "/w", stdout, stderr])
+    assert (parsed.exit_code, parsed.signal) == expected
+    assert paths_of(parsed) == ["/w/slurm-7.out"]
+
+
+def test_a_job_gets_slurms_settings_but_no_token_and_nothing_of_another_job():
+    settings = {"SLURM_CLUSTERS": "gpu", "SRUN_CPUS_PER_TASK": "4"}
+    assert slurm_settings(settings | {"SLURM_JWT": "x", "FFD_TOKEN": "x"}) == settings
+    assert slurm_settings({"SLURM_JOB_ID": "7", "SLURM_NTASKS": "2"}) == {}
+
+
+def test_the_limit_on_processes_is_not_taken_for_the_wrappers_answer(monkeypatch):
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", Mock(side_effect=BlockingIOError))
+    with pytest.raises(BlockingIOError):
+        asyncio.run(SharedWrapper().ask(Unpack({}, "code", "directory")))
 
 
 def test_a_rewritten_file_is_read_from_its_start(tmp_path):
@@ -102,6 +133,9 @@ def test_a_rewritten_file_is_read_from_its_start(tmp_path):
         (f"echo '{FAILED} Unable to contact slurm controller (connect failure)' >&2; exit 1", "unreachable"),
         (f"echo '{FAILED} Socket timed out on send/recv operation' >&2; exit 1", "unclear"),
         ("echo 'sbatch: a warning' >&2; kill -9 $$", "unclear"),
+        (f"echo '{FAILED} Unexpected message received' >&2; exit 1", "unclear"),
+        (f"echo '{FAILED} MaxJobCount limit reached' >&2; exit 1", "unreachable"),
+        (f"echo '{FAILED} Rate limit exceeded, please retry later' >&2; exit 1", "unreachable"),
         ("true", "unclear"),
     ],
 )

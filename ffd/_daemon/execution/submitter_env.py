@@ -21,7 +21,7 @@ from ffd._daemon.dependencies import Dependencies
 from ffd._daemon.execution.launch_secrets import SecretValues
 from ffd._daemon.execution.variable_warnings import difference_warnings, gpu_list_warnings
 from ffd._host.atomic_file import replace_file
-from ffd._host.variables import inheritable
+from ffd._host.variables import inheritable, slurm_settings
 from ffd.core.commands import Accepted, Answer, AnyCommand, Done, Retry, Submit
 from ffd.core.effects import Launch
 from ffd.core.model import AttemptId
@@ -69,7 +69,7 @@ class SubmitterEnvs:
 
         def save_before_commit(answer: Answer | FfdError | None) -> Changes:
             if is_kept and isinstance(answer, Accepted | Done) and not answer.duplicate:
-                self._save(directory, answer.workflow, inheritable(variables))
+                self._save(directory, answer.workflow, inheritable(variables) | slurm_settings(variables))
             return attachment(answer) if attachment else {}
 
         answer = await ask(command, save_before_commit)

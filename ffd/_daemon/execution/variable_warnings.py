@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from ffd._host.variables import GPU_LIST, inheritable
+from ffd._host.variables import GPU_LIST, inheritable, slurm_settings
 from ffd.core.spec import _INHERIT_ENV, Spec
 
 NAMES_SHOWN = 12
@@ -21,10 +21,13 @@ SESSION_VARIABLE = re.compile(
 
 def difference_warnings(spec: Spec, terminal: Mapping[str, str], daemon: Mapping[str, str]) -> tuple[str, ...]:
     """Warn of the variables that tasks with `inherit_env` get differently from the daemon than from the terminal."""
-    envs = [task.env for task in (*spec.tasks, *spec.finally_tasks) if task.env.get(_INHERIT_ENV) == "1"]
+    tasks = spec.tasks + spec.finally_tasks
+    envs = [task.env for task in tasks if task.env.get(_INHERIT_ENV) == "1"]
     if not envs:
         return ()
     differing = {name for name, _ in inheritable(terminal).items() ^ inheritable(daemon).items()}
+    if any(task.kind == "sbatch" for task in tasks):
+        differing |= {name for name, _ in slurm_settings(terminal).items() ^ slurm_settings(daemon).items()}
     names = [
         name
         for name in sorted(differing)

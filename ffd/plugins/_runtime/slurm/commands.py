@@ -22,6 +22,7 @@ ACTIVE_STATES = ("PENDING", "CONFIGURING", "RUNNING", "SUSPENDED", "STOPPED", "R
 _OUTAGE = re.compile(
     r"Unable to contact|Socket timed out|Zero Bytes|[Cc]onnection|Resource temporarily|standby mode|[Rr]ate limit"
     r"|Message (send|receive) failure|missing socket|Protocol authentication"
+    r"|Unexpected message received|Communication shutdown failure|delayed socket error"
 )
 _CLUSTER_SETTING = re.compile(r"(?m)^(MaxMemPerCPU|MaxMemPerNode|SelectType) += (\S+)")
 # The settings that give every job whole nodes. Slurm 26.05 has replaced the first by the next two.

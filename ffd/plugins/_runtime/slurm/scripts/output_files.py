@@ -33,6 +33,7 @@ def paths_of(row: Row) -> list[str]:
     array_id, _, index = row.label.removesuffix("+0").partition("_")
     numbers = {"A": array_id, "a": index or NO_INDEX, "j": row.id, "J": row.id, "n": "0", "t": "0"}
     numbers["b"] = numbers["a"][-1]
+    numbers["r"] = str(row.restarts_count)
     names = {"%": "%", "N": row.host.partition(".")[0], "s": "batch", "u": description.user, "x": description.name}
 
     def expand(match: re.Match[str]) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ffd._host.variables import slurm_settings
 from ffd.core.effects import Launch
 from ffd.core.spec import _INHERIT_ENV
 from ffd.plugins._runtime.launch import Unstartable
@@ -36,7 +37,8 @@ def set_up(launch: Launch, runs_dir: str, credential_variables: Collection[str])
     if not os.path.isdir(directory):
         raise Unstartable(f"the working directory {directory} does not exist on this machine")
 
-    variables = whole_environment(credential_variables, launch.submitter_env or os.environ)
+    environ = launch.submitter_env or os.environ
+    variables = whole_environment(credential_variables, environ) | slurm_settings(environ)
     variables |= _expand_self_references(launch, variables)
     variables |= launch.identity()
     variables |= {"PWD": directory, "FFD_OUTPUT": f"{prefix}.output", "FFD_RUN_DIR": run_dir}

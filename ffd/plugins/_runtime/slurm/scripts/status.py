@@ -20,6 +20,7 @@ _SQUEUE_FIELDS = (
     "Reason", "Name", "UserName", "WorkDir", "StdOut", "StdErr",
 )  # fmt: skip
 _SACCT_FIELDS = ("JobID", "JobIDRaw", "State", "ExitCode", "Submit", "Start", "NodeList")
+_UNSET = "(null)"  # what newer versions of squeue print for an output file that the job does not name
 _UNIX_TIMES = {"SLURM_TIME_FORMAT": "%s"}
 
 
@@ -78,19 +79,20 @@ async def queued_rows(cluster: str) -> dict[str, list[Row]]:
 
 
 def _queued_row(values: list[str]) -> Row:
-    label, job_id, state, wait_status, submitted, started, restarts, host, reason, *description = values
+    label, job_id, state, exit_status, submitted, started, restarts, host, reason, *description = values
+    exit_code, signal = _exit_code_and_signal(exit_status)
     return Row(
         label.rpartition("\n")[2],  # A heading with the cluster's name may precede it.
         job_id,
         state,
-        exit_code=(_number(wait_status) >> 8) & 0xFF,
-        signal=_number(wait_status) & 0x7F,
+        exit_code=exit_code,
+        signal=signal,
         submitted_s=_number(submitted),
         started_s=_number(started),
         restarts_count=_number(restarts),
         host=_first_host(host),
         reason=reason,
-        description=Description(*description),
+        description=Description(*(text.removesuffix(_UNSET) for text in description)),
     )
 
 
@@ -105,17 +107,26 @@ async def accounted_rows(cluster: str, job_ids: Iterable[str]) -> dict[str, list
 
 def _accounted_row(values: list[str]) -> Row:
     label, job_id, state, exit_status, submitted, started, nodes = values
-    exit_code, _, signal = exit_status.partition(":")
+    exit_code, signal = _exit_code_and_signal(exit_status)
     return Row(
         label,
         job_id,
         state.partition(" ")[0],  # as in `CANCELLED by 1000`
-        exit_code=_number(exit_code),
-        signal=_number(signal),
+        exit_code=exit_code,
+        signal=signal,
         submitted_s=_number(submitted),
         started_s=_number(started),
         host=_first_host(nodes),
     )
+
+
+def _exit_code_and_signal(text: str) -> tuple[int, int]:
+    """Parse `CODE:SIGNAL`, or the status of wait(2), which squeue prints before Slurm 23.02."""
+    exit_code, colon, signal = text.partition(":")
+    if colon:
+        return _number(exit_code), _number(signal)
+    wait_status = _number(text)
+    return (wait_status >> 8) & 0xFF, wait_status & 0x7F
 
 
 def _by_job(rows: Iterable[Row]) -> dict[str, list[Row]]:

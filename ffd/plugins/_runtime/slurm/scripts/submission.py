@@ -34,7 +34,9 @@ EXIT_S = 5.0  # for a site's wrapper of sbatch to finish after it has printed th
 MAX_MESSAGE_BYTES = 2_000
 _JOB_ID = re.compile(r"^(?:Submitted batch job )?(\d+)(?:;(\S+))?$", re.MULTILINE)
 _NOT_SENT = re.compile(r"Unable to contact slurm controller \(connect failure\)|standby mode")
-_QUEUE_FULL = re.compile(r"submission failed: (Resource temporarily unavailable|Unable to create job record)")
+_QUEUE_FULL = re.compile(
+    r"submission failed: (Resource temporarily unavailable|Unable to create job record|MaxJobCount|Rate limit exceeded)"
+)
 
 
 class Failure(NamedTuple):

@@ -60,11 +60,16 @@ class SharedWrapper:
         self._lock = asyncio.Lock()
 
     async def ask(self, request: Unpack | ReadMetrics) -> Response:
-        """Return the response. A wrapper that has died, for example of a site's CPU limit, is replaced once."""
+        """Return the response. A wrapper that has died, for example of a site's CPU limit, is replaced once.
+
+        Raise BlockingIOError at the limit on processes, so that the caller tries again instead of losing the result.
+        """
         async with self._lock:
             for _ in range(2):
                 try:
                     return await self._exchange(request)
+                except BlockingIOError:
+                    raise
                 except (OSError, ValueError, EOFError, msgspec.DecodeError) as error:
                     problem = f"ffd's wrapper process failed: {error}"
                     await self.close()
