@@ -26,6 +26,7 @@ UNCHECKED_HASH = b"\x01\0\0\0"  # the flags of a .pyc file that is valid without
 PRECOMPILED = re.compile(
     r"errors|.*/__init__|_portable/(addresses|buckets|checkpoint_dir|contexts|keepalive|process_tree|stack_signal)"
     r"|_runner/((?!service_role)\w+|sidecar/(directory_check|environment|relay|spool)|artifacts/failure_store)"
+    r"|_runner/(inputs/.*|python_env/env_store)"
     r"|sdk/(call|context|errors|files|lines|retry|session|stop|target|task|values|_masking|_pinning)"
     r"|sdk/(_blobs/(?!transfer).*|_http/.*|_reporting/.*|_code/(archive|import_path)|_results/(artifacts|stored_input))"
 )

@@ -14,6 +14,7 @@ from ffd.errors import FfdError
 from ffd.sdk.errors import Superseded
 
 if TYPE_CHECKING:
+    from ffd._runner.inputs.shared_inputs import SharedInputs, SharingPlan
     from ffd._runner.python_env.setup import PythonHost
     from ffd._runner.service_role import ServicePlan
 
@@ -26,6 +27,7 @@ class Plan(TypedDict, total=False):
     python_host: PythonHost  # where environments are kept, and how uv is run
     sdk: str  # the directory or archive that contains the standalone SDK
     inputs: dict[str, str | list[str]]  # relative path -> URI or URIs
+    sharing: SharingPlan  # set if some of them are read-only, and the runtime has a place for those
     checksums: dict[str, str]  # URI -> SHA-256 of each artifact in S3 that is an input or contains one
     editors: dict[str, str]  # URI in `checksums` -> an upstream task that may have changed it on purpose
     records: str  # the directory of the records about artifact paths, unless each of `shared` has its own
@@ -88,6 +90,7 @@ class Setup:
         env: The program's environment.
         directory: The private directory, which holds the code snapshot, or "".
         copies: The signature of each file that was copied from the snapshot or an input, by absolute path.
+        shared_inputs: The read-only inputs, or None if all inputs are copied.
         s3_python: The interpreter that copies from and to S3, or "" if the task needs none.
         checkpoint: The link from a relative `checkpoint.path` to the checkpoint directory, or None.
         fills_checkpoint: Whether this replica provides the checkpoint directory's initial files.
@@ -104,6 +107,7 @@ class Setup:
         self.env = env
         self.daemon = daemon
         self.directory = plan["directory"] and os.path.realpath(plan["directory"])
+        self.shared_inputs: SharedInputs | None = None
         self.s3_python = ""
         self.copies: dict[str, tuple[int, ...]] = {}
         self.checkpoint: CheckpointLink | None = None

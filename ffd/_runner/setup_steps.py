@@ -10,11 +10,13 @@ import os
 import shutil
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from ffd._portable.buckets import BUCKET_SCHEMES, split_uri
 from ffd._portable.checkpoint_dir import CheckpointLink, is_inside
 from ffd._runner.script_copies import offer_copy_list
 from ffd._runner.setup import Setup, StagingError, failing_as, merge, signature, signatures
+from ffd.errors import Refusal
 from ffd.sdk._code.import_path import snapshot_entries
 from ffd.sdk.lines import notice
 
@@ -83,6 +85,10 @@ def prepare_s3(setup: Setup) -> None:
 
 
 def fetch_inputs(setup: Setup) -> None:
+    if "sharing" in setup.plan:
+        from ffd._runner.inputs.shared_inputs import SharedInputs
+
+        setup.shared_inputs = SharedInputs(setup)
     uris: dict[str, str] = {}
     for path, value in setup.plan["inputs"].items():
         if setup.checkpoint and not setup.fills_checkpoint and is_inside(_place_of(path), setup.checkpoint.path):
@@ -98,25 +104,65 @@ def fetch_inputs(setup: Setup) -> None:
         setup.daemon.phase(f"fetching input {number} of {len(uris)}: {path}")
         with failing_as(f"cannot fetch the input {path} from {uri}", missing_cause="input"):
             _clear(setup, path)
-            if uri.startswith(BUCKET_SCHEMES):
-                _fetch_from_bucket(setup, uri, os.path.abspath(path))
-            else:
-                from ffd.sdk._blobs.transfer import download, parse_uri
-
-                download(setup.daemon.blobs, parse_uri(uri)[1], path)
+            if not _link_shared(setup, uri, path):
+                _fetch(setup, uri, os.path.abspath(path))
             setup.copies.update(signatures(os.path.abspath(path)))
+
+
+def _link_shared(setup: Setup, uri: str, path: str) -> bool:
+    """Provide an input as a link to the machine's copy. Return False if the task needs its own."""
+    shared = setup.shared_inputs
+    if shared is None or not shared.can_share(path):
+        return False
+    version = _readable_version(setup, uri)
+    return bool(version) and shared.link(path, version, partial(_fetch, setup, uri))
+
+
+def _readable_version(setup: Setup, uri: str) -> str:
+    """Identify an input's content, after asking its source whether this task may read it.
+
+    Return "" if it has no checksum or cannot be read. An ordinary fetch then reports any error.
+    """
+    if not uri.startswith(BUCKET_SCHEMES):
+        if setup.daemon.blobs.has(uri.rpartition("/")[2]):
+            return uri
+        return ""
+    from ffd._runner.s3.transfers import run_copier
+
+    artifact = _artifact_of(setup, uri)
+    if not artifact or artifact in setup.plan.get("editors", {}):
+        return ""
+    expected = [artifact, setup.plan["checksums"][artifact], setup.env["FFD_WORKFLOW"], False]
+    request = {"uri": uri, "path": "", "version_of": expected, "retry_s": _ACCESS_CHECK_S}
+    try:
+        return str(run_copier(setup.s3_python, setup.env, request, is_upload=False, is_pod=setup.is_pod)["version"])
+    except Refusal:
+        return ""
+
+
+def _fetch(setup: Setup, uri: str, path: str) -> None:
+    if uri.startswith(BUCKET_SCHEMES):
+        _fetch_from_bucket(setup, uri, path)
+    else:
+        from ffd.sdk._blobs.transfer import download, parse_uri
+
+        download(setup.daemon.blobs, parse_uri(uri)[1], path)
+
+
+def _artifact_of(setup: Setup, uri: str) -> str:
+    """Return the URI of the upstream artifact in a bucket that is or contains `uri`, or ""."""
+    checksums = setup.plan.get("checksums", {})
+    prefixes = [uri[: index + 1] for index, character in enumerate(uri) if character == "/"]
+    return next((each for each in (uri, f"{uri}/", *reversed(prefixes)) if each in checksums), "")
 
 
 def _fetch_from_bucket(setup: Setup, uri: str, path: str) -> None:
     """Download an input, and verify it if it is an upstream task's artifact or a part of one."""
     from ffd._runner.s3 import transfers
 
-    checksums = setup.plan.get("checksums", {})
-    prefixes = [uri[: index + 1] for index, character in enumerate(uri) if character == "/"]
-    artifact = next((each for each in (uri, f"{uri}/", *reversed(prefixes)) if each in checksums), "")
-    if artifact:
+    if artifact := _artifact_of(setup, uri):
         editor = setup.plan.get("editors", {}).get(artifact, "")
-        expected = [artifact, checksums[artifact], setup.env["FFD_WORKFLOW"], bool(editor)]
+        expected = [artifact, setup.plan["checksums"][artifact], setup.env["FFD_WORKFLOW"], bool(editor)]
         request = {"uri": uri, "path": path, "artifact": expected}
         if transfers.run_copier(setup.s3_python, setup.env, request, is_upload=False, is_pod=setup.is_pod).get(
             "is_edited"

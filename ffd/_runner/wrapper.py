@@ -127,6 +127,8 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
         follow_moved_link(setup)
     elif not save_replacement(setup):
         progress.check(has_ended=True)
+    if setup.shared_inputs:
+        setup.shared_inputs.finish(has_succeeded=code == 0)
     with failing_as("cannot pass on $FFD_OUTPUT"):
         content = _read_end(env["FFD_OUTPUT"])
         if "output_bytes" in plan:

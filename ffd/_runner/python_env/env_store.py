@@ -27,6 +27,7 @@ class EnvStore:
         self._is_durable = is_durable
         self._root = root
         self._limit_bytes = limit_bytes
+        self._use_locks: dict[str, int] = {}  # by the entry's path
 
     def use(self, key: str, build: Callable[[str, int], None], on_wait: Callable[[], None]) -> str:
         """Return the directory of an environment, which is safe from eviction until this process exits.
@@ -38,8 +39,8 @@ class EnvStore:
         """
         os.makedirs(self._root, mode=0o700, exist_ok=True)
         path = os.path.join(self._root, key)
-        _lock(f"{path}.use", fcntl.LOCK_SH)
-        if _touch_if_complete(path):
+        self._use_locks[path] = _lock(f"{path}.use", fcntl.LOCK_SH)
+        if self._touch_if_complete(path):
             return path
         try:
             build_lock = _lock(f"{path}.build", fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -47,7 +48,7 @@ class EnvStore:
             on_wait()
             build_lock = _lock(f"{path}.build", fcntl.LOCK_EX)
         try:
-            if _touch_if_complete(path):
+            if self._touch_if_complete(path):
                 return path
             _remove(path)
             try:
@@ -83,16 +84,37 @@ class EnvStore:
         build uses the cache, which would otherwise displace all environments.
         """
         entries = []
-        for name in os.listdir(self._root):
-            if name.endswith(".use"):
-                path = os.path.join(self._root, name.removesuffix(".use"))
-                size_bytes, used_at_s = _usage(path)
-                is_large_cache = name.startswith(CACHE_PREFIX) and size_bytes > self._limit_bytes / 2
-                entries.append((not is_large_cache, used_at_s, size_bytes, path))
+        for path in self._entry_paths():
+            size_bytes, used_at_s = _usage(path)
+            is_large_cache = os.path.basename(path).startswith(CACHE_PREFIX) and size_bytes > self._limit_bytes / 2
+            entries.append((not is_large_cache, used_at_s, size_bytes, path))
         total_bytes = sum(size_bytes for _, _, size_bytes, _ in entries)
         for _, used_at_s, size_bytes, path in sorted(entries):
             if (total_bytes > self._limit_bytes or not used_at_s) and _remove_if_unused(path, used_at_s):
                 total_bytes -= size_bytes
+
+    def _entry_paths(self) -> list[str]:
+        names = [name.removesuffix(".use") for name in os.listdir(self._root) if name.endswith(".use")]
+        return [os.path.join(self._root, name) for name in names]
+
+    def _is_usable(self, path: str) -> bool:
+        return os.path.exists(f"{path}/bin/python")  # The interpreter may have been uninstalled.
+
+    def _touch_if_complete(self, path: str) -> bool:
+        """Record a use of the entry. Return False if it has to be built."""
+        if not self._is_usable(path):
+            return False
+        try:
+            os.utime(f"{path}.complete")
+        except FileNotFoundError:
+            return False
+        return True
+
+    def _discard(self, path: str) -> bool:
+        """Stop using an entry, and delete it. Return False if it stays, because another process uses it."""
+        used_at_s = _usage(path)[1]
+        os.close(self._use_locks.pop(path))
+        return _remove_if_unused(path, used_at_s)
 
 
 def _lock(path: str, operation: int) -> int:
@@ -106,16 +128,6 @@ def _lock(path: str, operation: int) -> int:
                 if os.path.samestat(os.fstat(descriptor), os.stat(path)):
                     cleanup.pop_all()
                     return descriptor
-
-
-def _touch_if_complete(path: str) -> bool:
-    """Record a use of the environment. Return False if it is incomplete or its interpreter has been uninstalled."""
-    try:
-        os.stat(f"{path}/bin/python")
-        os.utime(f"{path}.complete")
-    except FileNotFoundError:
-        return False
-    return True
 
 
 def _flush(descriptor: int) -> None:

@@ -8,10 +8,13 @@ Only the settings in the request are used, which `credentials` has chosen.
 
 from __future__ import annotations
 
+import errno
+import hashlib
 import json
 import os
 import re
 import sys
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
@@ -86,6 +89,32 @@ def download(store: Any, key: str, path: str) -> None:
 
     os.makedirs(path, exist_ok=True)
     _in_parallel(copy, list(sizes))
+
+
+def _version(store: Any, key: str, expected: Expected) -> str:
+    """Return a digest of all that decides what `download_artifact` gives.
+
+    Each object gets a HEAD request, which needs the same permission as its download.
+    """
+
+    def describe(name: str) -> list[Any]:
+        response = store.get(name, options={"head": True})
+        sha256, workflow = [*response.attributes.get(tag_name(store), "").split(), "", ""][:2]
+        is_added_by_this_run = sha256 != expected.sha256 and workflow == expected.workflow
+        return [sha256, is_added_by_this_run, name, response.meta["e_tag"], str(response.meta["last_modified"])]
+
+    root = split_uri(expected.uri)[2]
+    objects: list[Any] = []
+    if not key.endswith("/"):
+        with suppress(FileNotFoundError):
+            objects.append(describe(key))
+    is_own_file = bool(objects) and objects[0][0] == expected.sha256
+    if root.endswith("/") and not is_own_file:
+        sizes = {each["path"]: each["size"] for batch in store.list(root) for each in batch}
+        names = sorted(sizes)
+        objects += names
+        objects += _in_parallel(describe, [name for name in names if sizes[name]])  # Others may mark directories.
+    return hashlib.sha256(json.dumps([expected.uri, expected.sha256, key, objects]).encode()).hexdigest()
 
 
 def _has_objects(store: Any, prefix: str) -> bool:
@@ -199,6 +228,8 @@ def main() -> None:
         result = {}
         if request["is_upload"]:
             result = _upload(store, key, request["path"], request.get("checkpoint", ""), request.get("origin", ""))
+        elif "version_of" in request:
+            result = {"version": _version(store, key, Expected(*request["version_of"]))}
         elif "artifact" in request:
             expected = Expected(*request["artifact"])
             result = {"is_edited": not download_artifact(download, store, key, request["path"], expected)}
@@ -210,6 +241,8 @@ def main() -> None:
         result = {"error": error.message, "code": error.code}
     except (BaseError, OSError, ValueError) as error:
         result = {"error": error_reason(error), "code": "invalid"}
+        if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
+            result["code"] = "storage_full"
     json.dump(result, sys.stdout)
 
 

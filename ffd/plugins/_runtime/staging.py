@@ -15,6 +15,7 @@ from ffd.core.effects import Launch
 from ffd.core.spec import ARTIFACT
 from ffd.plugins._runtime.gang_roles import service_plan
 from ffd.plugins._runtime.shell_wrapper.artifacts import writing_ranks
+from ffd.plugins._support.tenant_policy import tenant_name
 
 PLAN_VARIABLE_CHARS = 100_000
 START = """import sys
@@ -44,6 +45,20 @@ def wrapper_features(launch: Launch) -> str:
     if staging.progress_ms:
         return "`retry.window`"
     return "a gang role with `python`"
+
+
+def sharing_plan(launch: Launch, directory: str, limit_bytes: int) -> dict[str, Any]:
+    """Return the fields of the plan that keep the task's read-only inputs, if it has any, below `directory`."""
+    if launch.staging is None or not launch.staging.read_only_inputs:
+        return {}
+    sharing = {
+        "paths": launch.staging.read_only_inputs,
+        "directory": directory,
+        "limit_bytes": limit_bytes,
+        "project": tenant_name(launch.project),
+        "artifacts": [launch.split_variables(f"{ARTIFACT}{name}") for name in launch.artifacts()],
+    }
+    return {"sharing": sharing}
 
 
 def wrap(

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from ffd._runner.python_env.setup import PythonHost
 
 ENVS_BYTES = 50 << 30
+INPUTS_BYTES = 50 << 30  # for the read-only inputs, which are kept beside the environments
 # The daemon's variables that uv gets on the local runtime, so that it reaches the same index as in the user's shell.
 INHERITED_BY_UV = re.compile(
     r"UV_(OFFLINE|SYSTEM_CERTS|NATIVE_TLS|HTTP_TIMEOUT|PYTHON_(DOWNLOADS|INSTALL_DIR|INSTALL_MIRROR))"

@@ -297,6 +297,10 @@ class TaskFunction:
                 inputs[arguments[name]] = value
             else:
                 arguments[name] = json_argument(own_name, name, hints.get(name), value)
+        for name in _read_only_arguments(fields.pop("read_only", False), hints, own_name):
+            path = f"{INPUTS_DIR}/{name}"
+            if path in inputs:
+                inputs[path] = {"uri": inputs[path], "read_only": True}
         if "outputs" in fields:
             _refuse_pickled_results(own_name, hints)
         results = {} if "outputs" in fields else call.stored_results() if is_typed else _results_of(function, hints)
@@ -363,8 +367,25 @@ def task(function: Callable[..., Any] | None = None, /, **fields: Any) -> Any:
     """Mark a function as a task. The keywords are task fields, such as `resources` or `retry`.
 
     With `typed=True`, arguments and results are converted according to their annotations, and files keep their names.
+    `read_only` lists the `File` and `Pickled` arguments that tasks on one machine may share. True selects them all.
     """
     return TaskFunction(function, fields) if function else lambda function: TaskFunction(function, fields)
+
+
+def _read_only_arguments(option: Any, hints: Mapping[str, Any], task: str) -> list[str]:
+    """Return the names of the arguments that a task's `read_only` option selects."""
+    if option is False:
+        return []
+    names = [name for name, hint in hints.items() if name != "return" and (holds_files(hint) or holds_pickles(hint))]
+    if not names:
+        hint = 'for an entry of `inputs`, write {"uri": ..., "read_only": True}'
+        raise AuthoringError(f"{task} has `read_only`, but no ffd.File or ffd.Pickled argument", hint=hint)
+    if option is True:
+        return names
+    if not isinstance(option, list) or any(name not in names for name in option):
+        message = f"`read_only` of {task} must be True or a list of its file arguments, not {option!r:.60}"
+        raise AuthoringError(message, hint=f"choose from {names}")
+    return [name for name in names if name in option]
 
 
 def merged_options(fields: Mapping[str, Any], options: Mapping[str, Any], task: str) -> dict[str, Any]:

@@ -75,6 +75,9 @@ def link_as(path: str, name_or_uri: Any) -> str:
 
     # Each process of a launcher gets its own directory.
     link = os.path.join(tempfile.mkdtemp(prefix=".named-", dir=os.path.dirname(path)), name)
+    if os.path.islink(path):  # A hard link would make later tasks fetch a read-only input again.
+        os.symlink(path, link)
+        return link
     try:
         os.link(path, link)  # Unlike a symbolic link, this keeps its name after `Path.resolve()`.
     except OSError:  # It is a directory, or the file system has no hard links.

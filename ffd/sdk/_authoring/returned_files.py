@@ -105,6 +105,9 @@ def _copy(source: str, destination: str) -> None:
     if os.path.islink(source) and not os.path.exists(source):  # The upload decides about a broken link.
         os.symlink(os.readlink(source), destination)
         return
+    if not os.stat(source).st_mode & 0o200:  # A hard link would make later tasks fetch a read-only input again.
+        shutil.copy(source, destination)
+        return
     try:
         os.link(os.path.realpath(source), destination)
     except OSError:

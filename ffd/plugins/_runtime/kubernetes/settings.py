@@ -14,7 +14,7 @@ from ffd.plugins._runtime.kubernetes.device_kinds import (
     resource_claim_errors,
 )
 from ffd.plugins._runtime.kubernetes.pod_overlay import overlay_errors
-from ffd.plugins._support.python_envs import ENVS_BYTES
+from ffd.plugins._support.python_envs import ENVS_BYTES, INPUTS_BYTES
 from ffd.plugins._support.tenant_policy import TENANT, TENANT_CHARS, allowlist_errors
 from ffd.plugins.ports import Offer
 
@@ -137,6 +137,7 @@ class KubernetesSettings(msgspec.Struct, frozen=True, kw_only=True):
     placeholder_image: str = "registry.k8s.io/pause:3.10"  # Image of those pods.
     envs_dir: str = ""  # Directory on every node that keeps Python environments; "" = each pod installs its own.
     envs_bytes: int = ENVS_BYTES  # Size per project and node above which unused environments are deleted.
+    inputs_bytes: int = INPUTS_BYTES  # The same for the read-only inputs, which `envs_dir` also keeps.
     use_fs_group: bool = True  # Set fsGroup to user_id, so the kubelet gives that group access to writable volumes.
     outage_ms: int = 3_600_000  # Replaces `lost_ms` while most nodes are not ready.
     # Node conditions that keep new tasks off a node, as `TYPE` (if it is True) or `TYPE=STATUS`.

@@ -60,9 +60,9 @@ from ffd.plugins._runtime.shell_wrapper.artifacts import (
     writing_ranks,
 )
 from ffd.plugins._runtime.shell_wrapper.run_dir_check import run_dir_check
-from ffd.plugins._runtime.staging import wrap
+from ffd.plugins._runtime.staging import sharing_plan, wrap
 from ffd.plugins._support import tenant_policy
-from ffd.plugins._support.python_envs import ENVS_BYTES, PythonSettings, local_host, uv_program
+from ffd.plugins._support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings, local_host, uv_program
 
 # The variables that every task inherits. The others may be secret, so they need `inherit_env`.
 INHERITED = (
@@ -130,6 +130,7 @@ class HostContext(msgspec.Struct, dict=True):
     images: Images | None = None
     credential_variables: tuple[str, ...] = ()
     is_in_slurm: bool = False
+    inputs_bytes: int = INPUTS_BYTES
 
     @cached_property
     def shared_files(self) -> SharedFiles:
@@ -159,6 +160,9 @@ class HostContext(msgspec.Struct, dict=True):
 
     def _envs_dir(self) -> str:
         return f"{os.path.dirname(self.folders.root)}/envs"
+
+    def _inputs_dir(self) -> str:
+        return self._envs_dir()
 
 
 def inherited() -> dict[str, str]:
@@ -237,8 +241,10 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         command = _stage(here, order, rank, prefix, command, variables, checkpoint, image)
         program = command[0]
     if image:
-        os.makedirs(here._envs_dir(), mode=0o700, exist_ok=True)
-        command, variables = image.wrap(command, cwd, variables, (pool.root, here._envs_dir(), uv_program()))
+        stores = (here._envs_dir(), here._inputs_dir())
+        for store in stores:
+            os.makedirs(store, mode=0o700, exist_ok=True)
+        command, variables = image.wrap(command, cwd, variables, (pool.root, *stores, uv_program()))
         program = command[0]
     if order.secrets and order.confidential_secrets():
         command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
@@ -451,6 +457,7 @@ def _stage(
         python_host=local_host(
             host.python, host._envs_dir(), host.envs_bytes, image.identity if image else "", host._environ(launch)
         ),
+        **sharing_plan(launch, host._inputs_dir(), host.inputs_bytes),
     )
     env |= plan
     return command

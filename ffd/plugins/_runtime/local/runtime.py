@@ -72,7 +72,7 @@ from ffd.plugins._runtime.local.visible_gpus import VARIABLE, GpuVisibility
 from ffd.plugins._runtime.log_truncation import LogTruncator
 from ffd.plugins._support import workflow_directories
 from ffd.plugins._support.pretend import parse_pretend
-from ffd.plugins._support.python_envs import ENVS_BYTES, PythonSettings
+from ffd.plugins._support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings
 from ffd.plugins._support.tenant_policy import allowlist_errors
 from ffd.plugins.ports import Capabilities, Credentials, Found, Reports
 from ffd.plugins.replica_access import Command, Connection, Process, not_running
@@ -100,6 +100,7 @@ class LocalRuntime:
         tail_bytes: The maximum size of the log excerpt in an exit report.
         secrets_dir: The directory that holds one file NAME/KEY per secret.
         envs_bytes: The size above which unused Python environments are deleted.
+        inputs_bytes: The same for read-only inputs.
         python: The `[python]` settings.
         secrets: The patterns of the secret files that workflows may use.
         hide_unrequested_gpus: Whether a task that omits `gpus` sees no GPUs.
@@ -138,6 +139,7 @@ class LocalRuntime:
         tail_bytes: int = 4 << 10,
         secrets_dir: Path | None = None,
         envs_bytes: int = ENVS_BYTES,
+        inputs_bytes: int = INPUTS_BYTES,
         python: PythonSettings | None = None,
         secrets: tuple[str, ...] = ("*",),
         hide_unrequested_gpus: bool = False,
@@ -154,6 +156,7 @@ class LocalRuntime:
             secrets_dir=secrets_dir,
             python=python or PythonSettings(),
             envs_bytes=envs_bytes,
+            inputs_bytes=inputs_bytes,
             secrets=secrets,
             images=images,
             credential_variables=credential_variables,

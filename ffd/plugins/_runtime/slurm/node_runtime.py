@@ -71,6 +71,7 @@ class NodeContext(HostContext, dict=True):
     start: Start | None = None
     envs_dir: str = ""
     ip_address: str = ""
+    inputs_dir: str = ""
 
     @cached_property
     def shared_files(self) -> SharedFiles:
@@ -109,6 +110,9 @@ class NodeContext(HostContext, dict=True):
     def _envs_dir(self) -> str:
         return self.envs_dir
 
+    def _inputs_dir(self) -> str:
+        return self.inputs_dir
+
 
 class NodeRuntime(LocalRuntime):
     """Runs replicas on this node. `runs_dir` is shared, and `node_dir` is not."""
@@ -123,12 +127,18 @@ class NodeRuntime(LocalRuntime):
         )
         self._root, self._directories = runs_dir, PlainDirectories(runs_dir)
         mounts = Path("/proc/mounts").read_text(errors="replace")
-        shares_locks = settings.shares_envs or has_shared_locks(runs_dir, mounts)
+        shared_dir = f"{os.path.dirname(runs_dir)}/envs"
+        envs_dir = inputs_dir = f"{node_dir}/envs"
+        if has_shared_locks(runs_dir, mounts):
+            envs_dir = inputs_dir = shared_dir
+        elif settings.shares_envs:  # Only the login node builds environments, but every node fetches inputs.
+            envs_dir = shared_dir
         self._host = self._context = NodeContext(
             self._directories,
             inherited() | {name: os.environ[name] for name in COMMAND_VARIABLES if name in os.environ},
             devices,
-            envs_dir=f"{os.path.dirname(runs_dir) if shares_locks else node_dir}/envs",
+            envs_dir=envs_dir,
+            inputs_dir=inputs_dir,
             ip_address=ip_address,
             is_in_slurm=True,
         )
@@ -139,6 +149,7 @@ class NodeRuntime(LocalRuntime):
         context = self._context
         context.secrets_dir = Path(settings.secrets_dir) if settings.secrets_dir else None
         context.secrets, context.python, context.envs_bytes = settings.secrets, settings.python, settings.envs_bytes
+        context.inputs_bytes = settings.inputs_bytes
         context.images, context.credential_variables = settings.images, settings.credential_variables
 
     async def start_ranks(self, start: Start, env: dict[str, str]) -> None:

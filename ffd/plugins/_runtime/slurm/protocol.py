@@ -24,7 +24,7 @@ from ffd.core.model import AttemptId, Node
 from ffd.core.reports import LaunchFailed, ReplicaExited, ReplicaStarted
 from ffd.plugins._interfaces.use_samples import ReplicaSample
 from ffd.plugins._runtime.local.images import Images
-from ffd.plugins._support.python_envs import PythonSettings
+from ffd.plugins._support.python_envs import INPUTS_BYTES, PythonSettings
 from ffd.plugins.replica_access import Command, TerminalSize
 
 MAX_MESSAGE_BYTES = 256 << 20
@@ -48,6 +48,7 @@ class TaskSettings(msgspec.Struct, frozen=True):
     shares_envs: bool = False  # whether the login node builds the Python environments for all nodes
     images: Images | None = None
     credential_variables: tuple[str, ...] = ()
+    inputs_bytes: int = INPUTS_BYTES
 
 
 class Size(msgspec.Struct, frozen=True):

@@ -51,7 +51,7 @@ from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins._runtime.slurm.streams import RemoteConnection, RemoteProcess
 from ffd.plugins._runtime.slurm.workers import Worker, on_shared_disk
 from ffd.plugins._support import workflow_directories
-from ffd.plugins._support.python_envs import ENVS_BYTES, PythonSettings
+from ffd.plugins._support.python_envs import ENVS_BYTES, INPUTS_BYTES, PythonSettings
 from ffd.plugins.ports import Capabilities, Credentials, Finding, Found, Reports, StoreIdentity
 from ffd.plugins.replica_access import Command, Connection, Process
 
@@ -112,6 +112,7 @@ class SlurmRuntime:
         tail_bytes: int = 4 << 10,
         secrets_dir: Path | None = None,
         envs_bytes: int = ENVS_BYTES,
+        inputs_bytes: int = INPUTS_BYTES,
         python: PythonSettings | None = None,
         secrets: tuple[str, ...] = ("*",),
         images: Images | None = None,
@@ -130,6 +131,7 @@ class SlurmRuntime:
             self._settings.build_on_login_node,
             images,
             credential_variables,
+            inputs_bytes,
         )
         self._preparations = Preparations(images.pull if images else None, self._spawn, self._on_prepared)
         self._logs = LogCopies(logs, f"{self._state_dir}/runs", log_bytes)

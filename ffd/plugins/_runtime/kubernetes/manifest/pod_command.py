@@ -37,7 +37,7 @@ from ffd.plugins._runtime.shell_wrapper.artifacts import (
     writing_ranks,
 )
 from ffd.plugins._runtime.shell_wrapper.run_dir_check import run_dir_check
-from ffd.plugins._runtime.staging import wrap, wrapper_features
+from ffd.plugins._runtime.staging import sharing_plan, wrap, wrapper_features
 from ffd.plugins._support.python_envs import PythonSettings, pod_host
 
 SHELL = (
@@ -146,6 +146,8 @@ def staged_command(
         )
     if launch.role and launch.role.ports:
         extra = {**extra, "dns_delay_s": DNS_DELAY_S}
+    if mounts_envs(settings, launch):
+        extra = {**extra, **sharing_plan(launch, ENVS, settings.inputs_bytes)}
     has_sidecar = sidecar.is_wanted(settings, launch.resources, credentials)
     wrapper, plan = wrap(
         launch,

@@ -7,7 +7,7 @@
     $FFD_RUN_DIR         /ffd/run             stored in kubernetes.run_claim, if that is set
     $FFD_HOSTFILE        /ffd/gang/hosts      in the pods of a gang (see `pod_hosts`)
     private directory    /ffd/home/work       the working directory of a task with `code` or `inputs`
-    Python environments  /ffd/envs            stored on the node, if kubernetes.envs_dir is set
+    Python environments  /ffd/envs            stored on the node, if kubernetes.envs_dir is set; also read-only inputs
     SDK                  /ffd/sdk             appended to the image's PYTHONPATH (see `sdk_volume`)
 
 The kubelet reads up to 4 KiB of the termination message, which works with any image. If a program fails without writing
@@ -72,7 +72,7 @@ def persistent_dirs(settings: KubernetesSettings, launch: Launch) -> list[str]:
 
 
 def mounts_envs(settings: KubernetesSettings, launch: Launch) -> bool:
-    return bool(settings.envs_dir and launch.staging and launch.staging.python)
+    return bool(settings.envs_dir and launch.staging and (launch.staging.python or launch.staging.read_only_inputs))
 
 
 def starts_in_private_dir(launch: Launch) -> bool:

@@ -1,0 +1,1 @@
+"""Read-only inputs, which the tasks of a project share on each machine."""

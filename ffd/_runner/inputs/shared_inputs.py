@@ -1,0 +1,124 @@
+"""Give a replica links to its read-only inputs, and check these inputs after its program has run."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from typing import TypedDict
+
+from ffd._portable.checkpoint_dir import is_inside
+from ffd._runner.inputs.input_store import Entry, InputStore
+from ffd._runner.setup import Setup, StagingError, failing_as
+from ffd.errors import Refusal
+from ffd.sdk.lines import notice
+
+MAX_SHARED_COUNT = 200  # further inputs of a replica are copied, because each lock takes a file descriptor
+
+
+class SharingPlan(TypedDict):
+    """The part of the wrapper's plan for a task that has read-only inputs, and a place to keep them."""
+
+    paths: list[str]  # the read-only ones among the plan's `inputs`
+    directory: str  # the parent of the store
+    limit_bytes: int
+    project: str  # the name of the project's directory
+    artifacts: list[list[str]]  # the path of each of the task's artifacts, split at variables
+
+
+class SharedInputs:
+    """The read-only inputs of one replica. Create it in the working directory."""
+
+    def __init__(self, setup: Setup) -> None:
+        self._daemon = setup.daemon
+        self._plan = setup.plan["sharing"]
+        # The pods of a project may run as different users.
+        self._root = os.path.realpath(f"{self._plan['directory']}/inputs-{os.getuid()}")
+        self._entries: dict[str, Entry] = {}  # by the path of the link
+        self._artifacts = [_expanded(parts, setup.env) for parts in self._plan["artifacts"]]
+        self._results = [*self._artifacts, *map(os.path.realpath, self._artifacts)]
+        if setup.checkpoint:
+            self._results.append(setup.checkpoint.path)
+
+    def can_share(self, path: str) -> bool:
+        """Return whether an input is read-only, and apart from the files that must outlive the attempt."""
+        if len(self._entries) >= MAX_SHARED_COUNT:
+            return False
+        if path not in self._plan["paths"] and os.path.dirname(path) not in self._plan["paths"]:
+            return False
+        place = os.path.realpath(path)
+        return not any(is_inside(place, result) or is_inside(result, place) for result in self._results)
+
+    def link(self, path: str, version: str, fetch: Callable[[str], None]) -> bool:
+        """Link `path` to the content that `version` identifies. Return False if the store cannot take it."""
+
+        def on_wait() -> None:
+            self._daemon.phase(f"waiting for another task to fetch the input {path}")
+
+        store = InputStore(self._root, self._plan["limit_bytes"])
+        key = hashlib.sha256(version.encode()).hexdigest()[:32]
+        try:
+            entry = store.provide(self._plan["project"], key, fetch, on_wait)
+        except (OSError, Refusal) as error:
+            if isinstance(error, Refusal):
+                if error.code != "storage_full":
+                    raise
+                InputStore(self._root, 0).evict()  # The copy may go to the same disk.
+            notice(f"copying the input {path}, because it cannot be kept in {self._root}: {error}")
+            return False
+        os.symlink(entry.content, path)
+        self._entries[path] = entry
+        return True
+
+    def finish(self, has_succeeded: bool) -> None:
+        """Fail a successful program if one of its inputs has changed. A failed one keeps its own exit status."""
+        if has_succeeded and self._entries:
+            with failing_as("cannot copy a read-only input into an artifact"):
+                self._copy_into_artifacts()
+        for path, entry in self._entries.items():
+            name = entry.changed_file()
+            if name is None:
+                continue
+            message = (
+                f"the read-only input {path}{name} changed while the task ran; "
+                "remove `read_only` from the task that writes to it, which may be another one on this machine"
+            )
+            if has_succeeded:
+                raise StagingError(message)
+            notice(message)
+
+    def _copy_into_artifacts(self) -> None:
+        """Replace the links that `mv model out` or `cp -r model out` leave in an artifact, which outlives the entry."""
+        for artifact in self._artifacts:
+            for link in _links_in(artifact):
+                target = os.path.realpath(link)
+                if not is_inside(target, self._root) or not os.path.exists(target):
+                    continue
+                if is_inside(os.path.realpath(os.path.dirname(link)), self._root):
+                    continue  # The link is a part of the input.
+                os.unlink(link)
+                if os.path.isdir(target):
+                    shutil.copytree(target, link, symlinks=True, copy_function=_copy_writable)
+                else:
+                    _copy_writable(target, link)
+
+
+def _expanded(parts: list[str], env: dict[str, str]) -> str:
+    """Return the absolute path for `parts`, of which every second one names a variable."""
+    values = list(parts)
+    values[1::2] = [env.get(variable, "") for variable in parts[1::2]]
+    return os.path.abspath("".join(values))
+
+
+def _links_in(root: str) -> Iterator[str]:
+    if os.path.islink(root):
+        yield root
+    for parent, directories, files in os.walk(root):
+        paths = [os.path.join(parent, name) for name in directories + files]
+        yield from filter(os.path.islink, paths)
+
+
+def _copy_writable(source: str, destination: str) -> None:
+    shutil.copyfile(source, destination)
+    os.chmod(destination, os.stat(source).st_mode | 0o200)
