@@ -22,7 +22,7 @@ Modules of the task API:
     task: The public functions.
     session: Creates the process's session, from `live` inside a task and from `outside` otherwise.
     link: Retries calls to the daemon.
-    transport, json_transport: Send calls over gRPC, or over HTTP if grpclib is not installed.
+    transport, json_transport: Send calls over gRPC, or over HTTP on a Unix socket or without grpclib.
     files: Stores outputs and checkpoints locally during a daemon outage.
     call: Runs the function of a `call:` task.
 

@@ -1,4 +1,4 @@
-"""The task API's fallback transport, which sends JSON over HTTP/1.1 when the gRPC packages are not available.
+"""The task API's lighter transport, which sends JSON over HTTP/1.1. `link.kind_of_wire` says when it is used.
 
 This module uses only the standard library.
 """

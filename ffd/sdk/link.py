@@ -6,6 +6,7 @@ All calls run in the SDK's background thread. `ffd.sdk.live` decides what to do 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Protocol, TypeVar
 
 from ffd.errors import Unavailable
@@ -146,7 +147,7 @@ class Link:
     def _open(self) -> Wire:
         if self._wire is None:
             with importing:
-                transport_class = kind_of_wire()
+                transport_class = kind_of_wire(self._env.address)
             self._wire = transport_class(self._env.address, self._env.token, self._env.rank)
         token = content_of(self._env.token_path)
         if token:
@@ -167,20 +168,22 @@ class Link:
         self._outage_start_s, self._has_warned, self.away = None, False, False
 
 
-def kind_of_wire() -> type[Wire]:
-    """Return the gRPC transport class if grpclib and a compatible protobuf are installed, or else the HTTP class.
+def kind_of_wire(address: str = "") -> type[Wire]:
+    """Return the transport class for an address.
+
+    A Unix socket gets HTTP, which loads in half the time. TCP gets gRPC if grpclib and a compatible protobuf are
+    installed, because it needs one connection less, and a proxy may forward nothing else.
 
     The transports are imported here because both are slow to load.
     """
-    try:
-        from google.protobuf import __version__ as protobuf
+    if not address.startswith("unix:"):
+        with suppress(ImportError):
+            from google.protobuf import __version__ as protobuf
 
-        if protobuf.partition(".")[0] in PROTOBUF_MAJORS:
-            from ffd.sdk.transport import Transport
+            if protobuf.partition(".")[0] in PROTOBUF_MAJORS:
+                from ffd.sdk.transport import Transport
 
-            return Transport
-    except ImportError:
-        pass
+                return Transport
     from ffd.sdk.json_transport import JsonTransport
 
     return JsonTransport

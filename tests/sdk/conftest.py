@@ -29,7 +29,7 @@ def task(
 ) -> Iterator[Task]:
     """Create a task environment. Tests that use it run once per transport."""
     transports: dict[str, type[Wire]] = {"grpc": Transport, "json": JsonTransport}
-    monkeypatch.setattr("ffd.sdk.link.kind_of_wire", lambda: transports[request.param])
+    monkeypatch.setattr("ffd.sdk.link.kind_of_wire", lambda address: transports[request.param])
     task = Task(daemon, str(tmp_path), request.param)
     yield task
     task.close()

@@ -50,6 +50,16 @@ def test_sdk_calls_load_no_daemon_modules(daemon: Daemon, task: Task) -> None:
     assert daemon.outputs == {"loss": 1}
 
 
+def test_grpc_is_loaded_only_for_tcp() -> None:
+    code = """
+        import json, sys
+        from ffd.sdk.link import kind_of_wire
+        addresses = ("unix:/ffd.sock", "grpc://127.0.0.1:1")
+        print(json.dumps([(kind_of_wire(each).__name__, "google.protobuf" in sys.modules) for each in addresses]))
+    """
+    assert run_json(code) == [["JsonTransport", False], ["Transport", True]]
+
+
 def test_public_names_resolve_and_unknown_names_raise() -> None:
     names = run_json(
         "import json, ffd; print(json.dumps([n for n in ffd.__all__ if n in dir(ffd) and getattr(ffd, n)]))"
@@ -105,7 +115,7 @@ def test_garbage_collection_in_a_child_keeps_the_parents_connection_open(daemon:
         import asyncio, gc, os, warnings
         from ffd.sdk.link import kind_of_wire
         async def main():
-            wire = kind_of_wire()(os.environ["FFD_ADDRESS"], os.environ["FFD_TOKEN"], 0)
+            wire = kind_of_wire("")(os.environ["FFD_ADDRESS"], os.environ["FFD_TOKEN"], 0)
             await wire.set_output("before", "1", 30)
             child = os.fork()
             if child == 0:

@@ -46,7 +46,7 @@ def proxy(monkeypatch):
         monkeypatch.setenv("FFD_ADDRESS", f"grpc://127.0.0.1:{server.server_address[1]}")
         for name in ("FFD_TOKEN", "FFD_TASK", "FFD_PROJECT"):
             monkeypatch.setenv(name, "t")
-        monkeypatch.setattr(link, "kind_of_wire", lambda: JsonTransport)
+        monkeypatch.setattr(link, "kind_of_wire", lambda address: JsonTransport)
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.shutdown()

@@ -12,11 +12,15 @@ from support.sdk.sdk_fakes import TIMEOUT_S, Task
 
 ROOT = Path(__file__).parents[3]
 NO_GRPC = "import sys; sys.modules['grpclib'] = None\n"
+# The fake daemon has a Unix socket, for which the SDK would not choose gRPC.
+AS_ON_TCP = "import ffd.sdk.link as _link; _link.kind_of_wire = lambda address, choose=_link.kind_of_wire: choose()\n"
 
 
 def program(code: str, task: Task | None) -> str:
-    """Return the program source, with grpclib disabled if the task uses the JSON transport."""
-    return (NO_GRPC if task and task.wire == "json" else "") + textwrap.dedent(code)
+    """Return the program source, with a first line that selects the task's transport."""
+    if task is None:
+        return textwrap.dedent(code)
+    return {"json": NO_GRPC, "grpc": AS_ON_TCP}[task.wire] + textwrap.dedent(code)
 
 
 def python(code: str, task: Task | None = None, **env: str) -> subprocess.CompletedProcess[str]:
