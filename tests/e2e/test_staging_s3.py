@@ -15,6 +15,12 @@ from support.servers.s3 import BUCKET, KEY, REGION, SECRET, minio_server
 import ffd
 
 pytestmark = pytest.mark.server
+TREE = "${{ tasks.write.artifacts.tree.uri }}"
+CHECK_SHARED = """
+test "$(cat tree/x part/z x file literal)" = 343121
+test "$(find * -type l | xargs)" = "file part tree x"
+stat -Lc %z file part tree x
+"""
 CHECK = """
 test "$(cat one empty all/a all/sub/b again/x again/y/z single)" = 1123412
 cd again; sum=$(find -L . -type f -exec sha256sum {} + | LC_ALL=C sort | sha256sum)
@@ -60,6 +66,12 @@ def test_tasks_copy_from_and_to_s3_with_their_own_keys(tmp_path: Path, monkeypat
         "denied": {"run": "true", "env": wrong_keys, "inputs": {"x": f"{root}/data/a"}},
         "keyless": {"run": "touch ran", "artifacts": {"x": {"path": "ran", "to": f"{root}/x"}}},
     }
+    uris = {"tree": TREE, "part": f"{TREE}y", "x": f"{TREE}x", "file": "${{ tasks.write.artifacts.file.uri }}"}
+    shared = {path: {"uri": uri, "read_only": True} for path, uri in {**uris, "literal": f"{root}/data/a"}.items()}
+    tasks["miss"] = {"run": CHECK_SHARED, "secrets": secrets, "inputs": shared}
+    tasks["hit"] = {**tasks["miss"], "needs": ["miss"]}
+    for path in ("tree", "file"):
+        tasks[f"denied_{path}"] = {"run": "true", "needs": ["miss"], "env": wrong_keys, "inputs": {"x": shared[path]}}
     with minio_server(tmp_path) as s3:
         for key, content in {"data/a": b"1", "data/sub/b": b"2", "database": b"other", "empty": b""}.items():
             obstore.put(s3.client(), key, content)
@@ -74,7 +86,9 @@ def test_tasks_copy_from_and_to_s3_with_their_own_keys(tmp_path: Path, monkeypat
             outputs = run["write"].outputs
         finally:
             daemon.stop()
-    assert [name for name, state in states.items() if state == "succeeded"] == ["write", "read"], logs
+    assert [name for name, state in states.items() if state == "succeeded"] == ["write", "read", "miss", "hit"], logs
+    assert logs["hit"].splitlines()[-4:] == logs["miss"].splitlines()[-4:]
+    assert "403" in logs["denied_tree"] and "403" in logs["denied_file"]
     assert outputs["file"] == {"uri": f"{root}/out/f", "size": 2, "sha256": hashlib.sha256(b"12").hexdigest()}
     assert (outputs["tree"]["uri"], outputs["tree"]["size"]) == (f"{root}/out/tree/", 2)
     assert f"cannot fetch the input x from {root}/nothing: there is no such object" in logs["absent"]

@@ -184,6 +184,16 @@ def test_only_pods_with_an_environment_mount_their_projects_directory_on_the_nod
     assert host_mounts(settings, "b") == host_mounts(KubernetesSettings(image="python"), "a") == []
 
 
+@pytest.mark.parametrize("envs_dir", ["", "/var/envs"])
+def test_a_pod_shares_a_read_only_input_only_in_a_directory_of_its_node(envs_dir: str) -> None:
+    launches = World().run(
+        DEFAULTS + "tasks: {a: {run: a, python: false, inputs: {f: {uri: 's3://data/f', read_only: true}}}}"
+    )
+    settings = KubernetesSettings(image="python", envs_dir=envs_dir, inputs_bytes=7)
+    pod = str(pod_of(settings, launches["a"], 0, {"FFD_ADDRESS": "grpc://127.0.0.1:1"}))
+    assert ("hostPath" in pod) == ('"limit_bytes":7' in pod) == bool(envs_dir)
+
+
 def test_tasks_whose_index_urls_are_different_secrets_do_not_share_a_lock() -> None:
     tasks = ", ".join(f"{name}: {{run: a, secrets: {{UV_INDEX: index/{name}}}}}" for name in "ab")
     resolvers = [task for task in from_yaml(f"name: w\n{DEFAULTS}tasks: {{{tasks}}}").tasks if task.resolves_python]

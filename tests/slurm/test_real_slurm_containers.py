@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from support.e2e import read_only_scenario
 from support.e2e.grace_scenario import FORMS, check_all_save, write_workflow
 from support.servers.apptainer import REGISTRY, add_python, copy_apptainer, publish_image
 from support.servers.slurm import SYSTEM_PATH
@@ -74,6 +75,18 @@ def daemon(user, runtime):
         yield
     finally:
         user.ffd("daemon", "stop")
+
+
+@pytest.mark.parametrize("has_image", [True, pytest.param(False, marks=pytest.mark.full)])
+@pytest.mark.parametrize("runtime", ["slurm", pytest.param("local", marks=pytest.mark.full)])
+def test_tasks_share_a_read_only_input(user, runtime, has_image):
+    workflow = {"name": "sharing", "code": ".", "tasks": read_only_scenario.TASKS}
+    if has_image:
+        workflow["defaults"] = {"image": str(user.home / "python")}
+    with daemon(user, runtime):
+        user.submit(workflow, write_project(user.home / f"sharing-{runtime}-{has_image}"))
+        state, logs = user.wait("sharing"), user.ffd("logs", "sharing")
+    assert state == "succeeded" and read_only_scenario.FAILURE in logs, logs
 
 
 def write_project(directory):

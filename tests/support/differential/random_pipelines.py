@@ -337,7 +337,7 @@ def _task_fields(stage: Stage, pipeline: Pipeline) -> dict[str, Any]:
     optional = {
         "workdir": stage.workdir,
         "files": pipeline.inline_files(stage),
-        "inputs": {path: _uri_of(parent) for path, parent in stage.inputs.items()},
+        "inputs": {path: _input_of(stage, parent) for path, parent in stage.inputs.items()},
         "env": {name: value for name, value in env.items() if value},
         "image": pipeline.features.image,
         "inherit_env": bool(stage.setting) and not pipeline.features.image,  # `env` must still take precedence
@@ -376,6 +376,12 @@ def _artifact_fields(stage: Stage, pipeline: Pipeline, item: str) -> dict[str, A
         **({"store_on_failure": True} if stage.artifact.kind != "path" and ord(stage.name[-1]) % 2 else {}),
         **({"optional_checkpoint": True} if stage.artifact.kind == "store" and stage.uses_param else {}),
     }
+
+
+def _input_of(stage: Stage, parent: Stage) -> str | dict[str, Any]:
+    if stage.uses_param:
+        return _uri_of(parent)
+    return {"uri": _uri_of(parent), "read_only": True}
 
 
 def _uri_of(stage: Stage) -> str:
