@@ -19,8 +19,13 @@ from ffd.plugins._auth.tokens import add_token
 from ffd.plugins._runtime.local.environment import whole_environment
 
 INHERITING = {"run": "true", "inherit_env": True}
+SBATCH = {"sbatch": ["job.sh"]}
+PLAN = {"run": "true", "outputs": {"all": "json"}}
 WORKFLOWS = {
-    "sbatch": {"tasks": {"t": {"sbatch": ["job.sh"]}}},
+    "sbatch": {"tasks": {"t": SBATCH}},
+    "sbatch-default": {"defaults": SBATCH, "tasks": {"t": {}}},
+    "sbatch-final": {"tasks": {"t": {"run": "true"}}, "finally": {"f": SBATCH}},
+    "sbatch-computed": {"tasks": {"plan": PLAN, "t": {"use": "sbatch.json", "foreach": "tasks.plan.outputs.all"}}},
     "task": {"tasks": {"t": INHERITING}},
     "defaults": {"defaults": INHERITING, "tasks": {"t": {}}},
     "final": {"tasks": {"t": {"run": "true"}}, "finally": {"f": INHERITING}},
@@ -93,6 +98,9 @@ def test_even_an_admin_cannot_reach_the_environment_of_the_daemon(user):
         for line in (
             *(f"submit {name}.json" for name in WORKFLOWS),
             "schedule set other task.json --cron @yearly",
+            "schedule set other sbatch.json --cron @yearly",
+            "retry plain --with sbatch.json --yes",
+            "restart plain/t --with sbatch.json",
             "schedule run nightly",
             "retry plain --with task.json --yes",
             "retry own --with plain.json --yes",

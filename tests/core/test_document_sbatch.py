@@ -1,10 +1,15 @@
 """The `sbatch` field of a task."""
 
 import pytest
+from msgspec.structs import replace
 
+from ffd.core import events as ev
+from ffd.core._cluster.batch_pools import SBATCH_POOL
 from ffd.core._document.compile import compile_document
 from ffd.core._workflow.same_work import program
 from ffd.core.spec import _INHERIT_ENV, _SBATCH_RESOURCES, Template, Timeouts
+from ffd.testing._builders import spec, submit
+from ffd.testing._cluster import Behaviour, Cluster
 
 
 def compiled_task(fields, **workflow):
@@ -32,8 +37,8 @@ def test_only_the_defaults_that_apply_are_taken():
 
 
 def test_a_sub_workflow_keeps_the_field():
-    spec = compile_document({"tasks": {"t": {"use": {"tasks": {"job": {"sbatch": ["job.sh"]}}}}}}).spec
-    [task] = [task for task in spec.tasks if task.kind == "sbatch"]
+    compiled = compile_document({"tasks": {"t": {"use": {"tasks": {"job": {"sbatch": ["job.sh"]}}}}}}).spec
+    [task] = [task for task in compiled.tasks if task.kind == "sbatch"]
     assert (task.argv, task.resources, task.env[_INHERIT_ENV]) == (("job.sh",), _SBATCH_RESOURCES, "1")
 
 
@@ -54,3 +59,15 @@ def test_a_sub_workflow_keeps_the_field():
 def test_conflicts_are_refused(fields, message):
     [fault] = compile_document({"tasks": {"t": {"sbatch": ["job.sh"], **fields}}}).faults
     assert message in fault.message
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize(("kind", "attempts_count"), [("sbatch", 2), ("command", 3)])
+def test_a_higher_priority_preempts_no_job_script(kind, attempts_count):
+    task = replace(compiled_task({"sbatch": ["job.sh"]}), kind=kind)
+    world = Cluster((replace(SBATCH_POOL.node, slot_count=1),), {"t": Behaviour(run_ms=86_400_000)})
+    world.send(submit(spec(task, priority=100)))
+    world.run(1_000)
+    world.send(submit(spec(task, priority=900)))
+    world.run()
+    assert len(world.of(ev.AttemptEnded)) == attempts_count

@@ -31,7 +31,7 @@ EXEMPT = {
     "is compiled like the task's field, which test_role_equivalence.py checks": """
         Role.command Role.args Role.call Role.with Role.launcher Role.image Role.python Role.files Role.secrets
     """,
-    "needs Slurm, where test_real_sbatch_tasks.py compares it with plain sbatch": "Task.sbatch",
+    "needs Slurm, where test_real_sbatch_tasks.py puts it in random workflows": "Task.sbatch",
     "has only one value": "Gang.on_failure",
     "is recorded as written, and never read": "Artifact.uri",
     "needs hardware that the simulated nodes lack": "Resources.mig Mig",

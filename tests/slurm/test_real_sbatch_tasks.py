@@ -6,11 +6,16 @@ import json
 import re
 from collections import Counter
 from pathlib import Path
+from random import Random
 
 import pytest
 from support.curves.event_writer import file_name, scalar, start
-from support.servers.slurm import ACCOUNTING, LOGIN, UID
+from support.differential.random_workflows import MAIN_FILE, Options, random_project
+from support.servers.slurm import ACCOUNTING, LOGIN, UID, kill
 from support.slurm.slurm_user import slurm_user, until
+
+from ffd.core._document.sbatch import EXCLUDED_FIELDS
+from ffd.plugins._runtime.slurm.scripts.poller import ACCOUNTING_POLLS_COUNT
 
 SETTINGS = '[slurm]\npoll_ms = "2s"\n'
 CONF = (*ACCOUNTING, "DefMemPerCPU=100", "AuthInfo=cred_expire=5", "MessageTimeout=5")
@@ -111,14 +116,16 @@ def test_scripts_give_the_same_files_as_under_sbatch(user):
 
 
 def test_a_one_line_sweep_has_the_terminals_environment_and_ranks_its_trials():
-    script = 'module load cuda\necho "step 1 loss 9"\nprintf "step 2 loss $1" >&2\necho $LOADED >out/$1\n'
+    script = (
+        'module load cuda\necho "step 1 loss 9"\nprintf "step 2 loss $1" >&2\necho $LOADED $SLURM_MPI_TYPE >out/$1\n'
+    )
     with slurm_user("") as user:
         directory = project(user, "sweep", {"job": script})
-        env = user.env | {"BASH_FUNC_module%%": "() { LOADED=$2; }"}
+        env = user.env | {"BASH_FUNC_module%%": "() { LOADED=$2; }", "SLURM_MPI_TYPE": "pmi2"}
         options = "--sweep", "lr=3,2", "--regex", r"step (?P<step>\d+) loss (?P<loss>\S+)", "--minimize", "loss"
         done = user.cluster.run("ffd", "run", "--sbatch", *options, "--", "job.sh", "{lr}", env=env, cwd=directory)
         assert "best trial: 1 (lr=2)" in done.stderr and "warning" not in done.stderr
-        assert results(directory) == {"out/3": "cuda\n", "out/2": "cuda\n"}
+        assert results(directory) == {"out/3": "cuda pmi2\n", "out/2": "cuda pmi2\n"}
 
 
 @pytest.mark.full
@@ -276,3 +283,82 @@ def test_metrics_come_only_from_the_jobs_own_files():
             items = json.loads(user.ffd("items", f"w/{task}", "-o", "json"))
             assert [item.get("outputs", {}) for item in items] == expected
         assert "several jobs write to" in user.ffd("logs", "w/mixed")
+
+
+def kill_on_login_node(user, word):
+    [process] = [each for each in user.cluster.processes() if each.host == LOGIN and word in " ".join(each.command)]
+    kill(process.pid)
+
+
+@pytest.mark.full
+@pytest.mark.safety
+def test_computed_copies_keep_their_metrics_when_the_reader_is_killed(user):
+    script = 'echo "1 loss ${{ params.n }}"; until [ -e ~/end ]; do sleep 0.2; done; echo "2 loss 9"'
+    metrics = {"regex": r"(?P<step>\d+) loss (?P<loss>\S+)"}
+    fit = {"sbatch": ["--wrap", script], "metrics": metrics, "outputs": {"loss_min": "int", "loss": "int"}}
+    trial = {"params": {"n": 0}, "tasks": {"fit": fit}}
+    summary = "echo 'got ${{ sum(tasks.trial.outputs.loss_min) }} ${{ sum(tasks.trial.outputs.loss) }}'"
+    tasks = {
+        "plan": {"sbatch": ["--wrap", "echo 'all=[3, 4]' >$FFD_OUTPUT"], "outputs": {"all": "json"}},
+        "trial": {"use": trial, "foreach": "tasks.plan.outputs.all", "with": {"n": "${{ item }}"}},
+        "report": {"sbatch": ["--wrap", summary]},
+    }
+    user.start_daemon()
+    user.submit({"name": "w", "tasks": tasks})
+    until(lambda: user.ffd("logs", "w", check=False).count("1 loss") == 2, "the first lines")
+    until(lambda: "loss" in user.ffd("metrics", "w", check=False), "the first point")
+    kill_on_login_node(user, "shared_wrapper")
+    (user.home / "end").touch()
+    assert user.wait("w") == "succeeded" and user.jobs_count() == 4
+    assert "got 7 18" in user.ffd("logs", "w/report")
+
+
+@pytest.mark.full
+@pytest.mark.safety
+def test_a_task_waits_for_its_result_while_accounting_is_down():
+    with slurm_user('[slurm]\npoll_ms = "1s"\n', CONF) as user:
+        wrap_command(user, "sacct", 'echo >>~/asked; exec /usr/bin/sacct "$@"')
+        user.cluster.run("touch", "asked")
+        user.start_daemon()
+        user.submit({"name": "w", "tasks": {"t": {"sbatch": ["--wrap", "until [ -e end ]; do sleep 0.2; done"]}}})
+        until(lambda: user.cluster.run("sacct", "--noheader").stdout, "the job's record")
+        user.kill_daemon()
+        kill_on_login_node(user, "slurmdbd")
+        (user.home / "end").touch()
+        until(lambda: not user.cluster.run("squeue", "--noheader", "--states=all").stdout, "the controller to forget")
+        user.start_daemon()
+        until(lambda: len((user.home / "asked").read_text()) > ACCOUNTING_POLLS_COUNT, "many failed polls")
+        user.cluster.run("sh", "-c", "setsid slurmdbd -D >/dev/null 2>&1 &", as_root=True)
+        assert user.wait("w") == "succeeded" and user.jobs_count() == 1
+
+
+def with_scripts_in(field, prefix, text):
+    """Return a workflow file in which the scripts that sbatch could run are the last argument of `field`."""
+    document = json.loads(text)
+    for task in (*document["tasks"].values(), *document.get("finally", {}).values()):
+        if "run" in task and not task.keys() & EXCLUDED_FIELDS:
+            task[field] = [*prefix, task.pop("run")]
+    return json.dumps(document)
+
+
+@pytest.mark.full
+@pytest.mark.safety
+@pytest.mark.parametrize("seed", range(3))
+def test_a_random_workflow_has_the_same_outputs_with_sbatch_as_with_local_commands(seed):
+    generated = random_project(Random(seed), Options(sdk=0, use=0.4, finals=True))
+    for step in generated.steps():
+        step.gang = False
+        step.config = ""
+    outputs = {}
+    with slurm_user(SETTINGS, ["DefMemPerCPU=100"]) as user:
+        for runtime, field, prefix in (("local", "command", ["sh", "-c"]), ("slurm", "sbatch", ["--wrap"])):
+            directory = project(user, runtime, {})
+            generated.write(directory)
+            for name, text in generated.documents().items():
+                (directory / name).write_text(with_scripts_in(field, prefix, text))
+            user.env["FFD_STATE"] = user.home / f"{runtime}-state"
+            user.ffd("run", MAIN_FILE, "--runtime", runtime, cwd=directory)
+            tasks = json.loads(user.ffd("describe", "main", "-o", "json"))["tasks"]
+            outputs[runtime] = {task["name"]: task.get("outputs", {}).get("v") for task in tasks}
+        assert list(directory.glob("slurm-*.out")) and any(outputs["slurm"].values())
+        assert outputs["slurm"] == outputs["local"]

@@ -99,3 +99,30 @@ def test_the_first_job_keeps_its_place_at_a_site_that_requires_a_model():
         user.cluster.run("scancel", "--name=other", as_root=True)
         assert user.wait("typed") == "succeeded"
         assert user.jobs_count() == 2
+
+
+@pytest.mark.full
+def test_a_daemon_can_die_at_each_step_of_the_return_to_the_usual_model():
+    script = 'hostname >>hosts; until [ -e go ]; do sleep 0.2; done; [ "$(hostname)" != n3 ]'
+    with slurm_user(SETTINGS, mixed_gpus("h100", "h100", "h100", "a100")) as user:
+        user.occupy("--nodes=3", "--gres=gpu:h100:8")
+        user.cluster.run("sbatch", "--job-name=brief", "--gres=gpu:a100:8", "--mem=1G", "--wrap=sleep 600")
+        user.start_daemon()
+        user.submit({"name": "w", "tasks": {"t": {"run": script, "resources": {"gpus": 1}}}})
+        until(lambda: "it asks for gpu:1" in why(user, "w"), "the job for any model")
+        user.kill_daemon()
+        user.start_daemon()
+        user.cluster.run("scancel", "--name=brief")
+        until((user.home / "hosts").exists, "the first attempt")
+
+        user.kill_daemon()
+        (user.home / "go").touch()
+        until(lambda: not user.jobs("--states=RUNNING"), "the end of the substitute's job")
+        user.start_daemon()
+        until(lambda: "it asks for gpu:h100:1" in why(user, "w"), "the job for the usual model")
+
+        user.kill_daemon()
+        user.start_daemon()
+        user.cluster.run("scancel", "--name=other", as_root=True)
+        assert user.wait("w") == "succeeded"
+        assert user.causes("w") == {("t", 0): ["error", ""]}

@@ -14,11 +14,21 @@ from support.slurm.slurm_user import slurm_user, until
 from ffd.testing.conformance.runtime import CHECKS
 
 
-@pytest.fixture(scope="module")
-def failures():
+def run_conformance_suite(*arguments):
     with slurm_cluster() as cluster:
         script, env = CHECKOUT / "tests/support/slurm/slurm_world.py", {"PYTHONPATH": CHECKOUT / "tests"}
-        return json.loads(cluster.run(sys.executable, script, env=env, timeout_s=800).stdout)
+        return json.loads(cluster.run(sys.executable, script, *arguments, env=env, timeout_s=800).stdout)
+
+
+@pytest.fixture(scope="module")
+def failures():
+    return run_conformance_suite()
+
+
+@pytest.mark.full
+def test_conformance_of_sbatch_tasks():
+    results = run_conformance_suite("sbatch")
+    assert set(results.values()) == {""}, "".join(results.values())
 
 
 @pytest.mark.parametrize("name", [check.__name__ for check in CHECKS])

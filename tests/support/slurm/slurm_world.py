@@ -1,6 +1,7 @@
 """Run the runtime conformance suite against the test cluster. This is a script for its login node.
 
-It prints one JSON object, which maps each check's name to its traceback, or to "" if it passed.
+It prints one JSON object, which maps each check's name to its traceback, or to "" if it passed. With the argument
+`sbatch`, the replicas are `sbatch` tasks.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import sys
 import traceback
 from collections.abc import Iterator
 from contextlib import suppress
@@ -23,10 +25,22 @@ from ffd.plugins._runtime.slurm.runtime import SlurmRuntime
 from ffd.plugins._runtime.slurm.settings import SlurmSettings
 from ffd.plugins.ports import Credentials, Found, StoreIdentity
 from ffd.testing._polling import next_poll
+from ffd.testing.conformance import runtime as suite
 from ffd.testing.conformance.runtime import CHECKS, PATIENCE_S, Check, Wish
 from support.conformance.runtime_worlds import LocalWorld
 
 PARALLEL_COUNT = 3
+# A job script has one rank, Slurm decides its signals, its failures always have a cause, and a new daemon follows it
+# only once the core has repeated its launch. The other checks assume otherwise.
+SBATCH_CHECKS = (
+    suite.a_replica_starts_and_then_exits,
+    suite.outputs_come_with_the_exit,
+    suite.concurrent_exits_are_all_reported,
+    suite.launching_twice_starts_once,
+    suite.an_attempt_that_never_started_can_be_stopped,
+    suite.an_exited_replica_can_be_stopped,
+    suite.report_only_launch_resends_status_after_a_restart,
+)
 
 
 class PlacingRuntime(SlurmRuntime):
@@ -82,27 +96,46 @@ class SlurmWorld(LocalWorld):
         return replace(order, env={"REPLICA_PREFIX": str(self._path_prefix(attempt))})
 
 
+class SbatchWorld(SlurmWorld):
+    """The same scripts, each as a Slurm job of its own."""
+
+    async def open(self) -> SlurmRuntime:
+        settings = replace(self.settings_table, poll_ms=1_000)
+        runtime = SlurmRuntime(self.state_dir, FileLogs(self.state_dir), settings=settings)
+        runtime.set_store(self._store)
+        await runtime.list()
+        return runtime
+
+    def order(self, attempt: AttemptId, wish: Wish, replicas: int = 1) -> Launch:
+        order = super().order(attempt, wish, replicas)
+        arguments = "--mem=100M", "--export=ALL,FFD_RANK=0", "--wrap", order.script
+        return replace(order, is_sbatch=True, script="", argv=arguments)
+
+
 def environments() -> Iterator[set[str]]:
     for path in Path("/proc").glob("[0-9]*/environ"):
         with suppress(OSError):
             yield set(os.fsdecode(path.read_bytes()).split("\0"))
 
 
-async def run_check(check: Check, slots: asyncio.Semaphore) -> str:
+async def run_check(check: Check, world: type[SlurmWorld], slots: asyncio.Semaphore) -> str:
     directory = Path.home() / str(CHECKS.index(check))
     directory.mkdir()
     async with slots:
         try:
-            await check(SlurmWorld(directory))
+            await check(world(directory))
         except Exception:  # noqa: BLE001
             return traceback.format_exc()
     return ""
 
 
 async def main() -> None:
+    world, checks = SlurmWorld, CHECKS
+    if sys.argv[1:] == ["sbatch"]:
+        world, checks = SbatchWorld, SBATCH_CHECKS
     slots = asyncio.Semaphore(PARALLEL_COUNT)
-    failures = await asyncio.gather(*(run_check(check, slots) for check in CHECKS))
-    print(json.dumps({check.__name__: failure for check, failure in zip(CHECKS, failures, strict=True)}))
+    failures = await asyncio.gather(*(run_check(check, world, slots) for check in checks))
+    print(json.dumps({check.__name__: failure for check, failure in zip(checks, failures, strict=True)}))
 
 
 if __name__ == "__main__":
