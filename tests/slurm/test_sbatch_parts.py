@@ -64,6 +64,10 @@ def test_a_requeued_job_is_the_same_job():
     assert history.result().kind == "timeout"
 
 
+def test_a_missing_log_directory_is_explained():
+    assert "directories of its --output" in seen(row("7", "FAILED", signal=53)).result().message
+
+
 def test_the_pending_elements_of_a_cancelled_array_share_one_row():
     history = seen(row("7_0", "RUNNING"), row("7_1", "PENDING"), row("7_2", "PENDING"))
     history.add_queued([row("7_0", "COMPLETED"), row("7", "CANCELLED")], NOW_S + 9)

@@ -22,6 +22,7 @@ from ffd.plugins._runtime.slurm.scripts.status import Row
 
 CLOCK_SKEW_S = 300  # Slurm's authentication fails between machines whose clocks differ by more.
 REMEMBERED_S = 60  # The controller is taken to forget no array element this soon after the submission.
+OUTPUT_ERROR_SIGNAL = 53  # Slurm's error 4021, for a file that it cannot open, looks like this signal.
 _KINDS = {"TIMEOUT": "timeout", "OUT_OF_MEMORY": "oom"}  # Slurm itself requeues after a lost node or a preemption.
 _CONTINUED_STATES = ("REQUEUED", "RESIZING", "PREEMPTED", "NODE_FAIL")  # Another accounting record may follow these.
 
@@ -134,6 +135,9 @@ class History(msgspec.Struct):
         message = f"Slurm job {first.label} ended as {first.state}"
         if others:
             message += f", and {some([row.label for row in others])} did not complete either"
+        if first.signal == OUTPUT_ERROR_SIGNAL:
+            hint = "check that the directories of its --output and --error exist and are writable"
+            return Exit(kind="error", message=f"{message} (signal {first.signal}); {hint}")
         if first.state != "FAILED" or not (first.exit_code or first.signal):
             return Exit(kind=_KINDS.get(first.state, "error"), message=message)
         message = f"{exit_status_text(first.exit_code, first.signal)}: {message}"
