@@ -27,7 +27,8 @@ from ffd.errors import Fenced, PluginError, Unavailable
 from ffd.plugins._interfaces import optional
 from ffd.plugins.ports import Runtime
 
-RETRY_FIRST_MS, RETRY_MAX_MS = 100.0, 30_000.0
+RETRY_FIRST_MS = 100.0
+RETRY_MAX_MS = 30_000.0
 QUEUED_RETRY_MAX_MS = 2_000.0  # limit for the error code `queued`: the attempt is waiting for its turn
 YIELD_INTERVAL_MS = 5.0  # a busy worker yields to the event loop after this long
 FORGET_MS = 50.0  # delay for batching `Runtime.forget` calls, which are not urgent and are cheaper in bulk
@@ -80,8 +81,9 @@ class Launcher:
     @property
     def degraded(self) -> str:
         """The reason why tasks cannot be launched, or "" during normal operation."""
-        is_full = any(queue.is_full for queue in self._queues.values())
-        return "storage full: task launches are paused" if is_full else ""
+        if any(queue.is_full for queue in self._queues.values()):
+            return "storage full: task launches are paused"
+        return ""
 
     def __len__(self) -> int:
         """Return the number of attempts that are waiting for a worker."""
@@ -92,7 +94,8 @@ class Launcher:
 
         The caller must run each loop in its own asyncio task for as long as this daemon is the leader.
         """
-        return [*[self._run_worker] * self._deps.settings.limits.launches_count, self._forget]
+        workers = [self._run_worker] * self._deps.settings.limits.launches_count
+        return [*workers, self._forget]
 
     def close(self) -> None:
         """Cancel the scheduled retries of failed launch and stop requests when this daemon stops being the leader."""
@@ -122,6 +125,7 @@ class Launcher:
         self._forget_wakeup.set()
 
     def _enqueue(self, attempt: AttemptId) -> None:
+        """Queue an attempt for the workers, and wake one idle worker."""
         self._ready.append(attempt)
         while self._idle:
             worker = self._idle.popleft()
@@ -193,7 +197,8 @@ class Launcher:
         return False
 
     def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
-        queue.backoff = queue.backoff or Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
+        if queue.backoff is None:
+            queue.backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         delay_ms = queue.backoff.next_ms()
         if isinstance(error, Unavailable) and error.code == "queued":
             delay_ms = min(delay_ms, QUEUED_RETRY_MAX_MS)
@@ -211,10 +216,14 @@ class Launcher:
                 self._resume(attempt)
 
     async def _execute(self, effect: AttemptEffect) -> None:
+        """Send one request to the runtime, first waiting until this daemon's leader lease is valid."""
         if type(effect) is Settled:
             self._schedule_forget(effect.attempt)
             return
-        await self._deps.failpoints.reach("launch.before" if type(effect) is Launch else "stop.before")
+        if type(effect) is Launch:
+            await self._deps.failpoints.reach("launch.before")
+        else:
+            await self._deps.failpoints.reach("stop.before")
         if isinstance(effect, Launch) and self.secrets is not None and uses_secrets(effect):
             effect = await self.secrets.add_values(effect)
         if isinstance(effect, Launch) and self.submitter_envs is not None:
@@ -232,9 +241,12 @@ class Launcher:
             await optional.stop(self._runtime, effect)
 
     def _credentials(self, attempt: AttemptId) -> dict[str, str]:
+        """Return the environment variables that an attempt needs to call the daemon."""
         env = {"FFD_ADDRESS": self.address, "FFD_TOKEN": self._deps.mint(attempt)}
         authority = self._deps.authority
-        return env if authority is None else {**env, "FFD_CA": authority.text()}
+        if authority is not None:
+            env["FFD_CA"] = authority.text()
+        return env
 
     # ---------------------------------------------------------------------------------------------- attempt cleanup
 
@@ -249,7 +261,8 @@ class Launcher:
                 self._forget_wakeup.clear()
                 await self._forget_wakeup.wait()
             await self._deps.clock.sleep_ms(FORGET_MS)
-            batch, self._to_forget = self._to_forget[:FORGET_COUNT], self._to_forget[FORGET_COUNT:]
+            batch = self._to_forget[:FORGET_COUNT]
+            self._to_forget = self._to_forget[FORGET_COUNT:]
             await self._deps.failpoints.reach("forget.before")
             try:
                 await self._runtime.forget(batch)

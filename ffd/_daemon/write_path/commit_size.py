@@ -23,15 +23,24 @@ BATCH_BYTES = 32 << 20
 
 
 def _json_bytes(value: Any) -> int:
+    if not value:
+        return 0
     try:
-        return len(msgspec.json.encode(value)) if value else 0
+        return len(msgspec.json.encode(value))
     except (TypeError, ValueError, RecursionError):
         return 0  # The core rejects such a value, so it is not stored.
 
 
-# A submission without a `draft` has a small definition (see `_api.submit.submission_compiler.SMALL_SPEC_BYTES`).
+def _submission_bytes(command: Submit) -> int:
+    size_bytes = _json_bytes(command.params)
+    # A submission without a `draft` has a small definition (see `_api.submit.submission_compiler.SMALL_SPEC_BYTES`).
+    if command.draft:
+        size_bytes += len(command.draft.row)
+    return size_bytes
+
+
 _PAYLOAD_BYTES: dict[type, Callable[[Any], int]] = {
-    Submit: lambda command: _json_bytes(command.params) + (len(command.draft.row) if command.draft else 0),
+    Submit: _submission_bytes,
     Retry: lambda command: BATCH_BYTES if command.mended else 0,  # too slow to measure, so it ends the batch
     Restart: lambda command: BATCH_BYTES if command.spec else 0,
     ReplicaExited: lambda report: _json_bytes(report.outputs),
@@ -43,4 +52,6 @@ _PAYLOAD_BYTES: dict[type, Callable[[Any], int]] = {
 def payload_bytes(message: AnyCommand | AnyReport) -> int:
     """Return the size of the user data that a command or report adds to a commit, or 0 if it is always small."""
     measure = _PAYLOAD_BYTES.get(type(message))
-    return measure(message) if measure else 0
+    if measure is None:
+        return 0
+    return measure(message)

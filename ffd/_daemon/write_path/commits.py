@@ -72,7 +72,8 @@ class Commits:
         self.durable = number
         self._is_storage_full = False
         while self._waiting and self._waiting[0][0] <= number:
-            _wake(self._waiting.popleft()[1])
+            _, waiter = self._waiting.popleft()
+            _wake(waiter)
 
     def mark_storage_full(self) -> None:
         """Record that the storage is full, so that `wait_durable` returns False until the next successful commit."""
@@ -86,7 +87,8 @@ class Commits:
 
     def _wake_all(self) -> None:
         while self._waiting:
-            _wake(self._waiting.popleft()[1])
+            _, waiter = self._waiting.popleft()
+            _wake(waiter)
 
 
 def _wake(waiter: asyncio.Future[None]) -> None:

@@ -44,7 +44,8 @@ _BACKLOG_STEP_MS = 40.0  # ... unless they need more CPU time than this
 GATHER_MS = 2.0  # while a commit is in flight, wait until the queued inputs amount to this much processing time
 MIN_BATCH_SIZE = 8  # lower bound of the adaptive batch size, however slow the previous step was
 MAX_INLINE_RETRY_TASKS = 1_000  # retrying a finished workflow with more tasks than this runs in a thread
-RETRY_FIRST_MS, RETRY_MAX_MS = 50.0, 2_000.0
+RETRY_FIRST_MS = 50.0
+RETRY_MAX_MS = 2_000.0
 STALL_MS = 10_000.0  # a commit that takes longer than this is reported as a store outage
 CLOSE_COMMIT_S = 10.0  # grace period for an in-flight commit when the leader term ends
 
@@ -58,9 +59,9 @@ def _is_large_retry(entry: Entry) -> bool:
     if type(entry.given) is not Retry:
         return False
     loaded = entry.given.rows
-    return isinstance(loaded, State) and any(
-        len(live.tasks) > MAX_INLINE_RETRY_TASKS for live in loaded.workflows.values()
-    )
+    if not isinstance(loaded, State):
+        return False
+    return any(len(live.tasks) > MAX_INLINE_RETRY_TASKS for live in loaded.workflows.values())
 
 
 class Prepared(msgspec.Struct, frozen=True):
@@ -83,9 +84,9 @@ class Prepared(msgspec.Struct, frozen=True):
 class BatchSizer:
     """An estimator of how many commands and reports the controller should process in one step.
 
-    A step blocks the event loop, so its inputs should take about `STEP_MS` of CPU time. Smaller batches would not
-    shorten the scheduler's run or the time without a CPU, so neither counts. A backlog raises the target, because
-    larger batches need fewer scheduling cycles and commits. For example, at 0.1 ms per input:
+    A step blocks the event loop, so its inputs should take about `STEP_MS` of CPU time. The scheduler's time does not
+    count, because a smaller batch would not shorten it. A backlog raises the target, because larger batches need fewer
+    scheduling cycles and commits. For example, at 0.1 ms per input:
 
         queued inputs    up to 400    1,000    1,600 or more
         batch size             100      250              400
@@ -94,7 +95,8 @@ class BatchSizer:
     def __init__(self, limit_count: int) -> None:
         self._limit_count = limit_count
         # Moving averages per step. Their ratio gives large batches more weight than a step's fixed costs.
-        self._count, self._inputs_ms = 1.0, 0.05
+        self._count = 1.0
+        self._inputs_ms = 0.05
         self._scheduler_ms = 0.0
 
     @property
@@ -104,22 +106,29 @@ class BatchSizer:
 
     def _size_for(self, backlog_count: int) -> int:
         """Return the batch size while `backlog_count` inputs are queued."""
-        count = min(max(self._inputs_in(STEP_MS), backlog_count // _BACKLOG_STEPS), self._inputs_in(_BACKLOG_STEP_MS))
-        return max(MIN_BATCH_SIZE, min(self._limit_count, count))
+        wanted_count = max(self._inputs_in(STEP_MS), backlog_count // _BACKLOG_STEPS)
+        allowed_count = min(wanted_count, self._inputs_in(_BACKLOG_STEP_MS), self._limit_count)
+        return max(MIN_BATCH_SIZE, allowed_count)
 
     @property
     def min_inputs_while_busy(self) -> int:
         """The smallest batch of inputs that is worth processing while the store is still writing the previous batch."""
-        return max(1, min(self.max_inputs, self._inputs_in(max(GATHER_MS, self._scheduler_ms))))
+        worthwhile_ms = max(GATHER_MS, self._scheduler_ms)
+        count = min(self.max_inputs, self._inputs_in(worthwhile_ms))
+        return max(1, count)
 
     def _inputs_in(self, duration_ms: float) -> int:
-        return int(duration_ms / max(self._inputs_ms / self._count, 1e-4))
+        """Estimate how many inputs the core can process in `duration_ms`."""
+        per_input_ms = max(self._inputs_ms / self._count, 1e-4)
+        return int(duration_ms / per_input_ms)
 
     def took(self, count: int, duration_ms: float, scheduler_ms: float = 0.0) -> None:
         """Record that a step of `count` inputs took `duration_ms` of CPU time, including `scheduler_ms`."""
-        self._count += (count - self._count) * 0.3
-        self._inputs_ms += (duration_ms - scheduler_ms - self._inputs_ms) * 0.3
-        self._scheduler_ms += (scheduler_ms - self._scheduler_ms) * 0.3
+        weight = 0.3  # of this step in the moving averages
+        inputs_ms = duration_ms - scheduler_ms
+        self._count += (count - self._count) * weight
+        self._inputs_ms += (inputs_ms - self._inputs_ms) * weight
+        self._scheduler_ms += (scheduler_ms - self._scheduler_ms) * weight
 
 
 class Controller:
@@ -169,8 +178,10 @@ class Controller:
 
     @property
     def outage(self) -> str:
-        """The reason why the store does not confirm commits, so that reads must wait, or "" if it does or is full."""
-        return "" if self._is_storage_full else self.degraded
+        """The reason why the store is unavailable, or "". Full storage is not an outage, because reads still work."""
+        if self._is_storage_full:
+            return ""
+        return self.degraded
 
     def close(self, reason: FfdError) -> None:
         """Fail all unanswered requests with `reason` when the leader term ends."""
@@ -252,6 +263,7 @@ class Controller:
         now_ms = clock.wall_ms()
         self.suspects = entries
         is_typical = not self.state.deferred_work and not any(map(_is_large_retry, entries))
+
         inputs = [entry.given for entry in entries]
         cpu_ms = [self._cpu_ms()]  # at the start of the step, and before and after the scheduler's run
         decision = step(
@@ -269,12 +281,17 @@ class Controller:
         decision.rows.meta.update(records)
         self.suspects = []
         step_ms = clock.monotonic_ms() - started_ms
+
         if is_typical and not self.state.deferred_work:  # work on a large workflow would distort the estimate
-            self._batch_sizer.took(len(entries), self._cpu_ms() - cpu_ms[0], cpu_ms[2] - cpu_ms[1])
+            step_cpu_ms = self._cpu_ms() - cpu_ms[0]
+            scheduler_cpu_ms = cpu_ms[2] - cpu_ms[1]
+            self._batch_sizer.took(len(entries), step_cpu_ms, scheduler_cpu_ms)
+
         batch = None
         if decision.events or records:
             previous = self._commits.stepped
-            number = self._commits.stepped = max(previous + 1, first_number)
+            number = max(previous + 1, first_number)
+            self._commits.stepped = number
             batch = Batch(self._epoch, number, now_ms, decision.events, decision.rows, decision.listings)
             if number > previous + 1:
                 batch = msgspec.structs.replace(batch, follows=previous)
@@ -315,10 +332,12 @@ class Controller:
                 self._record_commit(prepared.batch, commit_ms)
 
     async def _next(self) -> Prepared:
+        """Wait for a queued decision and return it, freeing the slot for the next one."""
         while self._queued is None:
             self._slot_filled.clear()
             await self._slot_filled.wait()
-        prepared, self._queued = self._queued, None
+        prepared = self._queued
+        self._queued = None
         self._slot_freed.set()
         return prepared
 
@@ -330,7 +349,8 @@ class Controller:
         clock = self._deps.clock
         started_ms = clock.monotonic_ms()
         self._stalls_at_ms = started_ms + STALL_MS
-        self._stall_alarm = self._stall_alarm or clock.call_at(self._stalls_at_ms, self._on_stall)
+        if not self._stall_alarm:
+            self._stall_alarm = clock.call_at(self._stalls_at_ms, self._on_stall)
         try:
             while not await self._try_commit(batch):
                 self._metrics.retries.labels("commit").inc()
@@ -373,13 +393,18 @@ class Controller:
         self._metrics.inputs.inc(input_count)
 
     def _record_commit(self, batch: Batch, commit_ms: float) -> None:
+        """Update the metrics after a successful commit, and leave degraded mode."""
         self._backoff.reset()
         self._metrics.commit_s.observe(commit_ms / 1000)
         self._metrics.commits.inc()
         self._metrics.events.inc(len(batch.events))
         if self.degraded:
-            message = "storage is no longer full" if self._is_storage_full else "the store is available again"
-            self.degraded, self._is_storage_full = "", False
+            if self._is_storage_full:
+                message = "storage is no longer full"
+            else:
+                message = "the store is available again"
+            self.degraded = ""
+            self._is_storage_full = False
             self._inbox.refuse_commands(None)
             self._deps.log.info(message, commit=batch.number)
 

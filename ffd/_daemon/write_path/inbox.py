@@ -4,7 +4,7 @@ Commands and reports have separate FIFO queues, each limited to `limits.inbox_co
 so a cancellation does not wait behind a backlog of task reports.
 
 Teams share the command queue (see `core._quota.teams`). If a batch cannot hold all commands, the teams take turns. The
-commands of one team stay in order, and nothing overtakes or is overtaken by a write of records.
+commands of one team stay in order. No command moves past an entry that `Inbox.write` has queued.
 
 When the command queue is full, new commands are rejected with Unavailable and can safely be retried. When the report
 queue is full, senders block. The watcher then stops reading, and the runtime keeps its undelivered reports.
@@ -52,7 +52,7 @@ class Inbox:
         self._limit_count = limit_count
         self._failpoints = failpoints
         self._commands: deque[Entry] = deque()
-        self._usage = TeamUsage()  # of `_commands`
+        self._usage = TeamUsage()  # the number of queued commands per team
         self._reports: deque[Entry] = deque()
         self._filled = asyncio.Event()
         self._not_full = asyncio.Event()
@@ -162,11 +162,18 @@ class Inbox:
             gather: The number of inputs to wait for while the store is busy. If the store is idle, one is enough.
             is_free: Returns whether the store is idle. Call `wake` when its result may have changed.
         """
-        commands, reports = self._commands, self._reports
-        while not (count := len(commands) + len(reports)) or (count < gather and not is_free()):
+        commands = self._commands
+        reports = self._reports
+        while True:
+            count = len(commands) + len(reports)
+            if count > 0 and (count >= gather or is_free()):
+                break
             self._filled.clear()
             await self._filled.wait()
-        command_count = min(len(commands), max(most - len(reports), (most + 1) // 2))
+
+        half_batch = (most + 1) // 2
+        room_for_commands = max(most - len(reports), half_batch)
+        command_count = min(len(commands), room_for_commands)
         if len(commands) > command_count and len(self._usage.amounts) > 1:
             _interleave_teams(commands)
         taken = _take_from(commands, command_count)
@@ -204,11 +211,16 @@ class Inbox:
 
 
 def _team(given: AnyCommand | AnyReport) -> str:
-    return team_of(given.project) if isinstance(given, Command) else ""
+    if isinstance(given, Command):
+        return team_of(given.project)
+    return ""
 
 
 def _interleave_teams(queue: deque[Entry]) -> None:
-    """Reorder the commands before the first write of records: each team's first command, then its second, and so on."""
+    """Reorder the commands so that the teams take turns. For teams a and b, `a1 a2 a3 b1` becomes `a1 b1 a2 a3`.
+
+    Reordering stops at the first entry that `Inbox.write` has queued.
+    """
     seen: Counter[str] = Counter()
 
     def turn(entry: Entry) -> int:
@@ -216,7 +228,8 @@ def _interleave_teams(queue: deque[Entry]) -> None:
         seen[team] += 1
         return seen[team]
 
-    ordered = sorted(takewhile(lambda entry: isinstance(entry.given, Command), queue), key=turn)
+    leading_commands = takewhile(lambda entry: isinstance(entry.given, Command), queue)
+    ordered = sorted(leading_commands, key=turn)
     for _ in ordered:
         queue.popleft()
     queue.extendleft(reversed(ordered))
@@ -224,10 +237,12 @@ def _interleave_teams(queue: deque[Entry]) -> None:
 
 def _take_from(queue: deque[Entry], count: int) -> list[Entry]:
     """Remove up to `count` entries from the queue, and stop early once they carry enough data for one commit."""
-    taken, size_bytes = [], 0
+    taken = []
+    size_bytes = 0
     for _ in range(min(count, len(queue))):
-        taken.append(queue.popleft())
-        size_bytes += payload_bytes(taken[-1].given)
+        entry = queue.popleft()
+        taken.append(entry)
+        size_bytes += payload_bytes(entry.given)
         if size_bytes >= BATCH_BYTES:
             break
     return taken

@@ -47,9 +47,13 @@ class Exits:
         output_bytes: int,
         tail_bytes: int,
     ) -> None:
-        self._records, self._replicas = records, replicas
-        self._clean_up, self._report = clean_up, report
-        self._boot_id, self._output_bytes, self._tail_bytes = boot_id, output_bytes, tail_bytes
+        self._records = records
+        self._replicas = replicas
+        self._clean_up = clean_up
+        self._report = report
+        self._boot_id = boot_id
+        self._output_bytes = output_bytes
+        self._tail_bytes = tail_bytes
         self._oom_kill_count = processes.oom_kill_count()  # Out-of-memory kills already accounted for.
         self._ended: dict[AttemptId, set[int]] = {}  # Ranks with a reported exit and an unarchived record.
         self._orphan_killer = OrphanKiller()
@@ -88,7 +92,9 @@ class Exits:
         kill them first.
         """
         snapshot = self._records.read_record(replica.key)
-        if snapshot is not None and not snapshot.is_held and (snapshot.facts.has_ended or snapshot.facts.is_barred):
+        if snapshot is None or snapshot.is_held:
+            self._kill_orphans(replica)
+        elif snapshot.facts.has_ended or snapshot.facts.is_barred:
             self._finalize(replica, snapshot.facts)
         else:
             self._kill_orphans(replica)
@@ -102,9 +108,13 @@ class Exits:
 
     def _on_orphans_killed(self, replica: Replica) -> None:
         snapshot = self._records.read_record(replica.key)
-        self._finalize(replica, snapshot.facts if snapshot else RecordContents())
+        if snapshot:
+            self._finalize(replica, snapshot.facts)
+        else:
+            self._finalize(replica, RecordContents())
 
     def _finalize(self, replica: Replica, record: RecordContents) -> None:
+        """Clean up after a replica that has no processes left, and report its exit."""
         is_killed = 0 < replica.kill_at_s <= asyncio.get_running_loop().time()
         exited = self._exit_report(replica.key, replica.own, record, is_killed)
         self._clean_up(replica)
@@ -114,9 +124,12 @@ class Exits:
         """Build a replica's exit report. `is_killed` means that its grace period is over, which explains a SIGKILL."""
         status = exit_of(record, self._boot_id)
         is_unexplained = not (status.kind or is_killed)
-        if signal.SIGKILL in (status.signal, status.code - 128) and is_unexplained and self._claim_oom_kill():
+        got_sigkill = signal.SIGKILL in (status.signal, status.code - 128)  # A shell reports signal N as code 128 + N.
+        if got_sigkill and is_unexplained and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
-        at_ms = min(record.changed_by_ms, now_ms()) if record.has_ended and record.changed_by_ms else now_ms()
+        at_ms = now_ms()
+        if record.has_ended and record.changed_by_ms:
+            at_ms = min(record.changed_by_ms, at_ms)
         exited = exit_report.exit_report(
             key, status, f"{prefix}.output", f"{prefix}.log", self._output_bytes, self._tail_bytes, at_ms
         )
@@ -131,7 +144,8 @@ class Exits:
         first replica for which this method is called.
         """
         has_new_kill = processes.oom_kill_count() > self._oom_kill_count
-        self._oom_kill_count += has_new_kill
+        if has_new_kill:
+            self._oom_kill_count += 1
         return has_new_kill
 
     def report(self, exited: ReplicaExited) -> None:
@@ -143,7 +157,8 @@ class Exits:
         self.report(self._exit_report(key, prefix, RecordContents(is_barred=True)))
 
     def is_reported(self, key: Key) -> bool:
-        return key[1] in self._ended.get(key[0], ())
+        attempt, rank = key
+        return rank in self._ended.get(attempt, ())
 
     def archive(self, attempt: AttemptId) -> None:
         """Archive the records of an attempt's reported exits, so that they are not reported again."""
@@ -157,7 +172,10 @@ class Exits:
 
 
 def _with_lost_log(exited: ReplicaExited, lost_bytes: int, log: str) -> ReplicaExited:
-    """Report lost output outside the log: as a warning for a success, and in the log excerpt for a failure."""
+    """Add a note about lost log output to an exit report.
+
+    The note goes into the warnings, which users see after a success, and the log excerpt, which explains a failure.
+    """
     text = f"{lost_bytes} bytes of output were lost because {log} could not be written; check the free space and quota"
     warnings = {**exited.artifact_warnings, "lost log": text}
     tail = f"{exited.tail}\nffd: {text}".lstrip("\n")

@@ -53,9 +53,11 @@ class Replica(msgspec.Struct, eq=False):
         """
         loop = asyncio.get_running_loop()
         kill_at_s = loop.time() + grace_ms / 1000
-        if self.is_over or (self.kill_at_s and self.kill_at_s <= kill_at_s):
+        is_first = not self.kill_at_s
+        has_earlier_deadline = not is_first and self.kill_at_s <= kill_at_s
+        if self.is_over or has_earlier_deadline:
             return
-        is_first, self.kill_at_s = not self.kill_at_s, kill_at_s
+        self.kill_at_s = kill_at_s
         if self.kill_timer is not None:
             self.kill_timer.cancel()
         if is_first:

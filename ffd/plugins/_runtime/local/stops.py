@@ -35,8 +35,8 @@ class Stop:
     """The processes of one replica that have got SIGTERM.
 
     Attributes:
-        until_s: The monotonic time at which to give up, unless the replica has a stop file. Without that, the daemon
-            may never send SIGKILL.
+        until_s: The monotonic time at which to stop waiting for the processes. It does not apply to a replica with a
+            stop file, because the daemon ends that wait with SIGKILL.
     """
 
     def __init__(self, pids: list[int], until_s: float) -> None:
@@ -45,7 +45,7 @@ class Stop:
 
 
 class Stops:
-    """The stops of a supervisor's replicas, each of which is identified by the PID of its main process.
+    """Sends signals to replicas and tracks which ones are stopping. A replica is identified by its main PID.
 
     Args:
         children: Returns the supervisor's children, which include the replicas' orphans.
@@ -76,8 +76,10 @@ class Stops:
             self._stops.pop(replica, None)
 
     def _terminate(self, replica: int, tree: list[int]) -> None:
+        """Send SIGTERM to the replica's program, but not to `tee` or to Apptainer's own processes."""
         parents, helpers = _apptainer_processes(tree)
-        program = [pid for pid in tree if pid not in (*parents, *helpers) and not process_tree.is_spared(pid)]
+        apptainer = (*parents, *helpers)
+        program = [pid for pid in tree if pid not in apptainer and not process_tree.is_spared(pid)]
         self._stops[replica] = Stop(program, math.inf)
         tees = {process.pid for process in self._stops[replica].processes if process.is_tee()}
         if not parents and not tees:
@@ -133,12 +135,19 @@ class Stops:
                 _signal_each([parent], signal.SIGCONT)
 
     def _tree(self, replica: int) -> list[int]:
-        """Return the replica's main process, the orphans in its session or its stop, and their descendants."""
+        """Return the PIDs of all of a replica's processes.
+
+        The search starts from the main process, the orphans in its session and the processes that have got SIGTERM.
+        """
         orphans = process_tree.read_processes(pid for pid in self._children() if pid not in self._stop_files)
         roots = [replica, *(orphan.pid for orphan in orphans if orphan.session == replica)]
         if stop := self._stops.get(replica):
             roots += [process.pid for process in stop.processes if process.is_running()]
-        return list(dict.fromkeys(pid for root in roots for pid in (root, *descendants(root))))
+        tree = []
+        for root in roots:
+            tree.append(root)
+            tree.extend(descendants(root))
+        return list(dict.fromkeys(tree))  # without duplicates
 
 
 def _signal_group(group: int, tree: list[int], number: int) -> None:
@@ -164,13 +173,18 @@ def _group_exists(group: int) -> bool:
 
 
 def _apptainer_processes(pids: list[int]) -> tuple[list[int], list[int]]:
-    """Return Apptainer's parent processes, which would repeat a SIGTERM, and the helpers that mount their images."""
+    """Find Apptainer's own processes among `pids`, and return its parent processes and its mount helpers.
+
+    Neither should get SIGTERM. A parent would send it to the program again, and a helper would unmount the image.
+    """
     names = {}
     for pid in pids:
         with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
             names[pid] = file.read().partition(b"\0")[0]
     parents = [pid for pid, name in names.items() if name.startswith(APPTAINER_PARENT)]
-    helpers = [pid for pid, name in names.items() if parents and os.path.basename(name) in MOUNT_HELPERS]
+    if not parents:
+        return [], []
+    helpers = [pid for pid, name in names.items() if os.path.basename(name) in MOUNT_HELPERS]
     return parents, helpers
 
 

@@ -116,10 +116,12 @@ class SupervisorClient(asyncio.Protocol):
         """
         if running_count < self._pipes_count:
             return start_request(name, prepared, boot_id, is_piped=True)
-        if mask_secrets.__file__ in prepared.argv[:4]:
+        is_already_wrapped = mask_secrets.__file__ in prepared.argv[:4]
+        if is_already_wrapped:
             return start_request(name, prepared, boot_id)
         argv = (sys.executable, "-I", "-S", mask_secrets.__file__, prepared.program, *prepared.argv)
-        return start_request(name, msgspec.structs.replace(prepared, program=sys.executable, argv=argv), boot_id)
+        wrapped = msgspec.structs.replace(prepared, program=sys.executable, argv=argv)
+        return start_request(name, wrapped, boot_id)
 
     def start(self, request: bytes) -> None:
         """Ask the supervisor to start a replica. `request` is the result of `encode_start`.
@@ -162,7 +164,8 @@ class SupervisorClient(asyncio.Protocol):
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         for message in map(_decode, lines):
             if message.told == "asked":
-                self._queries.pop(message.id)[1](message.pids)
+                _, callback = self._queries.pop(message.id)
+                callback(message.pids)
             else:
                 self._on_message(message)
 
@@ -208,7 +211,8 @@ class SupervisorClient(asyncio.Protocol):
             os.close(dir_fd)
 
     async def _connect_to(self, path: str) -> None:
-        self._partial_line, self._closed = b"", None
+        self._partial_line = b""
+        self._closed = None
         self._writable.set()
         self._transport, _ = await asyncio.get_running_loop().create_unix_connection(lambda: self, path)
 
@@ -234,7 +238,9 @@ def start_supervisor(root: str) -> None:
     argv = [sys.executable, "-I", "-S", _PROGRAM, root, str(INHERITED_FILES_COUNT)]
     env = {name: os.environ[name] for name in INHERITED if name in os.environ}
     pid = os.posix_spawn(sys.executable, argv, env, file_actions=actions, setsigmask=())
-    code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    _, status = os.waitpid(pid, 0)
+    code = os.waitstatus_to_exitcode(status)
     if code not in (0, IN_USE):
         lines = Path(log).read_text(encoding="utf-8", errors="replace").strip().splitlines()
-        raise PluginError(f"the process supervisor failed to start: {lines[-1] if lines else f'exit code {code}'}")
+        reason = lines[-1] if lines else f"exit code {code}"
+        raise PluginError(f"the process supervisor failed to start: {reason}")
