@@ -6,8 +6,8 @@ status of the others. Each replica goes through these stages:
 
     prepared -> started by the supervisor -> exited -> leftover processes killed -> reported -> record archived
 
-A replica waits before the first stage while its image is pulled (`images`), or while a running one needs other content
-in one of its `files` (`inline_files`). `exits` handles the last four stages.
+Before the first stage, a replica may have to wait for its image to be pulled (`images`). It also waits if writing its
+`files` would change a file that a running replica uses (`inline_files`). `exits` handles the last four stages.
 
 This code runs in the event loop, and each operation takes a few hundred microseconds. Slower work runs in the
 supervisor or in threads.
@@ -147,7 +147,8 @@ class LocalRuntime:
         credential_variables: tuple[str, ...] = (),
     ) -> None:
         self._root = os.path.abspath(f"{state_dir}/runs")
-        self._records, self._marks = Records(self._root), MarkFile(self._root)
+        self._records = Records(self._root)
+        self._marks = MarkFile(self._root)
         self._directories = DirectoryPool(self._root)
         self._pretend = parse_pretend(pretend) if pretend else ()
         self._host = HostContext(
@@ -176,7 +177,7 @@ class LocalRuntime:
             output_bytes=output_bytes,
             tail_bytes=tail_bytes,
         )
-        # In launch order. Those without a FileInUse wait for their image.
+        # The replicas that cannot start yet, in launch order. A replica without a FileInUse waits for its image.
         self._waiting: dict[Key, tuple[FileInUse | None, Launch, Credentials]] = {}
         self._supervisor = SupervisorClient(self._root, self._on_message, self._on_disconnect)
         self._recovery_task: asyncio.Task[None] | None = None
@@ -217,12 +218,13 @@ class LocalRuntime:
         """
         key = (launch.attempt, rank)
         replica = self._replicas.get(name_of(key))
-        snapshot = None if replica else self._records.read_record(key)
         if replica is not None:
             self._gpus.hold(replica.name, launch)  # It may have been adopted from the previous daemon.
             replica.launch = launch
             self._report_started(replica)
-        elif snapshot is not None and snapshot.facts.is_spent:
+            return
+        snapshot = self._records.read_record(key)
+        if snapshot is not None and snapshot.facts.is_spent:
             self._reconcile([key], self._report_started)
         elif launch.report_only:
             self._prevent_start(key)
@@ -244,7 +246,8 @@ class LocalRuntime:
             self._positions.save(replica, launch)
             self._gpus.restrict(launch, prepared.env)
             if CONTAINER in prepared.env and VARIABLE in prepared.env:
-                prepared.env[override_prefix(prepared.env[CONTAINER]) + VARIABLE] = prepared.env[VARIABLE]
+                container_variable = override_prefix(prepared.env[CONTAINER]) + VARIABLE
+                prepared.env[container_variable] = prepared.env[VARIABLE]  # The container must see the same GPUs.
             self._gpus.warn_of_sharing(launch, prepared.env, prepared.log)
             warn_if_filled(self._positions.filled, prepared.env.get(VARIABLE, ""), prepared.log)
             replica.request = self._supervisor.encode_start(replica.name, prepared, self._boot_id, len(self._replicas))
@@ -264,7 +267,8 @@ class LocalRuntime:
                 raise
             self._report(exit_report.launch_failed(replica.key, error.errno or 0, now_ms()))
         else:
-            self._replicas[replica.name], replica.launch = replica, launch
+            self._replicas[replica.name] = replica
+            replica.launch = launch
             self._gpus.hold(replica.name, launch)
             self._supervisor.start(replica.request)
         finally:
@@ -273,10 +277,13 @@ class LocalRuntime:
         self._waiting.pop(replica.key, None)
 
     def _release_files(self, replica: Replica) -> None:
-        if self._host.shared_files.release(replica.own) and self._waiting:
+        """Release a replica's `files`, so that the replicas that wait for them can start."""
+        has_released = self._host.shared_files.release(replica.own)
+        if has_released and self._waiting:
             asyncio.get_running_loop().call_soon(self._start_waiting)
 
     def _on_pulled(self, image: str, error: str) -> None:
+        """Start the replicas that waited for `image`, or fail them if the pull ended with an `error`."""
         for key, (_, launch, _) in list(self._waiting.items()):
             if error and launch.image == image:
                 del self._waiting[key]
@@ -295,17 +302,26 @@ class LocalRuntime:
                 return
 
     def obstacles(self, workflow: int) -> dict[AttemptId, str]:
-        return {
-            attempt: self._host.shared_files.explain(in_use) if in_use else f"ffd is pulling the image {launch.image}"
-            for (attempt, _), (in_use, launch, _) in self._waiting.items()
-            if attempt.workflow == workflow
-        }
+        """Explain why each of the workflow's waiting attempts has not started."""
+        reasons = {}
+        for (attempt, _), (in_use, launch, _) in self._waiting.items():
+            if attempt.workflow != workflow:
+                continue
+            if in_use:
+                reasons[attempt] = self._host.shared_files.explain(in_use)
+            else:
+                reasons[attempt] = f"ffd is pulling the image {launch.image}"
+        return reasons
 
     async def secret_warnings(self, names: Sequence[str]) -> Sequence[str]:
+        # The generator is lazy, so the files are checked in the worker thread.
         warnings = (secret_warning(self._host.secrets_dir, name) for name in names)
         return await anyio.to_thread.run_sync(tuple, filter(None, warnings))
 
     async def stale_artifacts(self, workflow: int, artifacts: Sequence[Artifact]) -> Sequence[Artifact]:
+        """Return the artifacts that are missing or have changed. The checks run in a worker thread."""
+        records = f"{self._root}/{CHECKSUMS_DIR}"
+
         def is_stale(artifact: Artifact) -> bool:
             try:  # Add the reference first, so that retention cannot delete an artifact that was found intact.
                 workflow_directories.add_reference(self._root, workflow, artifact.path)
@@ -313,7 +329,6 @@ class LocalRuntime:
                 return True
             return not checksums.is_intact(artifact.path, artifact.size, artifact.sha256, records)
 
-        records = f"{self._root}/{CHECKSUMS_DIR}"
         return await anyio.to_thread.run_sync(tuple, filter(is_stale, artifacts), abandon_on_cancel=True)
 
     def _check_disk_space(self) -> None:
@@ -354,7 +369,9 @@ class LocalRuntime:
             self._report(exit_report.launch_failed(replica.key, message.errno, now_ms()))
 
     def _track(self, replica: Replica, pid: int) -> None:
-        replica.pid, replica.request = pid, b""
+        """Record that a replica is running, and start limiting the size of its log."""
+        replica.pid = pid
+        replica.request = b""
         self._replicas[replica.name] = replica
         self._truncator.watch(f"{replica.own}.log")
 
@@ -429,6 +446,7 @@ class LocalRuntime:
         remove_large_inputs(replica.own)
 
     def _drop(self, replica: Replica) -> None:
+        """Stop tracking a replica, and release its GPUs and `files`."""
         replica.close()
         del self._replicas[replica.name]
         self._gpus.release(replica.name)
@@ -455,10 +473,11 @@ class LocalRuntime:
     def _stop_replica(self, key: Key, grace_ms: int, reason: str) -> None:
         self._waiting.pop(key, None)
         replica = self._replicas.get(name_of(key))
-        snapshot = None if replica else self._records.read_record(key)
         if replica is not None:
             replica.stop(self._supervisor, grace_ms, reason)
-        elif snapshot is not None and snapshot.facts.is_spent:
+            return
+        snapshot = self._records.read_record(key)
+        if snapshot is not None and snapshot.facts.is_spent:
             self._reconcile([key], lambda replica: replica.stop(self._supervisor, grace_ms, reason))
         else:  # The replica never started, so prevent it from starting later.
             self._prevent_start(key)
@@ -476,7 +495,8 @@ class LocalRuntime:
         return run_in_replica(replica.pid, f"{replica.own}{STOP}", command)
 
     def connect(self, attempt: AttemptId, rank: int, port: int) -> AbstractAsyncContextManager[Connection]:
-        return connect_to_replica(f"{self._running_replica((attempt, rank)).own}{STOP}", port)
+        replica = self._running_replica((attempt, rank))
+        return connect_to_replica(f"{replica.own}{STOP}", port)
 
     def send_files(self, request: FileRequest) -> AbstractAsyncContextManager[Sender]:
         return LocalFiles(self._root, self._host.secrets_dir).send_files(request)
@@ -495,9 +515,11 @@ class LocalRuntime:
     # ------------------------------------------------------------------------------------------------ runtime interface
 
     async def list(self) -> list[Found]:
+        """Adopt and return the replicas that are still running, and report the exits of the others."""
         await self._supervisor.open()
         self._directories.fill()  # Fill the directory pool before the first launch.
-        self._prune_task = self._prune_task or asyncio.get_running_loop().create_task(self._prune_path_records())
+        if self._prune_task is None:
+            self._prune_task = asyncio.get_running_loop().create_task(self._prune_path_records())
         try:
             entries = await anyio.to_thread.run_sync(self._records.all_live)
         except OSError as error:
@@ -505,14 +527,18 @@ class LocalRuntime:
         started = [key for key, snapshot in entries if snapshot.facts.is_spent]
         for key, snapshot in entries:  # Once a replica has ended, any change to its files may be the user's.
             is_known = name_of(key) in self._replicas or self._exits.is_reported(key)
-            if snapshot.facts.has_started and not snapshot.facts.has_ended and not is_known:
+            may_be_running = snapshot.facts.has_started and not snapshot.facts.has_ended
+            if may_be_running and not is_known:
                 self._host.shared_files.restore(replica_path(self._root, *key))
-        known = (*started, *self._waiting, *(replica.key for replica in self._replicas.values()))
+        tracked = [replica.key for replica in self._replicas.values()]
+        known = (*started, *self._waiting, *tracked)
         self._host.ports.keep_only({attempt for attempt, _ in known})
         running: list[Found] = []
-        reconciled = self._reconcile(
-            started, lambda replica: running.append(Found(*replica.key, str(replica.pid or "")))
-        )
+
+        def on_running(replica: Replica) -> None:
+            running.append(Found(*replica.key, str(replica.pid or "")))
+
+        reconciled = self._reconcile(started, on_running)
         try:
             async with asyncio.timeout(SUPERVISOR_TIMEOUT_S):
                 await reconciled
@@ -534,10 +560,12 @@ class LocalRuntime:
     async def watch(self) -> AsyncIterator[Reports]:
         while True:
             await self._has_reports.wait()
-            if any(isinstance(report, ReplicaExited) and report.exit_code for report in self._reports):
+            has_failure = any(isinstance(report, ReplicaExited) and report.exit_code for report in self._reports)
+            if has_failure:
                 await self._hardware.filled_gpus.refresh()  # Otherwise, one GPU could fail a whole queue of trials.
             self._has_reports.clear()
-            reports, self._reports = self._reports, []
+            reports = self._reports
+            self._reports = []
             if reports:
                 yield reports
 
@@ -545,7 +573,10 @@ class LocalRuntime:
         return watch_use(self._replicas, self._host)
 
     async def inventory(self) -> tuple[Node, ...]:
-        return self._pretend or (await self._hardware.detect(),)
+        if self._pretend:
+            return self._pretend
+        node = await self._hardware.detect()
+        return (node,)
 
     async def forget(self, attempts: Sequence[AttemptId]) -> None:
         """Stop reporting the exits of these attempts' replicas, by archiving their record (status) files.
@@ -564,7 +595,9 @@ class LocalRuntime:
         Replicas that have received SIGTERM but not yet SIGKILL also keep running. The next leader stops them again.
         """
         self._waiting.clear()
-        for task in filter(None, (self._recovery_task, self._prune_task, *self._pulls.running.values())):
+        for task in (self._recovery_task, self._prune_task, *self._pulls.running.values()):
+            if task is None:
+                continue
             task.cancel()
             await asyncio.gather(task, return_exceptions=True)
         await self._hardware.close()
@@ -584,7 +617,9 @@ def _unavailable(error: OSError) -> Unavailable:
 
 
 def _exit_time_ms(report: AnyReport) -> int:
-    return report.at_ms if isinstance(report, ReplicaExited) else 0
+    if isinstance(report, ReplicaExited):
+        return report.at_ms
+    return 0
 
 
 if TYPE_CHECKING:  # mypy checks the plugin against each of these interfaces

@@ -59,9 +59,8 @@ RECORD_FD = 9  # A replica inherits its locked record file as this descriptor. T
 READ_BYTES = 1 << 16
 BACKLOG_COUNT = 16
 FIRST_CONNECTION_TIMEOUT_MS = 10_000  # Time that a new supervisor waits for its first connection.
-START_REPORT_DELAY_MS = (
-    3  # Start notifications are delayed this long, so that a very short task's start and exit share one commit.
-)
+# Start notifications are delayed this long, so that a very short task's start and exit share one commit.
+START_REPORT_DELAY_MS = 3
 POOL_DIR = f"blank-{PROTOCOL}"  # The directory of pre-created empty files.
 MIN_POOL_SIZE, MAX_POOL_SIZE = 16, 2048  # Bounds of the file pool's target size. Each start uses two files.
 IDLE_MS = 50  # The pool is not refilled for this long after a start or exit, to keep launches fast.
@@ -102,12 +101,14 @@ class Connection:
         self.queue_json(json.dumps(message), within_ms)
 
     def queue_json(self, message: str, within_ms: int = 0) -> None:
-        """Queue an encoded message. The two messages that every replica causes are formatted directly, for speed."""
+        """Queue a message that is already JSON. The frequent `started` and `ended` messages use this for speed."""
         due_s = time.monotonic() + within_ms / 1000
-        self.due_s = min(self.due_s, due_s) if self.send_buffer else due_s
+        if not self.send_buffer or due_s < self.due_s:
+            self.due_s = due_s
         self.send_buffer += f"{message}\n".encode()
 
     def is_due(self) -> bool:
+        """Return whether to send buffered data now, because the last send was incomplete or a message is due."""
         return bool(self.send_buffer) and (self.is_full or self.due_s <= time.monotonic())
 
     def send(self) -> None:
@@ -180,7 +181,8 @@ class Supervisor:
         """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup."""
         is_new = True
         while is_new or self.connections or self.pids or self.ending:
-            events = self.poll.poll(FIRST_CONNECTION_TIMEOUT_MS if is_new else self.poll_timeout_ms())
+            timeout_ms = FIRST_CONNECTION_TIMEOUT_MS if is_new else self.poll_timeout_ms()
+            events = self.poll.poll(timeout_ms)
             if is_new and not events:
                 return
             if not events and self.file_pool.needs_refill() and self.refill_at_s <= time.monotonic():
@@ -195,7 +197,10 @@ class Supervisor:
                     self.reap_children()
                 elif fd in self.connections:
                     self.serve(self.connections[fd])
-            while self._filters.waiting and (ended := self._filters.pop_finished()):
+            while self._filters.waiting:
+                ended = self._filters.pop_finished()
+                if not ended:
+                    break
                 self.ended(ended)
                 self.reap_children()
             self._stops.resume_finished()
@@ -231,14 +236,17 @@ class Supervisor:
             due_s = min(due_s, check_at_s)
         if self._stops.paused:
             due_s = min(due_s, time.monotonic() + log_pipes.RECHECK_S)
-        return max(0, math.ceil((due_s - time.monotonic()) * 1000)) if due_s < math.inf else None
+        if due_s == math.inf:
+            return None
+        return max(0, math.ceil((due_s - time.monotonic()) * 1000))
 
     def delay_refill(self, few_ms: int) -> None:
         """Postpone creating spare files, so that this work does not slow down task launches.
 
         The delay is `IDLE_MS`. If few spare files remain, use the shorter delay `few_ms` instead.
         """
-        self.refill_at_s = time.monotonic() + (few_ms if self.file_pool.is_low() else IDLE_MS) / 1000
+        delay_ms = few_ms if self.file_pool.is_low() else IDLE_MS
+        self.refill_at_s = time.monotonic() + delay_ms / 1000
 
     def send_all(self) -> None:
         """Send the buffered messages of every connection whose deadline has passed."""
@@ -248,7 +256,8 @@ class Supervisor:
             was_full = connection.is_full
             connection.send()
             if connection.is_full != was_full:
-                self.poll.modify(fd, select.POLLIN | (select.POLLOUT if connection.is_full else 0))
+                write_event = select.POLLOUT if connection.is_full else 0
+                self.poll.modify(fd, select.POLLIN | write_event)
 
     def disconnect(self, connection: Connection) -> None:
         fd = connection.link.fileno()
@@ -267,7 +276,9 @@ class Supervisor:
         """
         name = str(request["name"])
         path = f"live/{name}"
-        is_from_pool, record, output = self.file_pool.link_to(path), -1, -1
+        is_from_pool = self.file_pool.link_to(path)
+        record = -1
+        output = -1
         try:
             record = claim(path, request["boot_id"])
             if record < 0:
@@ -279,7 +290,10 @@ class Supervisor:
                 output = request["output"] = self._pipes.open(request["log"])
             is_subreaper = self.adopts and request.get("adopts", False)
             try:
-                pid = self.fork(record, request, adopts=True) if is_subreaper else self.spawn(record, request)
+                if is_subreaper:
+                    pid = self.fork(record, request, adopts=True)
+                else:
+                    pid = self.spawn(record, request)
             except RuntimeError:  # Python builds for an old libc, such as conda's, cannot spawn with `setsid`.
                 pid = self.fork(record, request, adopts=False)
         except (OSError, ValueError) as error:
@@ -288,7 +302,9 @@ class Supervisor:
                     os.unlink(path)
             connection.queue_message(name=name, told="failed", errno=getattr(error, "errno", errno.EINVAL))
         else:
-            self.pids[name], self.names[pid], self._logs[name] = pid, name, request["log"]
+            self.pids[name] = pid
+            self.names[pid] = name
+            self._logs[name] = request["log"]
             stop_file = request["env"].get("FFD_STOP_FILE", "")
             self._stops.add(pid, stop_file)
             if not is_subreaper:
@@ -312,13 +328,11 @@ class Supervisor:
         has no input. Its stdout and stderr are the descriptor `request["output"]`, or else its log file. It inherits no
         other descriptors and ignores no signals.
         """
-        actions = [
-            (os.POSIX_SPAWN_DUP2, request["output"], 1)
-            if "output" in request
-            else (os.POSIX_SPAWN_OPEN, 1, request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
-            (os.POSIX_SPAWN_DUP2, 1, 2),
-            (os.POSIX_SPAWN_DUP2, record, RECORD_FD),
-        ]
+        if "output" in request:
+            stdout: tuple[Any, ...] = (os.POSIX_SPAWN_DUP2, request["output"], 1)
+        else:
+            stdout = (os.POSIX_SPAWN_OPEN, 1, request["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        actions = [stdout, (os.POSIX_SPAWN_DUP2, 1, 2), (os.POSIX_SPAWN_DUP2, record, RECORD_FD)]
         try:
             os.chdir(request["cwd"])
             return os.posix_spawn(
@@ -391,6 +405,10 @@ class Supervisor:
     # ------------------------------------------------------------------------------------------------------ exits
 
     def reap_children(self) -> None:
+        """Handle every child that has exited.
+
+        A replica's exit is postponed while an output filter, such as `tee`, is running or a stop is in progress.
+        """
         try:
             os.read(self.wakeup, READ_BYTES)
         except BlockingIOError:
@@ -418,10 +436,13 @@ class Supervisor:
         self.delay_refill(0)
         name = self.names.pop(ended.pid)
         self._stops.remove(ended.pid)
-        self._pipes.drain(self._logs.get(name, ""))  # Whoever sees the exit must also see the complete log.
+        log = self._logs.get(name, "")
+        self._pipes.drain(log)  # Whoever sees the exit must also see the complete log.
         is_interrupted = time.monotonic() < self.interrupted_until_s.pop(name, 0)
-        lines = ("interrupted\n" if is_interrupted else "") + f"{ended.word} {ended.status}\n"
-        if lost_bytes := self._pipes.lost_bytes.get(self._logs.get(name, "")):
+        lines = f"{ended.word} {ended.status}\n"
+        if is_interrupted:
+            lines = f"interrupted\n{lines}"
+        if lost_bytes := self._pipes.lost_bytes.get(log):
             lines = f"lost {lost_bytes}\n{lines}"
         is_free = append_to_record(f"live/{name}", lines.encode())
         ended.reap()
@@ -448,15 +469,21 @@ class Supervisor:
             ending.rest = (ending.rest & orphans) | (orphans - known)  # A killed process may leave new orphans.
             if not ending.rest:
                 del self.ending[name]
-                log = self._logs.pop(name, "")
-                self._pipes.drain(log)
-                is_free = ending.is_free or is_unlocked(f"live/{name}")
-                outcome = f'"is_free":{"true" if is_free else "false"},"{ending.word}":{ending.status}'
-                outcome += ',"is_interrupted":true' if ending.is_interrupted else ""
-                if lost_bytes := self._pipes.lost_bytes.pop(log, 0):
-                    outcome += f',"lost_log_bytes":{lost_bytes}'
-                for connection in self.connections.values():
-                    connection.queue_json(f'{{"name":{_quote(name)},"told":"ended",{outcome}}}')
+                self._report_exit(name, ending)
+
+    def _report_exit(self, name: str, ending: Ending) -> None:
+        """Complete a replica's log, and queue its `ended` message for every connected daemon."""
+        log = self._logs.pop(name, "")
+        self._pipes.drain(log)
+        is_free = ending.is_free or is_unlocked(f"live/{name}")
+        is_free_json = "true" if is_free else "false"
+        outcome = f'"is_free":{is_free_json},"{ending.word}":{ending.status}'
+        if ending.is_interrupted:
+            outcome += ',"is_interrupted":true'
+        if lost_bytes := self._pipes.lost_bytes.pop(log, 0):
+            outcome += f',"lost_log_bytes":{lost_bytes}'
+        for connection in self.connections.values():
+            connection.queue_json(f'{{"name":{_quote(name)},"told":"ended",{outcome}}}')
 
     def children(self) -> list[int]:
         """Return the PIDs of the supervisor's children, or an empty list if the system does not list them."""
@@ -473,7 +500,8 @@ class Supervisor:
 
         Return False if the process may belong to a replica that is still running.
         """
-        if (self._filters.waiting and group_of(pid) in self._filters.waiting) or self._stops.owns(pid):
+        is_awaited = self._filters.waiting and group_of(pid) in self._filters.waiting
+        if is_awaited or self._stops.owns(pid):
             return False
         if not self.marks:
             return True
@@ -523,7 +551,9 @@ class Demand:
     def record_request(self) -> None:
         """Count one request for a spare file or directory, and update the pool's target size."""
         now_s = time.monotonic()
-        self.burst_count = 1 if now_s - self.last_request_s >= IDLE_MS / 1000 else self.burst_count + 1
+        if now_s - self.last_request_s >= IDLE_MS / 1000:
+            self.burst_count = 0
+        self.burst_count += 1
         self.last_request_s = now_s
         if self.wanted_count < self.burst_count <= self.max_count:
             self.wanted_count = self.burst_count
