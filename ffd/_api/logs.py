@@ -164,7 +164,11 @@ def _dropped_bytes(loss: Loss, offset: int) -> int | None:
     """Return how much a read from `offset` lacks of a lost log, or None if it starts after the end."""
     if not loss.size:
         return 0
-    return min(loss.size, -offset) if offset < 0 else loss.size - offset if offset < loss.size else None
+    if offset < 0:
+        return min(loss.size, -offset)
+    if offset < loss.size:
+        return loss.size - offset
+    return None
 
 
 @asynccontextmanager

@@ -177,7 +177,12 @@ class ServerContext:
     async def _authenticate(
         self, authorization: str, transport: asyncio.BaseTransport | None, source: str, is_new: bool, is_forwarded: bool
     ) -> Principal:
-        peer = "" if authorization else REMOTE if is_forwarded else await self._peer(transport)
+        if authorization:
+            peer = ""
+        elif is_forwarded:
+            peer = REMOTE
+        else:
+            peer = await self._peer(transport)
         try:
             principal = await self._gate.principal(authorization, peer)
             if _seconds_left(principal) <= 0:

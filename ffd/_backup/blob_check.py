@@ -159,7 +159,12 @@ class Check:
     # ----------------------------------------------------------------------------------------- blobs and the archive
 
     async def check_blobs(self) -> None:
-        for prefix in [PREFIX] * bool(self._wanted) + ["archive/"] * bool(self._archived):
+        prefixes = []
+        if self._wanted:
+            prefixes.append(PREFIX)
+        if self._archived:
+            prefixes.append("archive/")
+        for prefix in prefixes:
             if not self._is_sample:
                 self._sizes |= {info.key: info.size async for info in self._blobs.list(prefix)}
         await for_each(self._check_blob, self._wanted.items(), REQUESTS_COUNT)

@@ -132,7 +132,11 @@ def _format_row(
         gap = " " * (size - terminal.width(text))
         last = index == len(cells) - 1
         painted = terminal.paint(truncated, text, use_color and column.state)
-        parts.append(gap + painted if column.right else painted if last else painted + gap)
+        if column.right:
+            painted = gap + painted
+        elif not last:
+            painted += gap
+        parts.append(painted)
         used += size + 2
     return (indent + "  ".join(parts)).rstrip() + "\n"
 

@@ -333,11 +333,13 @@ class StoredProjectBlobs:
 
     async def _count(self, project: str, size: int) -> int:
         """Return a project's bytes beyond its grants. Repeat an old count if `size` more would not fit."""
-        quota, now_ms = self._quota_bytes, self._deps.clock.wall_ms()
+        quota = self._quota_bytes
+        now_ms = self._deps.clock.wall_ms()
         granted = self._grants.total_of(project)
         stored, counted_at_ms = self._stored_bytes.get(project, (quota + 1, now_ms - RECOUNT_MS))
         if stored + granted + self._incoming_bytes[project] + size > quota and now_ms - counted_at_ms >= RECOUNT_MS:
-            stored, arrived = 0, self._arrived_bytes[project]
+            stored = 0
+            arrived = self._arrived_bytes[project]
             async for info in self._store.list(f"{PREFIX}{project}/{CONTENT}/"):
                 stored += self._beyond_grant(project, info.key.rpartition("/")[2], info.size)
             stored += self._arrived_bytes[project] - arrived  # The listing may lack the uploads that ended during it.

@@ -26,7 +26,9 @@ DIVERGENCE_STEP = 240
 def training_loss(attempt: AttemptId, step: int) -> float:
     """Return the loss of a training run, which has a little noise and a rare spike."""
     pace = 500 + attempt.workflow * 613 % 2_500
-    spike = 1.2 * math.exp(-((step + attempt.workflow * 613) % 7_000) / 60) * (step > pace)
+    spike = 0.0
+    if step > pace:
+        spike = 1.2 * math.exp(-((step + attempt.workflow * 613) % 7_000) / 60)
     trend = 1.4 + attempt.workflow % 7 / 6 + 8 / math.pow(1 + step / pace, 1.5)
     return trend * (1 + 0.03 * _noise(attempt, step)) + spike
 

@@ -50,7 +50,12 @@ class MeasuredRuntime(Runtime):
 
 def _sample(attempt: AttemptId, log: AttemptLog) -> UseSample:
     level = attempt.workflow * 37 % 20
-    percent = 2 if attempt.workflow % IDLE_STRIDE == 0 else 79 + level if log.is_training else 45 + 2 * level
+    if attempt.workflow % IDLE_STRIDE == 0:
+        percent = 2
+    elif log.is_training:
+        percent = 79 + level
+    else:
+        percent = 45 + 2 * level
     gpu = GpuUse(
         percent=percent, peak_percent=percent, memory_bytes=(38 + 2 * level) * GIB, total_memory_bytes=80 * GIB
     )

@@ -37,8 +37,11 @@ class ProcessStat:
         if not (fields := tail.split()):
             raise ProcessLookupError(pid)
         self.pid = int(head.split()[0])
-        self.name, self.state = head.partition(b"(")[2], fields[0]
-        self.parent, self.session, self.flags = int(fields[1]), int(fields[3]), int(fields[6])
+        self.name = head.partition(b"(")[2]
+        self.state = fields[0]
+        self.parent = int(fields[1])
+        self.session = int(fields[3])
+        self.flags = int(fields[6])
         self.cpu_ticks = sum(map(int, fields[11:15]))  # includes the children that the process has waited for
         self.start_ticks = int(fields[19])
         self._ignored_signals = int(fields[30])
@@ -78,7 +81,9 @@ class ProcessStat:
 
 def all_pids() -> list[int]:
     """Return the IDs of all visible processes, or none if there is no /proc."""
-    return [int(name) for name in os.listdir("/proc") if name.isdecimal()] if os.path.isdir("/proc") else []
+    if not os.path.isdir("/proc"):
+        return []
+    return [int(name) for name in os.listdir("/proc") if name.isdecimal()]
 
 
 def read_processes(pids: Iterable[int]) -> list[ProcessStat]:

@@ -200,7 +200,9 @@ def detect_format(path: str) -> str:
     if start.startswith("["):
         return "jsonl"
     if start.startswith("{"):
-        return by_extension if by_extension in ("jsonl", "yaml") else "jsonl" if '"tasks"' in start else "yaml"
+        if by_extension in ("jsonl", "yaml"):
+            return by_extension
+        return "jsonl" if '"tasks"' in start else "yaml"
     if by_extension != "yaml" and header_in(lines, KNOWN_COLUMNS):
         return "csv"
     if start.startswith("JobID "):

@@ -245,7 +245,10 @@ class _Generator:
         draws: list[Draw] = []
         for name, timed in {} if job.tasks is UNSET else job.tasks.items():
             task = next((task for task in spec.tasks if task.name == name), None) if spec else None
-            count = item_count(task, task.foreach if isinstance(task.foreach, tuple) else None) if task else 1
+            count = 1
+            if task:
+                foreach = task.foreach if isinstance(task.foreach, tuple) else None
+                count = item_count(task, foreach)
             slots[name] = (len(draws), max(1, count))
             draws += [self._duration_sampler((*location, "tasks", name, "duration"), timed.duration)] * max(1, count)
         return lambda rng: Durations(slots, array("q", [draw(rng) for draw in draws]))

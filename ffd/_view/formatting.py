@@ -85,7 +85,11 @@ def exit_description(cause: Cause) -> str:
         show_kind = not message or (kind in RUNTIME_CAUSES and kind != "error")
         return ": ".join(filter(None, (kind if show_kind else "", message)))
     shell_signal = _signal_name(cause.exit_code - 128)  # a shell exits with 128 + N when signal N kills its command
-    detail = kind if kind != "error" else f"128 + {shell_signal}" if shell_signal else ""
+    detail = ""
+    if kind != "error":
+        detail = kind
+    elif shell_signal:
+        detail = f"128 + {shell_signal}"
     description = f"{code} ({detail})" if detail else code
     message = message.removeprefix(f"{code}: ")  # the program's error follows the exit status
     return f"{description}: {message}" if message not in ("", code) else description
@@ -160,7 +164,11 @@ def log_ref(subject: refs.Target, cause: Cause, task: TaskPage | None = None) ->
     if not name or not has_log(cause):
         return ""
     is_fanout = task.fanout if task is not None else cause.item > 0
-    item = subject.item if cause.item < 0 else cause.item if is_fanout else -1
+    item = -1
+    if cause.item < 0:
+        item = subject.item
+    elif is_fanout:
+        item = cause.item
     attempt = cause.attempt if cause.attempt > 1 else 0
     rank = cause.rank if cause.rank > 0 or (cause.rank == 0 and task is not None and task.replicas > 1) else -1
     return quoted(refs.format_ref(subject.workflow, name, item, attempt, rank))
@@ -172,7 +180,11 @@ def headline(page: Explain) -> tuple[str, str, str]:
     Example: `("llm.42/train is ", "queued", ": needs 8 GPUs. It is next in line.")`.
     """
     rest = page.headline[len(page.state) :] if page.headline.startswith(page.state) else f": {page.headline}"
-    link = "" if page.state in TERMINAL else "is in " if page.state == "backoff" else "is "
+    link = "is "
+    if page.state in TERMINAL:
+        link = ""
+    elif page.state == "backoff":
+        link = "is in "
     position = "next in line" if page.position == 1 else f"number {page.position} in line"
     is_queued = page.position and all(check.verdict != "fail" for check in page.checks)
     subject = f"the state of {page.subject}" if page.state == "unknown" else page.subject
@@ -315,7 +327,11 @@ def values_of(page: ItemPage) -> dict[str, Any]:
     `item`.
     """
     item = page.values.get("item")
-    named = item if isinstance(item, dict) else {"item": item} if "item" in page.values else {}
+    named: dict[str, Any] = {}
+    if isinstance(item, dict):
+        named = item
+    elif "item" in page.values:
+        named = {"item": item}
     return {**page.values.get("matrix", {}), **named}
 
 

@@ -77,25 +77,35 @@ def best(curves: Sequence[Labelled], count: int, is_descending: bool = False) ->
 
     def rank(curve: Labelled) -> tuple[bool, float]:
         last = curve.series.values[-1]
-        return (True, 0.0) if math.isnan(last) else (False, -last if is_descending else last)
+        if math.isnan(last):
+            return True, 0.0
+        return False, (-last if is_descending else last)
 
     return sorted(curves, key=rank)[:count] if len(curves) > count else list(curves)
 
 
 def selection_note(total: int, count: int, is_descending: bool) -> str:
     """Describe what `best` selects from `total` curves, or return "" if it selects all of them."""
-    return f"the {count} of {total:,} curves that end {'highest' if is_descending else 'lowest'}" * (total > count)
+    if total <= count:
+        return ""
+    extreme = "highest" if is_descending else "lowest"
+    return f"the {count} of {total:,} curves that end {extreme}"
 
 
 def chart(name: str, curves: Sequence[Labelled], options: Options, note: str = "") -> list[Line]:
     """Draw the curves of the metric `name`. `note` follows the title."""
     finite = [value for curve in curves for value in curve.series.values if math.isfinite(value)]
     scale = _Scale(min(finite, default=0.0), max(finite, default=1.0), options.is_log)
-    scale_note = "log scale" if scale.is_log else "linear scale: not all values are positive" if options.is_log else ""
+    scale_note = ""
+    if scale.is_log:
+        scale_note = "log scale"
+    elif options.is_log:
+        scale_note = "linear scale: not all values are positive"
     has_marks = len(finite) < sum(len(curve.series.values) for curve in curves)
     rows = max(MIN_ROWS, options.height - 3 - has_marks - len(curves))
     uses_dots = not options.is_ascii and (options.has_color or len(curves) == 1)
-    ticks = scale.ticks(rows, 4 if uses_dots else 1) if finite else {}
+    levels_per_row = 4 if uses_dots else 1
+    ticks = scale.ticks(rows, levels_per_row) if finite else {}
     margin = max(map(len, ticks.values()), default=0) + 1
     steps = [step for curve in curves for step in (min(curve.series.steps), max(curve.series.steps))]
     canvas = _Canvas(max(MIN_COLUMNS, options.width - margin - 1), rows, uses_dots, min(steps), max(steps))
@@ -130,6 +140,9 @@ def _legend(curves: Sequence[Labelled], uses_dots: bool, width: int) -> Iterator
         finite = [value for value in series.values if math.isfinite(value)]
         bad = next((at for at, value in enumerate(series.values) if not math.isfinite(value)), None)
         problems = [] if bad is None else [f"! {series.values[bad]} at step {series.steps[bad]:,}"]
+        if series.gaps:
+            problems.append("has gaps")
+        noun = "point" if series.point_count == 1 else "points"
         table.append(
             {
                 "label": terminal.fit(terminal.cell(curve.label), width // 2),
@@ -137,14 +150,17 @@ def _legend(curves: Sequence[Labelled], uses_dots: bool, width: int) -> Iterator
                 "last": f"last {series.values[-1]:.5g}",
                 "min": f"min {min(finite):.5g}" if finite else "",
                 "max": f"max {max(finite):.5g}" if finite else "",
-                "count": f"{series.point_count:,} point{'s' * (series.point_count != 1)}",
+                "count": f"{series.point_count:,} {noun}",
                 "cached": terminal.cell(f"cached from {series.reused_from}") if series.reused_from else "",
-                "problems": ", ".join(problems + ["has gaps"] * bool(series.gaps)),
+                "problems": ", ".join(problems),
             }
         )
     widths = {key: size for key in table[0] if (size := max(terminal.width(row[key]) for row in table))}
     are_labels_unique = len({row["label"] for row in table} - {""}) == len(table)
-    for key in ("count", "max", "cached", "min", *["ref"] * are_labels_unique):
+    optional_columns = ["count", "max", "cached", "min"]
+    if are_labels_unique:
+        optional_columns.append("ref")
+    for key in optional_columns:
         if 2 + sum(size + 2 for size in widths.values()) > width:
             widths.pop(key, None)
     styles = {"label": "", "last": "", "ref": DIM if "label" in widths else "", "problems": ALERT}
@@ -241,7 +257,12 @@ class _Canvas:
         line: Line = []
         for column in range(self._columns):
             curve, dots = self._cells.get((row, column), (0, 0))
-            text = " " if not dots else chr(BRAILLE + dots) if self._uses_dots else SYMBOLS[curve]
+            if not dots:
+                text = " "
+            elif self._uses_dots:
+                text = chr(BRAILLE + dots)
+            else:
+                text = SYMBOLS[curve]
             if line and (not dots or line[-1][1] == COLORS[curve]):
                 line[-1] = (line[-1][0] + text, line[-1][1])
             else:

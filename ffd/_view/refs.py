@@ -61,4 +61,7 @@ def format_ref(workflow: str, task: str = "", item: int = -1, attempt: int = 0, 
     text = f"{workflow}/{task}"
     text += f"[{item}]" if item >= 0 else ""
     text += f"#{attempt}" if attempt else ""
-    return text + (f":{rank}" if rank >= 0 and attempt else f".{rank}" if rank >= 0 else "")
+    if rank < 0:
+        return text
+    separator = ":" if attempt else "."
+    return f"{text}{separator}{rank}"

@@ -104,7 +104,10 @@ def parse_links(text: str) -> Iterator[tuple[str, str]]:
             tracker = next((name for name, shape in _RUN_URLS.items() if shape.fullmatch(address)), "")
             if tracker == "mlflow" or (tracker and "wandb" in line[:start]):
                 kept = "&".join(filter(_WORKSPACE.fullmatch, query.split("&")))
-                yield tracker, f"{match[1]}://{address}{'?' * bool(kept)}{kept}"
+                url = f"{match[1]}://{address}"
+                if kept:
+                    url += f"?{kept}"
+                yield tracker, url
 
 
 class _Log(NamedTuple):
@@ -166,12 +169,14 @@ async def _select_logs(
             break
         if not task.fanout and not items:
             ranks = lead_ranks(task.roles, task.replicas)
-            latest += [(_Log(task.name, None, task.attempt, ranks[0]), ranks[-1])] * bool(task.attempt)
+            if task.attempt:
+                latest.append((_Log(task.name, None, task.attempt, ranks[0]), ranks[-1]))
         elif items or task.opened_at_ms:
             for page in items or await client.items(workflow, task.name):
                 ranks = lead_ranks(page.roles, (page.attempts and page.attempts[-1].replicas) or task.replicas)
                 log = _Log(task.name, page.item if task.fanout else None, page.attempt, ranks[0])
-                latest += [(log, ranks[-1])] * bool(page.attempt)
+                if page.attempt:
+                    latest.append((log, ranks[-1]))
     by_age = (
         chain(
             [log._replace(attempt=log.attempt - age) for log, _ in latest if log.attempt > age],

@@ -131,7 +131,12 @@ def _parse(text: str, reach: int = LAST_LINES_COUNT) -> list[_Line]:
             tracebacks[line.process] = [line]
         elif _EXCEPTION.match(line.text) or (frames and _NAME_AFTER_FRAMES.match(line.text)):
             is_noise = bool(_LAUNCHER_EXCEPTION.match(line.text))
-            line.kind = "noise" if is_noise else "symptom" if _SYMPTOM.search(line.text) else "error"
+            if is_noise:
+                line.kind = "noise"
+            elif _SYMPTOM.search(line.text):
+                line.kind = "symptom"
+            else:
+                line.kind = "error"
             for frame in frames:
                 frame.kind = "noise" if is_noise else "frame"
             line.reach = UNCAUGHT_DISTANCE if any(frame.text.endswith(_TOP_LEVEL) for frame in frames[:2]) else reach

@@ -42,7 +42,11 @@ def utc_text(at_ms: int) -> str:
     year, month = 1970, 1
     while True:
         is_leap = year % 4 == 0 and (year % 100 != 0 or year % 400 == 0)
-        length = 28 + is_leap if month == 2 else 30 if month in (4, 6, 9, 11) else 31
+        length = 31
+        if month == 2:
+            length = 29 if is_leap else 28
+        elif month in (4, 6, 9, 11):
+            length = 30
         if days < length:
             time = f"{seconds // 3_600:02d}:{seconds // 60 % 60:02d}:{seconds % 60:02d}"
             return f"{year}-{month:02d}-{days + 1:02d}T{time}+00:00"

@@ -62,7 +62,9 @@ def _section(report: StackReport, subject: str, is_full: bool, highlight: Callab
 
 
 def _escape(text: str) -> str:
-    return text if text.isprintable() else "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    if text.isprintable():
+        return text
+    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
 
 
 def _heading(group: StackGroup, report: StackReport) -> str:
@@ -104,8 +106,12 @@ def _ranks(members: Sequence[StackMember]) -> str:
     """Name the members' ranks, as in `ranks 0-2, 5`. A process without a rank is named by its replica."""
     ranks = {member.rank for member in members if member.rank >= 0}
     replicas = {member.replica for member in members if member.rank < 0}
-    parts = (("rank", sorted(ranks)), ("replica", sorted(replicas)))
-    return " and ".join(f"{noun}{'s' * (len(numbers) > 1)} {_ranges(numbers)}" for noun, numbers in parts if numbers)
+    parts = []
+    for noun, numbers in (("rank", ranks), ("replica", replicas)):
+        if numbers:
+            plural = "s" if len(numbers) > 1 else ""
+            parts.append(f"{noun}{plural} {_ranges(sorted(numbers))}")
+    return " and ".join(parts)
 
 
 def _ranges(numbers: list[int]) -> str:

@@ -36,7 +36,9 @@ def format_line(level: str, message: str, fields: dict[str, object], secret: str
 
 def clean(text: str) -> str:
     """Escape non-printable characters, such as line breaks and terminal control codes."""
-    return text if text.isprintable() else "".join(ch if ch.isprintable() else _escape(ch) for ch in text)
+    if text.isprintable():
+        return text
+    return "".join(ch if ch.isprintable() else _escape(ch) for ch in text)
 
 
 def notice(message: str) -> None:

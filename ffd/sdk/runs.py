@@ -230,7 +230,9 @@ class Run:
 
     def __repr__(self) -> str:
         """Show the workflow's name, run number and last known state, without contacting the daemon."""
-        return f"<ffd run {self.handle}{' ' * bool(self._page)}{self._page.get('state', '')}>"
+        if not self._page:
+            return f"<ffd run {self.handle}>"
+        return f"<ffd run {self.handle} {self._page.get('state', '')}>"
 
     def _repr_html_(self) -> str:
         try:

@@ -54,7 +54,11 @@ def item_row(page: Mapping[str, Any]) -> dict[str, Any]:
     """
     values = page.get("values", {})
     element = values.get("item")
-    foreach_values = element if isinstance(element, dict) else {"item": element} if "item" in values else {}
+    foreach_values: dict[str, Any] = {}
+    if isinstance(element, dict):
+        foreach_values = element
+    elif "item" in values:
+        foreach_values = {"item": element}
     row: dict[str, Any] = {"index": page["item"]}
 
     def add(prefix: str, part: Mapping[str, Any]) -> None:

@@ -54,7 +54,11 @@ def _workflow_result(done: Done) -> str:
 
 def _node_result(marked: NodesMarked, state: str) -> str:
     count = marked.stopping_count
-    stopping = f"; {count} attempt{' is' if count == 1 else 's are'} being stopped" if count else ""
+    stopping = ""
+    if count == 1:
+        stopping = "; 1 attempt is being stopped"
+    elif count:
+        stopping = f"; {count} attempts are being stopped"
     return f"{', '.join(formatting.node_results(marked, state))}{stopping}"
 
 

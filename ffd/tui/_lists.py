@@ -51,9 +51,13 @@ def _why_item(page: ItemPage, now_ms: int) -> str:
 
 def _expected_start(page: QueuePage, now_ms: int) -> str:
     """Format the estimated time until the first task in a queue row starts."""
+    if not page.expected_at_ms:
+        return ""
     left_ms = page.expected_at_ms - now_ms
+    if left_ms <= 0:
+        return "now"
     prefix = "in " if page.position == 1 else ">= "  # the estimate does not include the gangs ahead
-    return "" if not page.expected_at_ms else f"{prefix}{terminal.duration(left_ms)}" if left_ms > 0 else "now"
+    return f"{prefix}{terminal.duration(left_ms)}"
 
 
 def _largest_gang(page: GpuPage, now_ms: int) -> str:

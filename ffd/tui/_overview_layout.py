@@ -59,7 +59,8 @@ def _framed(width: int, height: int, wanted: Mapping[str, int]) -> dict[str, Reg
         left.append(right.pop(0))  # a small map evens out the columns
     is_large = needed(right) > height // 2  # then the trends get more than one line each
     runs_height = min(wanted["workflows"] + 2, max(8, height * 3 // 10))
-    bottom = min(max(needed(left), needed(right) + TREND_LINES * is_large), height - runs_height)
+    trend_lines = TREND_LINES if is_large else 0
+    bottom = min(max(needed(left), needed(right) + trend_lines), height - runs_height)
     split = width - max(width // 2, min(MAP_WIDTH, width - MIN_FRAMED_WIDTH // 2))
     top, x = height - bottom, split if left else 0
     return {

@@ -99,8 +99,13 @@ def _read_document(access: Access, submission: Submission) -> dict[str, Any]:
 
 def fields_of(task: Task, given: dict[str, Any]) -> dict[str, Any]:
     """Write the fields of a task that need checks as in a workflow file. The `given` fields take precedence."""
-    resources, wanted = _resources_of(task.resources), given.get("resources", {})
-    replaced = () if "gpus" not in wanted else ("mig",) if wanted["gpus"] else ("mig", "gpu_type", "gpu_memory", "rdma")
+    resources = _resources_of(task.resources)
+    wanted = given.get("resources", {})
+    replaced: tuple[str, ...] = ()
+    if wanted.get("gpus"):
+        replaced = ("mig",)
+    elif "gpus" in wanted:
+        replaced = ("mig", "gpu_type", "gpu_memory", "rdma")
     fields: dict[str, Any] = {
         "image": task.image,
         "template": task.template,

@@ -75,7 +75,9 @@ def doctor(session: Session, config: str | None, form: str, runtime: str | None 
     The exit code is 1 if any check fails.
     """
     has_settings = config or runtime or runtime_choice.was_slurm(session.config.state.text)
-    settings = settings_to_start(session, config, {"runtime": runtime} if runtime else {}) if has_settings else None
+    settings = None
+    if has_settings:
+        settings = settings_to_start(session, config, {"runtime": runtime} if runtime else {})
     daemon_config = _config_for_daemon(session.config, settings) if settings else session.config
     findings = [check(daemon_config) for check in CHECKS] + _conflicting_packages()
     if settings:

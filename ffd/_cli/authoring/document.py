@@ -75,7 +75,11 @@ def _lint_text(source: Source, compiled: Compiled) -> None:
     for text in render_diagnostics(source, compiled.warnings):
         output.write(terminal.accented(f"warning: {text}", sys.stdout) + "\n")
     count = sum(fault.code != "more" for fault in compiled.faults)
-    verdict = f"{'more than ' * (count < len(compiled.faults))}{counted(count, 'error')}" if count else "valid"
+    verdict = counted(count, "error")
+    if not count:
+        verdict = "valid"
+    elif count < len(compiled.faults):
+        verdict = f"more than {verdict}"
     terminal.say(f"{source.filename}: {verdict}")
 
 

@@ -130,7 +130,11 @@ def _wait_columns(*names: str) -> list[Column]:
 def _size_columns(unit: str, is_comparison: bool) -> list[Column]:
     def span(row: Any) -> str:
         min_size, max_size = row.stats.least, row.stats.most
-        return f"{min_size}" if min_size == max_size else f"{min_size}-{max_size}" if max_size else f"{min_size}+"
+        if min_size == max_size:
+            return f"{min_size}"
+        if max_size:
+            return f"{min_size}-{max_size}"
+        return f"{min_size}+"
 
     policy = [Column("POLICY", lambda row: row.policy)] if is_comparison else []
     return [

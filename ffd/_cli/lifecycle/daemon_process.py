@@ -39,7 +39,8 @@ def main() -> None:
             os.chdir("/")  # The user may delete or unmount the command's directory.
             anyio.run(standalone.run_background, spawn.Background(**request["background"]), report_ready)
         else:
-            session, flags = Session(), request["flags"]
+            session = Session()
+            flags = request["flags"]
             session.flags["state"] = flags.get("state_dir", "")
             flags |= {name: tuple(value) for name, value in flags.items() if isinstance(value, list)}
             anyio.run(standalone.run_lasting, settings_to_start(session, request["config"], flags), report_ready)

@@ -147,7 +147,8 @@ class Run:
             config = self.session.config
             socket_path = config.address.text.removeprefix("unix:")
             stopped_path = f"{config.state.text}/{spawn.STOPPED_FILE}"
-            bound_ns, stopped_ns = _modified_ns(socket_path), _modified_ns(stopped_path)
+            bound_ns = _modified_ns(socket_path)
+            stopped_ns = _modified_ns(stopped_path)
             try:
                 return await self._with_daemon(is_embedded)
             except _Suspended:

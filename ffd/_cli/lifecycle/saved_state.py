@@ -40,7 +40,8 @@ async def serve_current_state(config: Config) -> AsyncIterator[Config]:
 async def _keep_link_current(config: Config, link: str, task_status: TaskStatus[None]) -> None:
     while True:
         async with AsyncExitStack() as stack:
-            target, version = config, _saved_version(config)
+            target = config
+            version = _saved_version(config)
             if version is not None:
                 target = await stack.enter_async_context(embedded.serve_saved_state(config))
             os.symlink(target.address.text.removeprefix("unix:"), f"{link}.new")

@@ -95,7 +95,8 @@ def _describe(plan: Plan) -> list[str]:
 
 
 async def _remove_all(client: Client, plans: Sequence[Plan]) -> int:
-    code, has_deleted = exit_codes.OK, False
+    code = exit_codes.OK
+    has_deleted = False
     for plan in plans:
         try:
             removal = await client.remove(str(plan.page.id), if_round=plan.page.round)

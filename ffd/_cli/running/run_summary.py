@@ -66,7 +66,10 @@ async def _outcome_lines(
         commands = [("full log", f"{ffd} logs", log)] if log else []
         if DEBUGGER_EXIT.search(page.cause.tail):
             summary.append("breakpoint() needs a terminal, which a task lacks; run the program in a shell")
-            ref = refs.format_ref(page.handle, page.cause.task, page.cause.item if row and row.fanout else -1)
+            failed_item = -1
+            if row and row.fanout:
+                failed_item = page.cause.item
+            ref = refs.format_ref(page.handle, page.cause.task, failed_item)
             commands.append(("to debug", f"{ffd} shell", formatting.quoted(ref)))
     else:
         commands = []
@@ -117,7 +120,10 @@ async def _result_lines(client: Client, board: WorkflowTracker, page: WorkflowPa
         return [terminal.cell(line) for line in item_lines + more]
     if items and items[0].outputs:
         return [terminal.cell(f"  {row.name}  {formatting.assigned(items[0].outputs)}")]
-    line = "" if is_printed else await _last_line(client, page, row, lead_ranks(items[0].roles if items else ())[0])
+    if is_printed:
+        return []
+    roles = items[0].roles if items else ()
+    line = await _last_line(client, page, row, lead_ranks(roles)[0])
     return [f"  {row.name} | {line}"] if line else []
 
 

@@ -64,7 +64,12 @@ async def run(client: Client, search: Search) -> None:
             continue
         searched.add(page.id)
         ref = str(page.id)
-        label = page.handle if page.project == search.project else ref if search.project else page.ref or ref
+        if page.project == search.project:
+            label = page.handle
+        elif search.project:
+            label = ref
+        else:
+            label = page.ref or ref
         printer = MatchPrinter({}, search.pattern, label, remaining)
         try:
             await _search_workflow(client, ref, search, printer)

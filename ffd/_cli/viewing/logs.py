@@ -222,7 +222,10 @@ async def _report_unwritten(query: Query, tasks: Mapping[str, TaskPage], printer
     pages: list[TaskPage | ItemPage] = [page for page in tasks.values() if target.task in ("", page.name)]
     if pages and target.item >= 0:
         pages = [*await query.client.items(target.workflow, target.task, after=target.item - 1, limit=1)]
-    reports = {report for page in pages if query.attempt in (0, page.attempt) for report in unwritten_output(page)}
+    reports: set[str] = set()
+    for page in pages:
+        if query.attempt in (0, page.attempt):
+            reports.update(unwritten_output(page))
     for report in sorted(reports):
         printer.losses.add("unwritten")
         terminal.say(terminal.cell(f"-- {report} --"))
@@ -549,6 +552,7 @@ class Printer:
         """
         page = self.tasks.get(stream.task)
         item = f"[{stream.item}]" if page is None or page.fanout else ""
-        rank = f":{stream.rank}" if page is None or page.replicas > 1 or stream.rank else ""
+        shows_rank = page is None or page.replicas > 1 or stream.rank != 0
+        rank = f":{stream.rank}" if shows_rank else ""
         role = role_suffix(page.roles, stream.rank) if page else ""
         return terminal.cell(f"{stream.task}{item}#{stream.attempt}{rank}{role}")

@@ -178,7 +178,8 @@ def _plot(
         height = max(MIN_CHART_HEIGHT + len(shown), min(MAX_HEIGHT, (options.height + 1) // len(names) - 1))
         lines = plot.chart(name, shown, options._replace(height=height), note)
         painted = ("".join(f"\x1b[{style}m{text}\x1b[0m" if style else text for text, style in line) for line in lines)
-        output.write("\n" * bool(index) + "".join(f"{line.rstrip()}\n" for line in painted))
+        separator = "\n" if index else ""
+        output.write(separator + "".join(f"{line.rstrip()}\n" for line in painted))
 
 
 def _write_csv(curves: Sequence[plot.Labelled]) -> None:

@@ -56,7 +56,11 @@ def tui(
         client.set_wait_callback(None)  # status messages on stderr would corrupt the display
         config = session.config
         uses_context = config.address.origin == f"context {config.context.text}"
-        name = config.context.text if uses_context else config.address.text if config.chosen else ""
+        name = ""
+        if uses_context:
+            name = config.context.text
+        elif config.chosen:
+            name = config.address.text
         dashboard = Dashboard(
             client, name=name, start=" ".join(start), is_readonly=readonly, is_ascii=use_ascii, is_demo=is_demo,
             run_command=partial(_run_command, session.flags),

@@ -58,8 +58,10 @@ def _replicas_section(use: UsePage, owner: str, first_rank: int) -> str:
         field = (GPU if GPU in requested(use) else CPU).field
         rows.sort(key=lambda row: -1 if getattr(row[1], field) is None else getattr(row[1], field))
     columns = [Column("RANK", lambda row: str(row[0]), right=True), *map(_value_column, requested(use))]
-    more = f"  ... {len(rows) - REPLICAS_SHOWN} busier replicas; use -o json to see all\n"
-    return f"\nReplicas{owner} now\n{table(rows[:REPLICAS_SHOWN], columns, '  ')}{more * (len(rows) > REPLICAS_SHOWN)}"
+    text = f"\nReplicas{owner} now\n{table(rows[:REPLICAS_SHOWN], columns, '  ')}"
+    if len(rows) > REPLICAS_SHOWN:
+        text += f"  ... {len(rows) - REPLICAS_SHOWN} busier replicas; use -o json to see all\n"
+    return text
 
 
 def _value_column(resource: Resource) -> Column:

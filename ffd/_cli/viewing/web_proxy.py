@@ -129,6 +129,8 @@ class LocalProxy:
             endpoint = endpoint_of(self._target.address)
             socket_path, proxy = "", forward_proxy(endpoint)
             base = f"{'https' if endpoint.is_tls else 'http'}://{endpoint.authority}{endpoint.prefix}"
+        if proxy and "://" not in proxy:
+            proxy = f"http://{proxy}"
         try:
             return await self._session(socket_path).request(
                 method,
@@ -138,7 +140,7 @@ class LocalProxy:
                 allow_redirects=False,
                 skip_auto_headers=("Accept-Encoding", "Content-Type"),
                 ssl=client_context("http/1.1") if address.is_tls else True,
-                proxy=(proxy if "://" in proxy else f"http://{proxy}") if proxy else None,
+                proxy=proxy or None,
             )
         except (aiohttp.ClientError, OSError):  # The error is not shown, because it may have HTTPS_PROXY's password.
             raise self._target.left("cannot be reached") from None

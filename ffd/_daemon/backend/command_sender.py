@@ -95,7 +95,8 @@ class CommandSender:
 
         The workflow is loaded from the store so that the error can explain what happened to the task.
         """
-        term, now_ms = self._require_leader(), self._deps.clock.wall_ms()
+        term = self._require_leader()
+        now_ms = self._deps.clock.wall_ms()
         if command.workflow not in term.state.workflows:
             raise await term.reads.read(
                 command.workflow, lambda state: late_approval_error(state.workflows[command.workflow], command, now_ms)
@@ -117,9 +118,9 @@ class CommandSender:
                 row = row_of(command.workflow, rows)
                 await check_retry(self._deps.store, command.workflow)
                 await check_checkpoints_kept(self._deps, term, command)
-                digests = (
-                    command.file_digests if command.code else await current_digests(row, command.mended, self._deps)
-                )
+                digests = command.file_digests
+                if not command.code:
+                    digests = await current_digests(row, command.mended, self._deps)
                 command = msgspec.structs.replace(command, rows=rows, file_digests=digests)
             else:
                 command = msgspec.structs.replace(command, submitter_env={})

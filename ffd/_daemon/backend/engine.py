@@ -150,7 +150,9 @@ class DaemonEngine(TaskCalls):
         raise Unavailable("the daemon is starting", hint="try again in a moment")
 
     def outage(self) -> str:
-        return self.term.store_problem if self.term else "" if self.leader else self.obstacle
+        if self.term:
+            return self.term.store_problem
+        return "" if self.leader else self.obstacle
 
     def begin_shutdown(self) -> None:
         """Mark the daemon as stopping, and fail the requests of replicas that are waiting at a barrier.

@@ -72,7 +72,8 @@ class RemovalReport:
 
     async def _wait_for_sinks(self) -> bool:
         """Give the event sinks a moment to receive all events so far, and return whether they have."""
-        export, now_ms = self._term.export, self._deps.clock.wall_ms()
+        export = self._term.export
+        now_ms = self._deps.clock.wall_ms()
         for _ in range(SINK_POLLS_COUNT):
             if export is None or export.has_sent_until(now_ms):
                 return True
@@ -101,7 +102,8 @@ class RemovalReport:
 
     async def _count_cached(self, row: Workflow) -> int:
         await self._term.commits.wait_readable()
-        count, handle = 0, row.handle.encode()
+        count = 0
+        handle = row.handle.encode()
         for number, (_, stored) in enumerate(list(self._term.state.result_cache), 1):
             if handle in stored and decode_result(decode_row(stored).result).origin.workflow == row.id:
                 count += 1

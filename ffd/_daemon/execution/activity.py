@@ -123,7 +123,8 @@ class Activity:
         if attempt in self._contacts:
             return self._contacts[attempt]
         current = self._state.current(attempt)
-        if current is None or not (timeout_ms := current[1].vertex.spec.timeouts._hang_ms):
+        timeout_ms = 0 if current is None else current[1].vertex.spec.timeouts._hang_ms
+        if not timeout_ms:
             return _Contact(late_ms=STALL_MS)
         self._contacts[attempt] = _Contact(late_ms=LATE_KEEPALIVE_FACTOR * keepalive_interval_ms(timeout_ms))
         return self._contacts[attempt]
@@ -153,7 +154,8 @@ class Activity:
 
         A hung program tells a new leader nothing, so the stored points show whether it had begun.
         """
-        current, series = self._state.current(attempt), self._deps.series
+        current = self._state.current(attempt)
+        series = self._deps.series
         is_inherited = current is not None and current[3].running_at_ms < self._started_at_ms
         if is_inherited and series is not None and not self._ephemeral.stepped_at_ms(attempt):
             with suppress(OSError, FfdError):

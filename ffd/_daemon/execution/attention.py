@@ -41,7 +41,8 @@ class AttentionMonitor:
         current = self._state.current(attempt)
         if current is None:
             return
-        task, item = current[1].vertex.spec, current[2]
+        task = current[1].vertex.spec
+        item = current[2]
         if task.checkpoint is None and not task.timeouts.step_ms:
             return
         if _counts_lines(task):
@@ -60,7 +61,8 @@ class AttentionMonitor:
         watch = liveness.metric_watch
         watch.add(rank, batch)
         await self.observe_step(attempt, watch.first_step)
-        known, name = item._attention_of("nan"), watch.diverged_metric()
+        known = item._attention_of("nan")
+        name = watch.diverged_metric()
         if name is None:
             if known is not None and watch.is_finite(known.metric):
                 await self._inbox.report([_AttentionChecked(attempt, "nan", None)])
@@ -95,7 +97,8 @@ class AttentionMonitor:
                         )
 
     def _check_running(self, task: Task, attempt: AttemptId, item: Item) -> Iterator[_AttentionChecked]:
-        now_ms, liveness = self._clock.wall_ms(), self._ephemeral.liveness(attempt)
+        now_ms = self._clock.wall_ms()
+        liveness = self._ephemeral.liveness(attempt)
         step = self._ephemeral.metrics(attempt).get("step")
         if not isinstance(step, int) or not 0 <= step < 1 << 63:  # A metric can have the name `step` too.
             step = -1

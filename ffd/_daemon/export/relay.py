@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Literal
 
 import anyio
 import msgspec
@@ -134,11 +135,16 @@ class Relay:
 
     def _status(self, feed: Feed) -> SinkStatus:
         cursor, since_ms = feed.cursor, feed.pending_since_ms
+        state: Literal["idle", "sending", "failing"] = "sending"
+        if feed.is_failing:
+            state = "failing"
+        elif since_ms is None:
+            state = "idle"
         return SinkStatus(
             name=feed.settings.name,
             kind=feed.settings.kind,
             server=feed.resolved.server.origin if feed.resolved.url else "",
-            state="failing" if feed.is_failing else "idle" if since_ms is None else "sending",
+            state=state,
             position=token_of(cursor.position).removesuffix(f".{LAST}"),
             lag_ms=max(0, self._deps.clock.wall_ms() - since_ms) if since_ms else 0,
             sent_count=feed.sent_count,

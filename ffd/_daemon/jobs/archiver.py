@@ -51,7 +51,8 @@ class Archiver:
 
     async def move_batch(self, now_ms: int, limit: int, shipper: LogShipper | None) -> list[int]:
         """Archive up to `limit` expired workflows, and return the IDs of those that have left the store."""
-        policy, term = self._term.cleanup.periods, self._term
+        policy = self._term.cleanup.periods
+        term = self._term
         listings = await self._store.expired(now_ms, policy.success_ms, policy.failure_ms, limit)
         if shipper is not None and listings:
             await shipper.ship_all(term, [listing.workflow for listing in listings])

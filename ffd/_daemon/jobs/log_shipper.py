@@ -169,7 +169,8 @@ class LogShipper:
 
     async def _try_round(self) -> bool:
         """Run one round, and return whether a backlog is left that the next round should start on at once."""
-        term, clock = self._engine.term, self._deps.clock
+        term = self._engine.term
+        clock = self._deps.clock
         limit_ms = max(LATE_MS, self._settings.interval_ms)
         late_at_ms = clock.monotonic_ms() + limit_ms
         alarm = clock.call_at(late_at_ms, partial(self._report_late, term, limit_ms))

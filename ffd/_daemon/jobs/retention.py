@@ -159,7 +159,8 @@ class Retention:
         await unless_full(term, partial(term.records.write, {DELETING: None}))
 
     async def _delete_batch(self, term: LeaderTerm, limit: int) -> list[int]:
-        policy, cutoff_ms = term.cleanup.periods, await self._cutoff_ms(term)
+        policy = term.cleanup.periods
+        cutoff_ms = await self._cutoff_ms(term)
         async with self._engine.sweeping:
             if term.archive is None:
                 await note_removal(self._deps, term, await self._expired(term, cutoff_ms, limit))

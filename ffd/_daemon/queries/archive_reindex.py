@@ -54,7 +54,11 @@ class Reindexer:
                 self._deps.log.info("indexed the archive again", found_count=self._indexed_count)
 
     async def _index_all(self, owner: str) -> None:
-        databases = None if owner == "all" else await self._ids_of(self._archive.database if owner == "own" else owner)
+        databases = None
+        if owner == "own":
+            databases = await self._ids_of(self._archive.database)
+        elif owner != "all":
+            databases = await self._ids_of(owner)
         keys: list[str] = []
         recorded, after = set[str](), ""
         while page := await self._records.scan(PACKS, after=after):

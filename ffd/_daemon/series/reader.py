@@ -225,13 +225,18 @@ def _ref(source: Source) -> str:
 def _subject(source: Source) -> str:
     """Name a source without its item's index, so that what happens to a whole sweep causes only one warning."""
     series = source.template
-    return f"{'an item of ' * (series.item >= 0)}{series.workflow}/{series.task}"
+    prefix = "an item of " if series.item >= 0 else ""
+    return f"{prefix}{series.workflow}/{series.task}"
 
 
 def _variables(values: dict[str, Any]) -> dict[str, Any]:
     """Flatten an item's `matrix` and `foreach` values. Each entry of a `foreach` map becomes a variable."""
     element = values.get("item")
-    named = element if isinstance(element, dict) else {"item": element} if "item" in values else {}
+    named: dict[str, Any] = {}
+    if isinstance(element, dict):
+        named = element
+    elif "item" in values:
+        named = {"item": element}
     return {**values.get("matrix", {}), **named}
 
 

@@ -170,7 +170,12 @@ def _periods_of(policy: Policy, settings: Settings) -> Periods:
 def _conflict(recorded: Policy, had_archive: bool, settings: Settings) -> str:
     """Say why a daemon with these settings must not delete anything, or return ""."""
     if not are_given(settings):
-        tables = ["retention"] * bool(recorded.periods_ms) + ["archive"] * had_archive + list(recorded.tables)
+        tables = []
+        if recorded.periods_ms:
+            tables.append("retention")
+        if had_archive:
+            tables.append("archive")
+        tables.extend(recorded.tables)
         names = ", ".join(f"[{name}]" for name in tables)
         return (
             names and f"this database was last used with settings for {names}, so nothing is deleted without --config"

@@ -62,7 +62,8 @@ def implied_warning(name: str) -> str:
 
 def stated_periods(settings: Settings) -> set[str]:
     """Return the names in `[retention]` that the settings state, in a file or as a value other than the default."""
-    values, defaults = msgspec.structs.asdict(settings.retention), msgspec.structs.asdict(Retention())
+    values = msgspec.structs.asdict(settings.retention)
+    defaults = msgspec.structs.asdict(Retention())
     changed = {name for name in values if values[name] != defaults[name]}
     return changed.union(settings.retention._stated() or ())
 

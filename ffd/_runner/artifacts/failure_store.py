@@ -65,7 +65,8 @@ class FailureStore:
     def watching(self, program: ProgramProcesses, artifacts: list[Artifact]) -> Iterator[None]:
         """Enforce the grace period of the program during the block. Before this, there is nothing to store."""
         names = self._setup.plan.get("stored_on_failure", ())
-        self._program, self._artifacts = program, [each for each in artifacts if each.name in names]
+        self._program = program
+        self._artifacts = [each for each in artifacts if each.name in names]
         if self._artifacts:
             threading.Thread(target=self._enforce_grace, daemon=True).start()
         yield

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from ffd.sdk._blobs.client import BlobClient
 
 LIST, LAYOUT, SHARE, STORED = ".list", ".layout", ".share", ".stored"
-REFUSED, REASON_CHARS = ".refused", 300
+REFUSED = ".refused"
+REASON_CHARS = 300
 NO_COPY = "-"  # in place of the list of a replica that shares the artifact's path with rank 0
 KEEP_S = 3600.0  # how often a waiting replica uses its blobs, which are otherwise collected after a day
 
@@ -109,7 +110,8 @@ def _assemble(
                 if reason := _reserve(reservation, assembly):
                     layouts[name + REFUSED] = setup.refused[name] = reason
                 else:
-                    layouts[name + LAYOUT], assemblies[name] = send(client, assembly.layout), assembly
+                    layouts[name + LAYOUT] = send(client, assembly.layout)
+                    assemblies[name] = assembly
     # The others start when this phase is reported, so rank 0 uploads its own share meanwhile.
     uploading = start(partial(setup.daemon.wait_for_gang, "uploaded", layouts))
     own, merged = {}, {}

@@ -117,7 +117,10 @@ class Reservation:
                     new_bytes += chunk_bytes
                 else:
                     size -= chunk_bytes
-            if size <= transfer.CHUNK_BYTES or (answer := self._ask("requiring", size))["verdict"] == "granted":
+            if size <= transfer.CHUNK_BYTES:
+                break
+            answer = self._ask("requiring", size)
+            if answer["verdict"] == "granted":
                 break
             refusal = Refusal(answer["message"], code=answer["code"], field=answer["field"], hint=answer["hint"])
             if not client._pause_after(refusal):

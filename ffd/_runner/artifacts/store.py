@@ -299,7 +299,10 @@ def _add_parts(setup: Setup, artifact: Artifact, parts: list[dict[str, str]]) ->
             notice(f"artifact {artifact.name}: rank {rank} has a different {path}; the lowest rank's is stored")
             dropped.append(path)
     if failures:
-        first, others = min(failures), f" and {len(failures) - 1} more (see their logs)" * (len(failures) > 1)
+        first = min(failures)
+        others = ""
+        if len(failures) > 1:
+            others = f" and {len(failures) - 1} more (see their logs)"
         reason = failures[first].removeprefix(_FAILED)
         raise StagingError(f"artifact {artifact.name} lacks the files of rank {first}{others} {reason}")
     return dropped

@@ -154,8 +154,10 @@ class MetricsReader:
                 is_last = self._has_ended.wait(FORWARD_S if self._copier else None)
                 for _ in range(self._queue.blocks_count()):
                     has_gap, data = self._queue.take()
-                    self._socket.sendall(FRAME.pack(GAP, 0) * has_gap + FRAME.pack(OUTPUT, len(data)) + data)
-            self._socket.sendall(FRAME.pack(HELD_BACK, 0) * self._is_held_back + FRAME.pack(self._ending, 0))
+                    gap = FRAME.pack(GAP, 0) if has_gap else b""
+                    self._socket.sendall(gap + FRAME.pack(OUTPUT, len(data)) + data)
+            held_back = FRAME.pack(HELD_BACK, 0) if self._is_held_back else b""
+            self._socket.sendall(held_back + FRAME.pack(self._ending, 0))
 
 
 def _fork_reader(request: Request, connection: int, ended: int) -> int:

@@ -234,9 +234,12 @@ def _digest(live: LiveWorkflow, spec: Task, upstream: list[str], rename: Callabl
 def _origins(live: LiveWorkflow, name: str) -> list[tuple[int, str, int, int]]:
     """Return the ID of the attempt that produced the result of each item of a task, in this or an earlier workflow."""
     task = live.tasks[name]
-    return [
-        (live.row.id, name, number if task.vertex.spec.is_fanout else -1, item.number)
-        if (origin := item.origin) is None
-        else (origin.workflow, origin.task, origin.item, origin.attempt)
-        for number, item in enumerate(task.items)
-    ]
+    origins: list[tuple[int, str, int, int]] = []
+    for number, item in enumerate(task.items):
+        origin = item.origin
+        if origin is None:
+            index = number if task.vertex.spec.is_fanout else -1
+            origins.append((live.row.id, name, index, item.number))
+        else:
+            origins.append((origin.workflow, origin.task, origin.item, origin.attempt))
+    return origins

@@ -94,7 +94,9 @@ class ResultCache:
         if excess_count <= 0 and excess_bytes <= 0:
             return ()
         counts = {name: len(keys) + (name == team) for name, keys in self._team_keys.items()}
-        sizes = {name: size + more_bytes * (name == team) for name, size in self._team_bytes.amounts.items()}
+        sizes = dict(self._team_bytes.amounts)
+        if team in sizes:
+            sizes[team] += more_bytes
         remaining = {name: iter(keys.items()) for name, keys in self._team_keys.items()}
         oldest = {name: next(keys) for name, keys in remaining.items()}
         evicted = []
@@ -112,7 +114,11 @@ class ResultCache:
 
     def keep(self, key: str, result: Result, team: str = "", project: str = "", expires_at_ms: int = 0) -> bytes:
         """Store a result, replacing any result with the same key, and return its encoded row."""
-        more = (team, project, expires_at_ms) if project else (team,) if team else ()  # as in formats 6, 5 and 3
+        more: tuple[str | int, ...] = ()  # as in format 3
+        if project:
+            more = (team, project, expires_at_ms)  # as in format 6
+        elif team:
+            more = (team,)  # as in format 5
         row = _encode((self._next_number, result, *more))
         self._put(key, row)
         return row

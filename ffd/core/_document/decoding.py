@@ -191,7 +191,9 @@ class _Cleaner:
         elif cls is raw.RawRole and key in raw.RawTask.__struct_fields__ and key != "gang":
             hint = "this field applies to all gang roles: move it to the task, next to `roles`"
         elif cls is raw.RawTask and key in ("service", "ports", "ready", "restart"):
-            hint = "this field belongs to a gang role under `roles`" + "; did you mean `retry`?" * (key == "restart")
+            hint = "this field belongs to a gang role under `roles`"
+            if key == "restart":
+                hint += "; did you mean `retry`?"
         elif (cls is raw.RawTask and key in _NESTED) or (cls is raw.RawRole and _NESTED.get(key) == "resources"):
             hint = f"move this field under `{_NESTED[key]}`"
         elif _FIELD_SYNONYMS.get(key) in known:

@@ -318,6 +318,6 @@ def _window(line: str, column: int) -> tuple[str, int]:
     """Crop a source line around `column`, and return the printable excerpt and the caret's position in it."""
     start = 0 if len(line) <= _SHOWN_COLUMNS else max(0, min(column - _SHOWN_COLUMNS // 2, len(line) - _SHOWN_COLUMNS))
     part = line.rstrip("\r\n")[start : start + _SHOWN_COLUMNS]
-    excerpt = "".join(char if clean(char) == char else " " if char == "\t" else "?" for char in part)
+    excerpt = "".join(char if clean(char) == char else "?" for char in part.replace("\t", " "))
     caret = min(column - start, len(excerpt))
     return ("..." + excerpt, caret + 3) if start else (excerpt, caret)

@@ -47,9 +47,8 @@ class _Drawing:
         above, self._current_lane = self._current_lane, self._lane_of(name)
         if is_root and self._is_leaf and above == self._current_lane:  # Separate unconnected nodes.
             self.lines.append(" ".join("│" if target and target != name else " " for target in self.lanes).rstrip())
-        cells = [
-            NODE if lane == self._current_lane else "│" if target else " " for lane, target in enumerate(self.lanes)
-        ]
+        cells = ["│" if target else " " for target in self.lanes]
+        cells[self._current_lane] = NODE
         self.lines.append(" ".join(cells).rstrip() + "  " + label)
         self.lanes[self._current_lane] = ""
 

@@ -84,7 +84,9 @@ def _long_form(
     if raw is None:
         return None
     default = None if raw.default is msgspec.UNSET else raw.default
-    sample = default if default is not None else (raw.enum[0] if raw.enum else "")
+    sample: object = default
+    if default is None:
+        sample = raw.enum[0] if raw.enum else ""
     kind = _INFERRED.get(type(sample), "string") if raw.type is msgspec.UNSET else raw.type
     has_default = raw.default is not msgspec.UNSET
     if raw.required is True and has_default:

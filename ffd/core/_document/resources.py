@@ -86,7 +86,11 @@ class ResourceReader:
         return tuple(sorted((key, self.faults.text_of(value, (*path, key))) for key, value in raw.labels.items()))
 
     def gang(self, name: str, raw: int | RawGang, path: Path, known: Mapping[str, bool]) -> Gang:
-        replicas = raw if isinstance(raw, int) else raw.replicas if isinstance(raw.replicas, int) else 1
+        replicas = 1
+        if isinstance(raw, int):
+            replicas = raw
+        elif isinstance(raw.replicas, int):
+            replicas = raw.replicas
         if replicas > self.limits.replicas_count:
             limit = f"{self.limits.replicas_count} (limit replicas_count)"
             self.faults.add(path, f"the gang has {replicas} replicas, but the maximum is {limit}", code="limit")
@@ -130,7 +134,12 @@ class ResourceReader:
         return ("any" if topology.level is UNSET else topology.level), topology.mode != "preferred", with_
 
     def retry(self, raw: int | RawRetry, path: Path) -> Retry:
-        count = raw if isinstance(raw, int) else int(raw.window is UNSET) if raw.max is UNSET else raw.max
+        if isinstance(raw, int):
+            count = raw
+        elif raw.max is not UNSET:
+            count = raw.max
+        else:
+            count = 1 if raw.window is UNSET else 0
         if count > self.limits.retries_count:
             limit = f"{self.limits.retries_count} (limit retries_count)"
             self.faults.add(path, f"the task allows {count} retries, but the maximum is {limit}", code="limit")

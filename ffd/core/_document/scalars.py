@@ -128,9 +128,12 @@ def gpu_request(value: object) -> tuple[int, int, str]:
     if isinstance(value, float) and 1 <= value < 10_000 and value.is_integer():  # Some generators write 8 as 8.0.
         value = int(value)
     match = _GPU_FRACTION.fullmatch(value) if isinstance(value, str) else None
-    if not isinstance(value, float) and match is None:
+    if isinstance(value, float):
+        fraction = value
+    elif match is not None:
+        fraction = float(match.group(2))
+    else:
         return _whole_gpu_request(value)
-    fraction = value if isinstance(value, float) else float(match.group(2)) if match else 0.0
     millis = round(fraction * 1_000) if 0 < fraction < 1 else 0
     if 1 <= millis <= 999 and abs(fraction * 1_000 - millis) < 1e-6:
         return 1, millis, match.group(1) if match else ""

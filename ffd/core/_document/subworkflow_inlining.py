@@ -582,12 +582,10 @@ def as_cel(value: Any, binding: Mapping[str, Any]) -> str:
     are replaced by their values in `binding`.
     """
     if isinstance(value, dict) and set(value) == {"$cel"}:
-        parts = [
-            renamed(part, lambda name: _literal(binding[name]) if name in binding else name)
-            if index % 2 and any(name in binding for name in references(part))
-            else part
-            for index, part in enumerate(value["$cel"])
-        ]
+        parts = list(value["$cel"])
+        for index, part in enumerate(parts):
+            if index % 2 and any(name in binding for name in references(part)):
+                parts[index] = renamed(part, lambda name: _literal(binding[name]) if name in binding else name)
         if len(parts) == 3 and not parts[0] and not parts[2]:
             return parts[1]
         texts = (f"string({part})" if index % 2 else _literal(part) for index, part in enumerate(parts) if part)

@@ -280,7 +280,8 @@ class _Builder:
             inner, offset = f"[{target},".ljust(call.inner_start - call.start + 1) + f"{inner}]", call.start - 1
         has_start = call.function == "range" and call.commas == 1
         if has_start:
-            inner, offset = f"[{inner}]", offset - 1
+            inner = f"[{inner}]"
+            offset = offset - 1
         names = read(inner).names
         try:
             argument = _compile(inner, tuple((name, self.types[name]) for name in names), "any")

@@ -58,7 +58,11 @@ def _location(live: LiveWorkflow, name: str, number: int, root: CheckpointRoot) 
     relative = f"{live.row.id}/{name}.{number}.checkpoint{f'.{generation}' if generation else ''}"
     if root.claim:
         managed = f"{relative} on the volume claim {root.claim}"
-        return managed if owner == "ffd" else own if owner == "user" else f"{own} if that is on a volume, or {managed}"
+        if owner == "ffd":
+            return managed
+        if owner == "user":
+            return own
+        return f"{own} if that is on a volume, or {managed}"
     if owner == "ffd" or (owner == "unknown" and root.directory and not workdir.startswith("/")):
         return f"{root.directory}/{relative}" if root.directory else ""
     return own

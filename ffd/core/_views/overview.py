@@ -76,7 +76,8 @@ def _tenant_uses(state: State, resource: str, is_visible: Callable[[str], bool])
         children = [child for child in tenant.children.values() if USER_SEPARATOR not in child.path]
         has_own_work = _workflow_count(tenant) > sum(map(_workflow_count, children))
         weights = sum(child.row.weight_millis for child in children if _workflow_count(child))
-        weights += tenant.row.weight_millis * has_own_work
+        if has_own_work:
+            weights += tenant.row.weight_millis
         stack += [
             (child, entitled * child.row.weight_millis // weights if _workflow_count(child) else 0)
             for child in children

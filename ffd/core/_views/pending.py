@@ -170,7 +170,11 @@ def _not_queued(state: State, is_visible: Callable[[str], bool]) -> Iterator[Pen
             if task_state == "unapproved":
                 yield _group(CAUSES["approval"], live, name, -1, 1, is_estimate)
             elif task_state == "open" and (is_held or task.backlog) and not live.is_aborted(name):
-                reason = "workflow" if live.row.state == "suspended" else "tenant" if is_held else "max_parallel"
+                reason = "max_parallel"
+                if live.row.state == "suspended":
+                    reason = "workflow"
+                elif is_held:
+                    reason = "tenant"
                 if count := _ready_count(task) if is_held else len(task.backlog or ()):
                     is_large = is_held and task.left > MAX_COUNTED_ENTRIES
                     yield _group(CAUSES[reason], live, name, -1, count, is_estimate or is_large)

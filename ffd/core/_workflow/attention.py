@@ -59,7 +59,8 @@ def failure_warning(row: Workflow, item: Item, now_ms: int) -> _Attention | None
 
     An attempt that ran for ten minutes appeared to work, so the usual time between checkpoints is deducted.
     """
-    progress, cause = item.last_progress, item.cause
+    progress = item.last_progress
+    cause = item.cause
     if progress is None:  # Even without any progress, a gang can retry on a suspect node for a day.
         progress = replace(NO_PROGRESS, failed_at_ms=suspected_at_ms(item))
     if not progress.failed_at_ms or row.state != "running":

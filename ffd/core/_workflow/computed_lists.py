@@ -73,7 +73,8 @@ class ListEvaluator:
 
     def add(self, join: str) -> None:
         """Evaluate the list of the task `join`. Raise `ExprError`, and add nothing, if it is invalid or too large."""
-        live, meter = self._live, Meter()
+        live = self._live
+        meter = Meter()
         copy = live.dag.computed.templates[join]
         template = copy.template
         assert template is not None
@@ -218,7 +219,11 @@ def _with_dag(live: LiveWorkflow, dag: Dag, params: dict[str, Any]) -> LiveWorkf
 
 def outdated_lists(dag: Dag, rerun: Container[str]) -> dict[str, None]:
     """Return the joins whose lists must be computed again if the tasks in `rerun` run again."""
-    return {join: None for producer, joins in dag.computed.lists_from.items() if producer in rerun for join in joins}
+    outdated: dict[str, None] = {}
+    for producer, joins in dag.computed.lists_from.items():
+        if producer in rerun:
+            outdated.update(dict.fromkeys(joins))
+    return outdated
 
 
 def discarded_tasks(dag: Dag, rerun: Container[str]) -> dict[str, None]:

@@ -203,9 +203,9 @@ def referenced_tasks(live: LiveWorkflow, task: Task) -> list[str]:
     expanded: dict[str, Task] = {task.name: task}
     readers = [task]
     for _ in range(MAX_HOPS):
-        names = [
-            name.split(".") for reader in readers for name in _variables(live, reader) if name.startswith("tasks.")
-        ]
+        names: list[list[str]] = []
+        for reader in readers:
+            names += [name.split(".") for name in _variables(live, reader) if name.startswith("tasks.")]
         readers = []
         for parts in names:
             if parts[1] in live.tasks:

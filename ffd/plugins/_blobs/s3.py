@@ -143,7 +143,11 @@ class S3BlobStore:
     async def get(self, key: str, start: int = 0, end: int | None = None) -> bytes:
         path = self._path(key)
         if end is None or start < end:
-            options: Any = {"range": (start, end)} if end is not None else {"range": {"offset": start}} if start else {}
+            options: Any = {}
+            if end is not None:
+                options["range"] = (start, end)
+            elif start:
+                options["range"] = {"offset": start}
             with self._errors():
                 try:
                     response = await obstore.get_async(self._store, path, options=options)

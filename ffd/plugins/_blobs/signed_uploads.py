@@ -135,7 +135,10 @@ async def probe(
     """
     name = f"probe/{secrets.token_hex(8)}"
     source, target = f"{name}-source", f"{name}-target"
-    misuses = (*MISUSES, *(SIZE_MISUSES if has_quota else ())) if only is None else only
+    misuses = only
+    if misuses is None:
+        size_misuses = SIZE_MISUSES if has_quota else ()
+        misuses = (*MISUSES, *size_misuses)
 
     async def is_stored(misuse: Misuse, further: Mapping[str, str]) -> bool:
         upload = await sign(target, _hex_digest(_RIGHT), misuse.signed_size, further)

@@ -338,7 +338,11 @@ class DumpFile:
             late = {each for each in self._overdue if not _has_sigurg(_status(*each), "SigPnd")}
             if not late and text.count(HEADER) <= 1:
                 frames = parse(text)
-                return frames, "" if frames else "it is not running Python code" if text else SIGNAL_TAKEN
+                if frames:
+                    return frames, ""
+                if text:
+                    return frames, "it is not running Python code"
+                return frames, SIGNAL_TAKEN
             self._overdue -= late
             time.sleep(SILENCE_S)
 

@@ -193,7 +193,8 @@ def warn(message: str) -> None:
 
     It bypasses the `warnings` module, which many training programs silence or turn into errors.
     """
-    printed, frame = current_draft().warnings, user_frame()[0]
+    printed = current_draft().warnings
+    frame = user_frame()[0]
     if message not in printed:
         printed.add(message)
         notice(f"warning: {os.path.relpath(frame.f_code.co_filename)}:{frame.f_lineno}: {message}")
@@ -268,7 +269,8 @@ class TaskFunction:
         self, args: tuple[Any, ...], kwargs: Mapping[str, Any], fan_out: Mapping[str, Any]
     ) -> tuple[str, dict[str, Any]]:
         """Return the name and the fields of a task that calls the function."""
-        function, draft = self._function, current_draft()
+        function = self._function
+        draft = current_draft()
         from ffd.sdk._authoring.call_targets import target_of
         from ffd.sdk._authoring.pickled_arguments import check_pickled_argument
 
@@ -303,7 +305,9 @@ class TaskFunction:
                 inputs[path] = {"uri": inputs[path], "read_only": True}
         if "outputs" in fields:
             _refuse_pickled_results(own_name, hints)
-        results = {} if "outputs" in fields else call.stored_results() if is_typed else _results_of(function, hints)
+        results = {}
+        if "outputs" not in fields:
+            results = call.stored_results() if is_typed else _results_of(function, hints)
         if results and not is_typed:
             call.warn_of_results()
         files = {name: {"path": f"{OUTPUTS_DIR}/{name}", "store": True} for name in results if results[name] is File}
@@ -314,7 +318,11 @@ class TaskFunction:
                 fields[key] = {**fields.get(key, {}), **added}
         name = fields.pop("name", own_name)
         is_wrapped = inputs or files or (results and _is_open(hints["return"]))
-        method = ".with_types" if is_typed else ".with_files" if is_wrapped else ""
+        method = ""
+        if is_typed:
+            method = ".with_types"
+        elif is_wrapped:
+            method = ".with_files"
         return name, dict(call=target + method, **fields)
 
     def _is_same_task(self, other: object) -> bool:
@@ -349,7 +357,11 @@ class TaskFunction:
             return {"result": result}
         if PICKLED in result_hints(hints).values():
             result = store_pickles(result, hints, places, own_name)
-        outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
+        outputs: dict[str, Any] = {}
+        if isinstance(result, dict):
+            outputs = dict(result)
+        elif result is not None:
+            outputs = {"result": result}
         for name, kind in _results_of(self._function, hints).items():
             path = outputs.pop(name, None) if kind is File else None
             if path is not None:
@@ -432,7 +444,8 @@ def map_fields(
         elif keeps_names and contains_file(values) and not is_pickled(kind):
             fan_out["foreach"], arguments[name] = _indexed_files(values, is_workflow)
         else:
-            fan_out["foreach"], arguments[name] = Value(cel(values)), Value("item", contains_file(values), kind)
+            fan_out["foreach"] = Value(cel(values))
+            arguments[name] = Value("item", contains_file(values), kind)
     return fan_out, arguments
 
 
@@ -600,7 +613,9 @@ def hints_of(owner: Any) -> dict[str, Any]:
 def result_hints(hints: Mapping[str, Any]) -> dict[str, Any]:
     """Return the type of each of a function's outputs, according to the return annotation in its `hints`."""
     kind = hints.get("return", type(None))
-    return hints_of(kind) if hasattr(kind, "__total__") else {} if kind is type(None) else {"result": kind}
+    if hasattr(kind, "__total__"):  # a TypedDict
+        return hints_of(kind)
+    return {} if kind is type(None) else {"result": kind}
 
 
 def _results_of(function: Callable[..., Any], hints: Mapping[str, Any]) -> dict[str, Any]:

@@ -162,7 +162,9 @@ def members(hint: Any) -> list[Any]:
         return [member for each in options for member in members(each)]
     if origin is None and (aliased := getattr(hint, "__supertype__", None) or getattr(hint, "__value__", None)):
         return members(aliased)
-    return [] if hint in (None, type(None)) else [object if hint is Any else hint]
+    if hint in (None, type(None)):
+        return []
+    return [object if hint is Any else hint]
 
 
 @functools.cache
@@ -270,7 +272,11 @@ def _member_arrives(hint: Any, value: Any, outer: tuple[Any, ...]) -> bool:
         return all(arrives_as_annotated(each, value, outer) for each in hints)
     if isinstance(value, dict) and hasattr(cls, "__total__"):
         return all(arrives_as_annotated(each, value.get(name)) for name, each in _field_hints(cls).items())
-    groups = [value, value.values()] if isinstance(value, dict) else [value] if isinstance(value, (list, tuple)) else []
+    groups: list[Any] = []
+    if isinstance(value, dict):
+        groups = [value, value.values()]
+    elif isinstance(value, (list, tuple)):
+        groups = [value]
     return all(arrives_as_annotated(each, element) for each, group in zip(hints, groups) for element in group)
 
 

@@ -31,7 +31,11 @@ def possible_matches(key: str | list[Any] | tuple[Any, ...], collection: Iterabl
     with suppress(TypeError):  # Not all elements are strings.
         if isinstance(key, str) and _are_constant(key, elements):
             return []
-    kind = str if isinstance(key, str) else list if isinstance(key, list) else tuple
+    kind: type = tuple
+    if isinstance(key, str):
+        kind = str
+    elif isinstance(key, list):
+        kind = list
     comparable = _of_kind(dict(enumerate(elements)), kind)
     return [elements[index] for index in sorted(_narrow(key, comparable))]
 

@@ -144,7 +144,9 @@ class PartialText:
             return True
         if not isinstance(given, (Position, Length)):
             return False
-        start, bound = 0, bound + len(self.text) * (bound < 0)
+        if bound < 0:
+            bound += len(self.text)
+        start = 0
         for piece, value in zip(self.pieces, (*self.values, None)):
             if start + (not may_touch) <= bound <= start + len(piece):
                 return True

@@ -97,7 +97,11 @@ class TypedCall:
             result, hints = conversion.convert(returned, result, f"the result of {self._name}", to_json=True), {}
             if "result" in declared:  # Otherwise, the task has its own `outputs`.
                 return {"result": result}
-        outputs = dict(result) if isinstance(result, dict) else {} if result is None else {"result": result}
+        outputs: dict[str, Any] = {}
+        if isinstance(result, dict):
+            outputs = dict(result)
+        elif result is not None:
+            outputs = {"result": result}
         for name, hint in hints.items():
             if hint is File and f"FFD_ARTIFACT_{name}" in places:
                 path = outputs.pop(name, None)

@@ -22,7 +22,9 @@ _NAME = re.compile(r"[a-z][a-z0-9_]{0,62}")
 _ARTIFACT = re.compile(r"(tasks\.\w+\.(?:succeeded\.)?artifacts\.\w+)\.uri((?:\[[^+]*\])?)")
 _ONE_EXPRESSION = re.compile(r"\$\{\{((?:(?!\$\{\{).)*)\}\}", re.DOTALL)
 _VARIABLE = re.compile(r"\b(?:params|tasks)\.[\w.]+")
-_EXPRESSION_BYTES, _VARIABLES_COUNT = 4_096, 64  # the daemon's limits for one expression
+# The daemon's limits for one expression.
+_EXPRESSION_BYTES = 4_096
+_VARIABLES_COUNT = 64
 
 
 class Results:
@@ -134,7 +136,8 @@ class WorkflowStep(Step):
         return super().__getattr__(name)
 
     def __getitem__(self, name: str) -> Value:
-        results, fields = self._results, self._fields
+        results = self._results
+        fields = self._fields
         if name in results.ignored:
             reason = results.ignored[name]
             warn(f"{self._name} does not return `{name}`, so ffd looks for a task with that output; {reason}")

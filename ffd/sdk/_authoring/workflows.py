@@ -48,7 +48,8 @@ class Workflow:
 
     def __init__(self, function: Callable[..., Any], fields: Mapping[str, Any]) -> None:
         self.__doc__ = function.__doc__
-        self._function, self._fields = function, {"name": function.__name__, "code": ".", **fields}
+        self._function = function
+        self._fields = {"name": function.__name__, "code": ".", **fields}
 
     def __call__(self, *args: Any, **kwargs: Any) -> typing.NoReturn:
         name = self._function.__name__
@@ -115,7 +116,8 @@ class Workflow:
         return document
 
     def _new_draft(self, code_dir: str) -> Draft:
-        function, code = self._function, self._fields["code"]
+        function = self._function
+        code = self._fields["code"]
         path = function.__code__.co_filename
         directory = code.get("path", ".") if isinstance(code, dict) else code
         root = os.path.realpath(os.path.join(os.path.dirname(path), directory))
@@ -138,7 +140,8 @@ class Workflow:
         from ffd.sdk._authoring.string_watch import is_project_file, watching_strings
         from ffd.sdk._authoring.workflow_results import Results, results_of
 
-        function, path = self._function, self._function.__code__.co_filename
+        function = self._function
+        path = self._function.__code__.co_filename
         params, values = _params_of(function)
         params.update({name + OUTPUT_SUFFIX: {"type": "json", "required": True} for name in named_files})
         header = {**({"params": params} if params else {}), **self._fields, "code": draft.code}
@@ -183,8 +186,10 @@ class WorkflowCall:
         from ffd.sdk._authoring.file_names import OUTPUT_SUFFIX, names_of
         from ffd.sdk._authoring.pickled_arguments import check_pickled_argument
 
-        parent, function = current_draft(), self._included._function
-        signature, hints = inspect.signature(function), hints_of(function)
+        parent = current_draft()
+        function = self._included._function
+        signature = inspect.signature(function)
+        hints = hints_of(function)
         try:
             bound = signature.bind(*args, **kwargs)
         except TypeError as error:
@@ -219,7 +224,9 @@ def workflow(function: Callable[..., Any] | None = None, /, **fields: Any) -> An
 
     `code` is relative to the function's file, and is "." by default.
     """
-    return Workflow(function, fields) if function else lambda function: Workflow(function, fields)
+    if function:
+        return Workflow(function, fields)
+    return lambda function: Workflow(function, fields)
 
 
 def _callers_of(name: str) -> tuple[str, ...]:
@@ -249,7 +256,9 @@ def _as_json(header: Mapping[str, Any], draft: Draft) -> str:
 
 def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, Value]]:
     """Return the declaration and the placeholder of each parameter of a workflow function."""
-    hints, params, values = hints_of(function), {}, {}
+    hints = hints_of(function)
+    params = {}
+    values = {}
     for name, parameter in inspect.signature(function).parameters.items():
         is_required = parameter.default is parameter.empty
         hint = hints.get(name, None if is_required else type(parameter.default))
@@ -289,7 +298,9 @@ def _pickled_param(function: Callable[..., Any], parameter: inspect.Parameter, h
 def _without_optional(hint: Any) -> Any:
     """Return `T` for `T | None`, and any other annotation as it is."""
     others = [each for each in typing.get_args(hint) if each is not type(None)]
-    return others[0] if typing.get_origin(hint) in UNIONS and len(others) == 1 else hint
+    if typing.get_origin(hint) in UNIONS and len(others) == 1:
+        return others[0]
+    return hint
 
 
 def _check_optional(function: Callable[..., Any], name: str, hint: Any) -> None:

@@ -176,7 +176,9 @@ class Archive:
 
     def _mode(self, name: str) -> int:
         mode = self._entries[name].external_attr >> 16
-        return _LINK if stat.S_ISLNK(mode) else _EXECUTABLE if mode & stat.S_IXUSR else _FILE
+        if stat.S_ISLNK(mode):
+            return _LINK
+        return _EXECUTABLE if mode & stat.S_IXUSR else _FILE
 
     def _chunks(self, name: str) -> Iterator[bytes]:
         """Yield an entry's content. `zipfile` stops at the declared size and verifies the checksum."""

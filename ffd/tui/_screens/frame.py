@@ -197,9 +197,11 @@ class Frame(Screen[None], inherit_bindings=False):
             if binding.show and binding.description not in shown:
                 shown[binding.description] = Part(binding.description, key=self.app.get_key_display(binding))
         order = sorted(shown.values(), key=lambda part: (part.text == "back", part.text != "open"))
-        return [
-            part._replace(worth=(part.text in NAVIGATION_KEYS) * len(order) - index) for index, part in enumerate(order)
-        ]
+        ranked = []
+        for index, part in enumerate(order):
+            bonus = len(order) if part.text in NAVIGATION_KEYS else 0
+            ranked.append(part._replace(worth=bonus - index))
+        return ranked
 
     def on_lines_moved(self) -> None:
         self.update_frame()
@@ -327,9 +329,10 @@ def connection(feed: Feed, name: str, now_ms: int) -> list[Part]:
     parts = [Part(f"ffd {name}".rstrip(), _state_styles.KEY, worth=8)]
     if feed.status is not None:
         status = feed.status
+        noun = "workflow" if status.workflow_count == 1 else "workflows"
         parts += [
             Part(status.degraded, _state_styles.WARNING, worth=7),
-            Part(f"{status.workflow_count:,} workflow{'s' * (status.workflow_count != 1)}", worth=3),
+            Part(f"{status.workflow_count:,} {noun}", worth=3),
             Part(f"{status.running_count:,} running", worth=5),
             Part(f"{status.ready_count:,} queued", worth=4),
             Part(f"{status.role} {status.epoch}", worth=1),

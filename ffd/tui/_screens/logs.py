@@ -105,7 +105,8 @@ class Logs(Pager):
         page = self._tasks.get(lines.task)
         item = f"[{lines.item}]" if page is None or page.fanout else ""
         attempt = f"#{lines.attempt}" if lines.attempt > 1 else ""
-        rank = f":{lines.rank}" if page is None or page.replicas > 1 or lines.rank else ""
+        shows_rank = page is None or page.replicas > 1 or lines.rank != 0
+        rank = f":{lines.rank}" if shows_rank else ""
         return f"{lines.task}{item}{attempt}{rank}{role_suffix(page.roles, lines.rank) if page else ''}"
 
     def facts(self) -> list[Part]:

@@ -127,7 +127,11 @@ class Metrics(Frame):
     def cli_command(self) -> str:
         if self._found is None or not self._found.curves:
             return ""
-        flags = ["--log"] * self._is_log + ["--desc"] * self._is_descending
+        flags = []
+        if self._is_log:
+            flags.append("--log")
+        if self._is_descending:
+            flags.append("--desc")
         return shlex.join(["ffd", "metrics", *self._found.refs, "--name", self._metric, *flags])
 
     def facts(self) -> list[Part]:

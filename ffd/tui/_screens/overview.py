@@ -174,7 +174,8 @@ class Overview(Frame):
             else:
                 self._wanted_lines.pop(name, None)
         if "map" in wanted and self._map.map.gpu_nodes:
-            wanted["map"] = max(len(self._map.map.racks), len(self._map.map.gpu_nodes) // 6 + 1) + 2 * is_framed
+            frame_lines = 2 if is_framed else 0
+            wanted["map"] = max(len(self._map.map.racks), len(self._map.map.gpu_nodes) // 6 + 1) + frame_lines
         placed = _overview_layout.regions(width, height, wanted)
         if placed != self._placed:
             self._placed = placed

@@ -130,11 +130,16 @@ PENDING = Listing(
 
 
 def pending_total(groups: Sequence[PendingGroup]) -> str:
-    tasks, millis = sum(group.task_count for group in groups), sum(group.gpu_millis for group in groups)
+    tasks = sum(group.task_count for group in groups)
+    millis = sum(group.gpu_millis for group in groups)
+    if not tasks:
+        return ""
     about = "~" if any(group.is_estimate for group in groups) else ""
     at_least = "" if all(group.example for group in groups) else "+"  # the requests of the other groups are unknown
-    gpus = f", {amount(millis)}{at_least} GPU{'s' * (millis != 1_000)}" if millis else ""
-    return f"{about}{tasks:,} task{'s' * (tasks != 1)}{gpus}" if tasks else ""
+    gpu_noun = "GPU" if millis == 1_000 else "GPUs"
+    gpus = f", {amount(millis)}{at_least} {gpu_noun}" if millis else ""
+    task_noun = "task" if tasks == 1 else "tasks"
+    return f"{about}{tasks:,} {task_noun}{gpus}"
 
 
 class CauseLine(NamedTuple):

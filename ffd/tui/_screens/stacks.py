@@ -35,7 +35,8 @@ class Stacks(Report):
 
     def cli_command(self) -> str:
         ref = getattr(self.found, "ref", "")
-        return f"ffd stack {formatting.quoted(ref)}{' --full' * self._is_full}" if ref else ""
+        option = " --full" if self._is_full else ""
+        return f"ffd stack {formatting.quoted(ref)}{option}" if ref else ""
 
     async def _follow(self) -> None:
         self._prose.set_placeholder("reading the stacks")

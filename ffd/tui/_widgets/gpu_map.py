@@ -45,7 +45,8 @@ def gpu_symbols(node: NodePage) -> str:
     free_millis = node.gpu_free_millis or (1_000,) * node.gpu_count
     if free == "✗":
         return free * len(free_millis)
-    return "".join("█" if not millis else free if millis == 1_000 else "▓" for millis in free_millis)
+    symbols = {0: "█", 1_000: free}
+    return "".join(symbols.get(millis, "▓") for millis in free_millis)
 
 
 def node_symbol(node: NodePage) -> str:

@@ -52,11 +52,18 @@ def chart(values: Sequence[int], top: int, window_count: int, width: int, height
     """
     padded = [-1] * (window_count - len(values)) + list(values[-window_count:])
     levels = []
-    highest = 8 * height - 1 - 2 * (height > 1)  # leaves a gap below the chart above
+    highest = 8 * height - 1
+    if height > 1:
+        highest -= 2  # leaves a gap below the chart above
     for column in range(width):
         start = column * window_count // width
         value = max(padded[start : max(start + 1, (column + 1) * window_count // width)])
-        levels.append(0 if value < 0 else 1 if not value else max(2, round(highest * value / top)))
+        if value < 0:
+            levels.append(0)
+        elif not value:
+            levels.append(1)
+        else:
+            levels.append(max(2, round(highest * value / top)))
     return ["".join(BLOCKS[max(0, min(8, level - 8 * row))] for level in levels) for row in reversed(range(height))]
 
 

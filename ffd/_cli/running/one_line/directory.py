@@ -80,7 +80,8 @@ def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
         notes.append(
             f"only this directory is copied; if the program needs the rest of the repository, add --code {top}"
         )
-    program, missing = job.command[0], _missing_paths(job, tree, start, [*shared, *copies.values()])
+    program = job.command[0]
+    missing = _missing_paths(job, tree, start, [*shared, *copies.values()])
     if shares_files and "/" in program and program in missing:
         missing.remove(program)
         program = os.path.normpath(os.path.join(start, program))

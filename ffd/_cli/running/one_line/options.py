@@ -160,7 +160,7 @@ class OneLineCommand(ClientCommand):
             first = first[0]
         if not isinstance(first, str):
             return False
-        if first.endswith(".py"):  # A script, unless the option is a misspelling of one of ours.
+        if first.endswith(".py"):  # A script, unless the option is a misspelling of one of ffd's options.
             from difflib import get_close_matches
 
             return not get_close_matches(flag, [name for param in self.params for name in param.opts], cutoff=0.85)

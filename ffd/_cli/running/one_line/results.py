@@ -100,7 +100,12 @@ def print_next_steps(workflow: Workflow, handle: str) -> None:
 
 def _items_command(workflow: Workflow, handle: str) -> str:
     job = workflow.job
-    return f"items {handle}" + (f" --sort {job.objective}{' --desc' * job.is_maximized}" if job.objective else "")
+    command = f"items {handle}"
+    if job.objective:
+        command += f" --sort {job.objective}"
+        if job.is_maximized:
+            command += " --desc"
+    return command
 
 
 async def _print_location(client: Client, ref: str) -> None:

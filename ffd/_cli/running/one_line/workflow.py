@@ -185,5 +185,11 @@ class _Dumper(yaml.SafeDumper):
             return super().represent_data(data)
         data.encode()  # An argument that is not UTF-8 raises an error that the CLI reports.
         is_script = data.endswith("\n") and data.replace("\n", "").isprintable()
-        style = "|" if is_script else '"' if not data.isprintable() else "'" if re.match(r"[-+.]*\d", data) else None
+        style = None
+        if is_script:
+            style = "|"
+        elif not data.isprintable():
+            style = '"'
+        elif re.match(r"[-+.]*\d", data):
+            style = "'"
         return self.represent_scalar("tag:yaml.org,2002:str", data, style)

@@ -426,7 +426,8 @@ class Allocations:
 
     def note(self) -> str:
         """Describe the requests that are not fulfilled, for `ffd why`."""
-        now_s, alike = time.monotonic(), dict[object, list[str]]()
+        now_s = time.monotonic()
+        alike: dict[object, list[str]] = {}
         for job in self.jobs.values():
             if job.is_starting(now_s):
                 request = self._request_text(job)
@@ -471,7 +472,8 @@ def _dismiss(worker: Worker) -> None:
 
 
 def _holding(job: Job, now_s: float) -> Holding:
-    size, left_ms = job.granted_size, int(1000 * (job.ends_at_s - now_s)) - protocol.END_MARGIN_MS
+    size = job.granted_size
+    left_ms = int(1000 * (job.ends_at_s - now_s)) - protocol.END_MARGIN_MS
     gone_count = sum(not each.is_alive or each.is_revoked for each in job.workers.values())
     idle = [(each.name, each.hello.node, left_ms) for each in job.workers.values() if each.hello and _is_idle(each)]
     return Holding(

@@ -155,9 +155,10 @@ async def list_nodes(with_hidden: bool = False) -> str:
         if os.environ.get(name):
             raise SlurmError(f"{name} is set, but ffd can only use this machine's default cluster; unset it", False)
     options = ("--noheader", "--Node", "--format=%N|%o|%P|%a|%l|%s|%c|%m|%G|%f")
-    parts = [await run("sinfo", *options, *["--all"] * with_hidden)]
+    scope = ["--all"] if with_hidden else []
+    parts = [await run("sinfo", *options, *scope)]
     try:  # sinfo does not show the limits on CPUs and memory
-        parts.append(await run("scontrol", "--oneliner", *["--all"] * with_hidden, "show", "partition"))
+        parts.append(await run("scontrol", "--oneliner", *scope, "show", "partition"))
         parts += [match[0] for match in _CLUSTER_SETTING.finditer(await run("scontrol", "show", "config"))]
     except SlurmError as error:
         if error.is_temporary:
@@ -210,7 +211,10 @@ def parse_nodes(listing: str) -> list[SlurmNode]:
 def _number(text: str) -> int:
     """Parse a number that sinfo may have abbreviated, such as `1.50K`. Return 0 for a word such as `infinite`."""
     match = re.match(r"(\d+(?:\.\d+)?)(K?)", text)
-    return int(float(match[1]) * (1024 if match[2] else 1)) if match else 0
+    if not match:
+        return 0
+    factor = 1024 if match[2] else 1
+    return int(float(match[1]) * factor)
 
 
 def time_ms(text: str) -> int:

@@ -326,5 +326,10 @@ def _times_ms(waiting: _BatchWaiting, pool: Pool) -> tuple[int, int]:
         wanted_ms = min(wanted_ms, max(waiting.timeout_ms, waiting.needed_ms))
     wanted_ms = math.ceil((wanted_ms + overhead_ms(2 * wanted_ms + MINUTE_MS)) / MINUTE_MS) * MINUTE_MS
     is_long = waiting.duration_ms or waiting.needed_ms > usable_ms(USUAL_TIME_MS)
-    time_ms = min(max_ms, max(USUAL_TIME_MS, wanted_ms if is_long else 0)) if max_ms >= UNLIMITED_MS else max_ms
+    if max_ms < UNLIMITED_MS:
+        time_ms = max_ms
+    elif is_long:
+        time_ms = min(max_ms, max(USUAL_TIME_MS, wanted_ms))
+    else:
+        time_ms = min(max_ms, USUAL_TIME_MS)
     return time_ms, wanted_ms if waiting.duration_ms and wanted_ms < time_ms else 0

@@ -169,7 +169,9 @@ class SlurmRuntime:
             for path in (own_dir, f"{self._state_dir}/runs", self._store_dir, self._runs_dir, jobs_dir):
                 await on_shared_disk(os.makedirs, path, 0o700, True)
             nodes = await _nodes_of_cluster(f"{self._state_dir}/slurm/sinfo", bool(self._settings.pools))
-            pools = pools_of(self._settings, nodes) + [login_node.POOL] * self._settings.build_on_login_node
+            pools = pools_of(self._settings, nodes)
+            if self._settings.build_on_login_node:
+                pools = [*pools, login_node.POOL]
             allocations = Allocations(self._settings, pools, jobs_dir, f"ffd-{self._store_id[:8]}-", self._on_change)
             allocations.is_prepared = self._preparations.is_done
             await on_shared_disk(allocations.load)

@@ -24,7 +24,8 @@ def has_saved_nothing(runs_dir: str, launch: Launch, rank: int, since_s: float) 
 
 
 def _is_unchanged(root: str, since_s: float) -> bool:
-    pending, count = [root], 0
+    pending = [root]
+    count = 0
     while pending:
         with os.scandir(pending.pop()) as entries:
             for entry in entries:

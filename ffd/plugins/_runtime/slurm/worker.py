@@ -342,7 +342,8 @@ class Worker:
         replica = self._running.get(key)
         if replica is None or replica.launch is None or replica.interrupt is None:
             return
-        interrupt, ran_s = replica.interrupt, time.monotonic() - replica.began_at_s
+        interrupt = replica.interrupt
+        ran_s = time.monotonic() - replica.began_at_s
         if interrupt.kind != "preempted" or interrupt.message == SIGNALLED or not replica.has_started:
             return
         if 1000 * ran_s < (self._request.size.time_ms - replica.grace_ms - END_MARGIN_MS) / 2:

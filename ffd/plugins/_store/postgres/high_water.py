@@ -60,7 +60,10 @@ class HighWaterTracker:
         Raises PluginError if the file is malformed.
         """
         saved = self._mark.read()
-        return self._head if self._head.number > (saved.number if saved else 0) else saved
+        saved_number = saved.number if saved else 0
+        if self._head.number > saved_number:
+            return self._head
+        return saved
 
     def reset(self, head: Head) -> None:
         """Record `head` as the highest commit, even if a higher one was seen. Raise OSError if saving it fails."""

@@ -335,9 +335,12 @@ def _check_pools(settings: KubernetesSettings, nodes: list[Node]) -> list[Findin
         declared = pool_node(pool, settings)
         for node in (node for node in nodes if pool.node_selector.items() <= node.labels.items()):
             wrong = [key for key, value in pool.labels.items() if node.labels.get(key) != value]
-            wrong += ["cpu"] * (node.cpu_millis < declared.cpu_millis)
-            wrong += ["memory"] * (node.memory_bytes < declared.memory_bytes)
-            wrong += [settings.gpu_resource] * (node.gpu_count < declared.gpu_count)
+            if node.cpu_millis < declared.cpu_millis:
+                wrong.append("cpu")
+            if node.memory_bytes < declared.memory_bytes:
+                wrong.append("memory")
+            if node.gpu_count < declared.gpu_count:
+                wrong.append(settings.gpu_resource)
             if wrong:
                 detail = f"node {node.name} does not match kubernetes.pools.{name} in {', '.join(wrong)}"
                 findings.append(Finding("pools", "warn", detail, f"compare with `kubectl describe node {node.name}`"))

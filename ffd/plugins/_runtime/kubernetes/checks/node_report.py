@@ -30,7 +30,7 @@ def node_findings(nodes: Sequence[Node], settings: KubernetesSettings) -> list[F
 def _description(node: Node, settings: KubernetesSettings) -> str:
     parts = ["no GPUs"]
     if _has_gpus(node):
-        counts = [counted(node.gpu_count, "GPU")] * bool(node.gpu_count)
+        counts = [counted(node.gpu_count, "GPU")] if node.gpu_count else []
         counts += [f"{count} x {profile}" for profile, count in sorted(node.mig.items())]
         product = f"{node.gpu_product} (model {node.gpu_type})" if node.gpu_type else "unknown model"
         memory = memory_text(node.gpu_memory_bytes) if node.gpu_memory_bytes else "unknown memory"

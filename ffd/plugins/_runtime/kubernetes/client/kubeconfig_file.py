@@ -116,7 +116,11 @@ def select_context(path_list: str, context: str) -> Selection:
 def data_or_file(data: str, directory: Path, path: str, field: str) -> bytes:
     """Return a value that a kubeconfig gives either as base64 in `FIELD-data` or as a path in `FIELD`."""
     try:
-        return base64.b64decode(data) if data else read_file(directory / path) if path else b""
+        if data:
+            return base64.b64decode(data)
+        if path:
+            return read_file(directory / path)
+        return b""
     except ValueError:
         raise InvalidKubeconfig(f"{field}-data is not valid base64") from None
 

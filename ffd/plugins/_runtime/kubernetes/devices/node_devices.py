@@ -171,8 +171,12 @@ class Catalog:
             if each.id not in uncounted and products[each.id] == product and (profile or not is_mig):
                 by_profile.setdefault(profile, []).append(each)
         for profile, alike in by_profile.items():
-            slice_name = MIG + profile.replace("+", ".")  # The device plugin calls `1g.5gb+me` `1g.5gb.me`.
-            name = settings.rdma_resource if is_nic else slice_name if is_mig else settings.gpu_resource
+            if is_nic:
+                name = settings.rdma_resource
+            elif is_mig:
+                name = MIG + profile.replace("+", ".")  # The device plugin calls `1g.5gb+me` `1g.5gb.me`.
+            else:
+                name = settings.gpu_resource
             memory_bytes = 0 if is_nic else min(each.amount(kind.memory_capacity) for each in alike)
             roots = {each.id: each.text(PCIE_ROOT) for each in alike if not _is_tainted(each.device)}
             found.groups.setdefault(name, Group(kind, product, memory_bytes, profile, roots))

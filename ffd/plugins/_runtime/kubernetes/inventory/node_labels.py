@@ -63,8 +63,10 @@ def gpu_identity(labels: Mapping[str, str], settings: KubernetesSettings) -> tup
 
 def _memory_bytes(value: str) -> int:
     """Parse a label's value, which is a number of MiB or a size with a unit. Return 0 if it is neither."""
+    if not value:
+        return 0
     try:
-        return size_bytes(f"{value}Mi" if value.isdecimal() else value) if value else 0
+        return size_bytes(f"{value}Mi" if value.isdecimal() else value)
     except InvalidScalar:
         return 0
 

@@ -69,7 +69,9 @@ def program_for_ended(settings: KubernetesSettings, request: FileRequest) -> byt
         hint = "use the tool for that location" if SCHEME.match(own) else hint + "as its `workdir`"
         raise Refusal(f"{gone}; its checkpoints are at {own}", code="not_found", hint=hint)
     if not launch.keeps_checkpoint or checkpoint_path(settings, launch) or not settings.checkpoint_claim:
-        claim = ", and ask the operator to set kubernetes.checkpoint_claim" * (not settings.checkpoint_claim)
+        claim = ""
+        if not settings.checkpoint_claim:
+            claim = ", and ask the operator to set kubernetes.checkpoint_claim"
         raise Refusal(gone, code="not_found", hint=keep + claim)
     if launch.forgotten_count >= launch.attempt.attempt:
         hint = f"its files are in the directory {launch.attempt.workflow} of the claim {settings.checkpoint_claim}"
