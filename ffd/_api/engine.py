@@ -154,7 +154,7 @@ class Engine(Protocol):
         ...
 
     def has_retention_policy(self) -> bool:
-        """Return whether a period applies to runs without a `ttl`, or the operator has chosen to keep them."""
+        """Return whether runs without a `ttl` expire, or the operator has explicitly chosen to keep them forever."""
         ...
 
     async def disk_usage(self, project: str = "", workflow: int = 0) -> DiskUsage:
@@ -162,10 +162,10 @@ class Engine(Protocol):
         ...
 
     async def plan_removal(self, workflow: int, may_use: Callable[[str], bool]) -> Removal:
-        """Report what would stay of a deleted workflow. `may_use` says which projects the caller can see."""
+        """Report what would remain if a workflow were deleted. `may_use` says which projects the caller can see."""
 
     async def finish_removal(self, plan: Removal, may_use: Callable[[str], bool]) -> Removal:
-        """Run a sweep after the command `Remove`, and report what happened to the workflow."""
+        """Run the retention job after a `Remove` command, and report what happened to the workflow."""
 
     async def cached_results(self, project: str) -> list[CacheEntry]: ...
 

@@ -350,7 +350,7 @@ class _Follower:
                 reading.end(exited=True)
 
     def _replicas_count(self, first_event: EventPage) -> int:
-        """Return an attempt's own size. A restart or a retry may have resized or removed its task since."""
+        """Return how many replicas an attempt had. A restart or a retry may have resized or removed its task since."""
         if places := first_event.data.get("places"):
             return len(places)
         task = self._tasks.get(first_event.task)

@@ -1,4 +1,4 @@
-"""Fetch the size of runs for the commands that also work without it."""
+"""Fetch the disk usage of runs, for commands in which it is optional information."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ IGNORED_CODES = ("unsupported", "not_found")
 
 
 async def fetch_disk_usage(client: Client, ref: str = "") -> DiskUsage | None:
-    """Measure a run or the client's project. Return None if the daemon cannot."""
+    """Fetch the disk usage of a run or of the client's project. Return None if the daemon cannot report it."""
     try:
         return await client.disk_usage(ref)
     except Refusal as error:
@@ -25,7 +25,7 @@ async def fetch_disk_usage(client: Client, ref: str = "") -> DiskUsage | None:
 
 
 async def fetch_run_files(client: Client, ref: str) -> RunFiles | None:
-    """Measure a run. Return None if the daemon cannot."""
+    """Fetch the location and size of a run's files. Return None if the daemon cannot report them."""
     usage = await fetch_disk_usage(client, ref)
     if usage is None:
         return None

@@ -29,7 +29,7 @@ class BlobSpace:
         self._is_full = asyncio.Event()
 
     async def free_bytes(self) -> int | None:
-        """Return the space that is left for uploads, or None for a bucket, which does not tell."""
+        """Return the space that is left for uploads, or None if it is unknown, as for a bucket."""
         if isinstance(self._deps.blobs, DirectoryBlobStore):
             return await self._deps.blobs.free_bytes()
         return None

@@ -332,7 +332,10 @@ class StoredProjectBlobs:
             self._stored_bytes.pop(outdated, None)
 
     async def _count(self, project: str, size: int) -> int:
-        """Return a project's bytes beyond its grants. Repeat an old count if `size` more would not fit."""
+        """Return a project's stored bytes, without the bytes that its upload grants already cover.
+
+        The result is cached. It is counted again if it is old and leaves no room for `size` more bytes.
+        """
         quota = self._quota_bytes
         now_ms = self._deps.clock.wall_ms()
         granted = self._grants.total_of(project)

@@ -81,7 +81,10 @@ class LagSampler(Collector):
         self._sampled_at_ms: deque[float] = deque(maxlen=LAG_SAMPLES_COUNT)
 
     def paused_ms(self, since_ms: float) -> float:
-        """Return for how long the event loop has not run since a monotonic time. Each pause may be a second longer."""
+        """Return how long the event loop has been blocked since the monotonic time `since_ms`.
+
+        The loop is only sampled, so each pause can be underestimated by a second.
+        """
         pauses = [(end_ms - lag_ms, end_ms) for end_ms, lag_ms in zip(self._sampled_at_ms, self._samples, strict=True)]
         pauses.append((self._due_ms, self._clock.monotonic_ms()))  # The caller may have woken before the sampler.
         return sum(max(0.0, end_ms - max(start_ms, since_ms)) for start_ms, end_ms in pauses)

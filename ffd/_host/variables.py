@@ -42,7 +42,10 @@ def slurm_settings(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def submitted_variables() -> dict[str, str]:
-    """Return the variables that this process sends with a submission. The list of GPUs serves only for a warning."""
+    """Return the environment variables that this process sends with a submission.
+
+    The list of visible GPUs is included only so that the daemon can warn if its own list differs.
+    """
     variables = inheritable(os.environ) | slurm_settings(os.environ)
     gpus = os.environ.get(GPU_LIST, "")
     if gpus and gpus.isascii():

@@ -128,7 +128,7 @@ class ProgramProcesses:
             self._stopping = [process for process in self._find() if not is_spared(process.pid)]
 
     def note_exit(self, code: int) -> None:
-        """Note the main process's exit. A sender that signals one process at a time may have reached that one first."""
+        """Record that the main process has exited. It may have received SIGTERM before this process does."""
         if code in (-signal.SIGTERM, 128 + signal.SIGTERM) and not self._stopping:
             self.note_sigterm()
 

@@ -178,7 +178,10 @@ def shared_files_warnings(spec: Spec) -> tuple[str, ...]:
 
 
 def required_claim(task: Task) -> str:
-    """Return the Kubernetes setting without which a task's checkpoint files are deleted with its pod, or ""."""
+    """Return the name of the Kubernetes setting for the volume claim that keeps a task's checkpoints.
+
+    Return "" if the task has no checkpoints, or if they may outlive its pod without such a setting.
+    """
     if _saves_in_run_dir(task):
         return "run_claim"
     if task.checkpoint is None or _may_outlive_pod(task, task.checkpoint.path):

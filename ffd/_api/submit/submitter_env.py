@@ -13,7 +13,7 @@ MAX_ENV_CHARS = 2 << 20  # By default, Linux starts no program with more.
 
 
 def with_submitter_env(access: Access, variables: Mapping[str, str]) -> Access:
-    """Attach the caller's variables to a request. Those of anyone but the daemon's own user are ignored."""
+    """Attach the caller's environment variables to a request, but only if the caller is the daemon's own user."""
     if not variables or not access.is_daemon_user:
         return access
     if sum(len(name) + len(value) for name, value in variables.items()) > MAX_ENV_CHARS:

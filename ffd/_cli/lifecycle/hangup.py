@@ -42,7 +42,10 @@ def ignoring_signals() -> Iterator[None]:
 
 @contextmanager
 def surviving_hangup(on_hangup: Callable[[], None]) -> Iterator[None]:
-    """Call `on_hangup` for SIGHUP, except under nohup. Ignore lost output, which can precede the signal."""
+    """Call `on_hangup` if SIGHUP arrives during the block, except under nohup.
+
+    Also ignore failed writes to the terminal, which can close before the signal arrives.
+    """
     loop = asyncio.get_running_loop()
     is_hung_up = False
 

@@ -14,7 +14,7 @@ import anyio
 
 
 class DelayedStop:
-    """A block at whose end the process stops, if ctrl+z was pressed after the call of `intercept`."""
+    """A context manager that postpones ctrl+z until the end of its block. Call `intercept` to activate it."""
 
     def __init__(self) -> None:
         self.scope = anyio.CancelScope()  # cancelled by ctrl+z

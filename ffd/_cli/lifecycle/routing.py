@@ -21,7 +21,10 @@ Work = Callable[["Client"], Awaitable[T]]
 
 
 def has_no_daemon(config: Config) -> bool:
-    """Return whether no address is configured and no daemon listens on the default socket, after any hand-over."""
+    """Return whether no address is configured and no daemon listens on the default socket.
+
+    If one daemon is replacing another, wait for that first.
+    """
     if config.chosen:
         return False
     with TransitionLock(config.state.text) as lock:
@@ -57,7 +60,7 @@ def _fail(session: Session) -> NoReturn:
 
 
 async def skip() -> None:
-    """Leave the work undone."""
+    """Do nothing. Pass this as `without_daemon` if a request can be omitted when no daemon is running."""
 
 
 async def read_saved_state(session: Session, work: Work[T], notice: str) -> T:
@@ -94,7 +97,7 @@ async def change_saved_state(session: Session, work: Work[T], may_create: bool) 
 
 
 async def browse(session: Session, work: Callable[[Client, Config], Awaitable[T]]) -> T:
-    """Call `work` with a client, and its configuration, that keep working while daemons come and go."""
+    """Call `work` with a client and its configuration. The client keeps working when daemons start and stop."""
     if session.config.chosen or not embedded.has_state(session.config):
         return await send(session, lambda client: work(client, session.config))
     from ffd._cli.lifecycle.saved_state import serve_current_state

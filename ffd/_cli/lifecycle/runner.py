@@ -50,7 +50,7 @@ def pretend_usage_error(config: Config) -> click.UsageError:
 
 
 def follows_retry(session: Session, pretend: str, containers: bool) -> bool:
-    """Return whether `ffd retry` follows its workflow, as it does without a daemon and beside a background daemon."""
+    """Return whether `ffd retry` should follow its workflow: if no daemon runs, or only a background daemon."""
     is_background = False
     if not session.config.chosen:
         status = session.daemon_status()
@@ -69,7 +69,7 @@ class _Suspended(Exception):
 
 
 class _MayRestartJobs(Exception):
-    """A temporary daemon was not started, because it might restart a job over the results of its last attempt."""
+    """No temporary daemon was started, because it might restart a job and overwrite that job's earlier results."""
 
 
 async def _check_restarts(deps: Dependencies) -> Dependencies:

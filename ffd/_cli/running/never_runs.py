@@ -44,7 +44,7 @@ async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line:
 
 
 async def _may_find_gpus() -> bool:
-    """Return whether nvidia-smi fails or has just recovered. The daemon then tries it again."""
+    """Return whether the daemon may still detect GPUs, because nvidia-smi is failing or now lists some."""
     import anyio.to_thread
 
     from ffd.plugins._runtime.local.machine import this_machine

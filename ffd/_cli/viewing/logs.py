@@ -204,7 +204,10 @@ def logs(
 
 
 async def _use_size_of_attempt(query: Query, tasks: dict[str, TaskPage]) -> None:
-    """Give a task the size of the selected earlier attempt if that was larger, so that each line names its rank."""
+    """Update `tasks` with the selected attempt's number of replicas, if the task has shrunk since that attempt.
+
+    Otherwise, the log lines of a task that now has one replica would not show their ranks.
+    """
     from msgspec.structs import replace
 
     page = tasks.get(query.target.task)
@@ -433,7 +436,7 @@ class Printer:
         self._open: Stream | None = None  # the one of them that printed last, so that its line can be continued
 
     async def add_new_tasks(self, client: Client, ref: str, batch: Iterable[LogLines]) -> None:
-        """Read the workflow's tasks again if a log is from one that a computed list may have added."""
+        """Reload the workflow's tasks if `batch` names an unknown task. A running workflow can gain tasks."""
         unknown = {lines.task for lines in batch if lines.task not in self.tasks} - self._looked_up
         if unknown:
             self.tasks = {page.name: page async for page in client.all_tasks(ref)}

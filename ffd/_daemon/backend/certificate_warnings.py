@@ -65,7 +65,7 @@ def _expiry_dates(settings: DaemonSettings) -> dict[str, datetime]:
 
 
 def _read_certificates(path: str) -> list[Certificate]:
-    """Return the certificates of a PEM file, or none if it is unusable, which the code that loads it reports."""
+    """Return the certificates in a PEM file. An unusable file has none, and its error is reported elsewhere."""
     if not path:
         return []
     from cryptography import x509  # a slow import

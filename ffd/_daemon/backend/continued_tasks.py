@@ -1,4 +1,7 @@
-"""Refuse `ffd retry --continue` for a task whose checkpoints were deleted with its pod, which the core cannot know."""
+"""Refuse `ffd retry --continue` for a task whose checkpoints were deleted with its pod.
+
+The daemon makes this check because the core does not know what the runtime keeps.
+"""
 
 from __future__ import annotations
 

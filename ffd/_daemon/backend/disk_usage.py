@@ -75,7 +75,7 @@ class DiskMeter:
     async def _measure_in(
         self, threads: ThreadPoolExecutor, runs: Sequence[RunFiles], deadline_s: float
     ) -> list[RunFiles]:
-        """Measure runs in a thread. Return none of them if the file system hangs."""
+        """Measure the disk usage of runs in a thread. The result is empty if the file system hangs."""
         with anyio.move_on_after(deadline_s - self._now_s() + HANG_MARGIN_S):
             return await asyncio.get_running_loop().run_in_executor(threads, self._measure, runs, deadline_s)
         return []

@@ -49,7 +49,7 @@ class DiskWarnings:
         return tuple(warnings)
 
     def has_retention_policy(self, term: LeaderTerm) -> bool:
-        """Return whether a period applies to runs without a `ttl`, or the operator has chosen to keep them."""
+        """Return whether runs without a `ttl` expire, or the operator has explicitly chosen to keep them forever."""
         periods = term.cleanup.periods
         is_stated = not stated_periods(self._deps.settings).isdisjoint(PERIOD_NAMES)
         return is_stated or bool(periods.success_ms or periods.failure_ms)
@@ -65,7 +65,7 @@ class DiskWarnings:
             await self._deps.clock.sleep_ms(EVERY_MS)
 
     async def _are_runs_piling_up(self) -> bool:
-        """Return whether nobody has chosen a period for more than `MANY_RUNS_COUNT` finished runs."""
+        """Return whether more than `MANY_RUNS_COUNT` finished runs are kept only because nobody chose a period."""
         term = self._leader_term()
         if term is None or self.has_retention_policy(term) or term.state.next_workflow <= MANY_RUNS_COUNT:
             return False

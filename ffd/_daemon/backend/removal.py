@@ -37,7 +37,7 @@ class RemovalReport:
         self._may_use = may_use
 
     async def plan(self, workflow: int) -> Removal:
-        """Describe what would stay of a workflow."""
+        """Describe what would remain if a workflow were deleted."""
         row = await self._read_row(workflow)
         if row is None:
             raise Refusal(f"workflow {workflow} was deleted", code="not_found", field="ref")

@@ -35,7 +35,7 @@ class SweepRequests:
 
     @contextmanager
     def serve(self) -> Iterator[None]:
-        """Answer the requests so far when the block, which runs a sweep, ends."""
+        """Wrap one sweep. When the block ends, wake the callers that requested a sweep before it began."""
         done, self._next_done = self._next_done, None
         try:
             yield

@@ -68,7 +68,7 @@ def _number(parts: dict[str, str], name: str) -> int:
 
 
 def with_rescue(answer: AnswerPage, message: str) -> AnswerPage:
-    """Lead with how to get the files that could not be stored, if the failure's message says so."""
+    """Put advice on fetching unstored files first in the answer's actions, if the failure's `message` has any."""
     if command := _RESCUE.search(message):
         return replace(answer, actions=(f"get the files that could not be stored: {command[0]}", *answer.actions))
     if kept := _KEPT.search(message):

@@ -37,7 +37,7 @@ class AttentionMonitor:
         self.is_unheard: Callable[[AttemptId], bool] = lambda attempt: False
 
     async def observe_step(self, attempt: AttemptId, first_step: int = rules.STEP_UNKNOWN) -> None:
-        """Note that an attempt has reported a step. Only its points show which step was the first."""
+        """Tell the core that an attempt reports steps. Pass `first_step` if its metric points show where it began."""
         current = self._state.current(attempt)
         if current is None:
             return
@@ -112,6 +112,6 @@ class AttentionMonitor:
 
 
 def _counts_lines(task: Task) -> bool:
-    """Return whether the task's pattern has no steps, so that each attempt numbers its points from 1."""
+    """Return whether the task's metric pattern captures no step. Each attempt then numbers its points from 1."""
     pattern = task.env.get(f"{_METRICS}regex")
     return isinstance(pattern, str) and "(?P<step>" not in pattern

@@ -20,7 +20,7 @@ SESSION_VARIABLE = re.compile(
 
 
 def difference_warnings(spec: Spec, terminal: Mapping[str, str], daemon: Mapping[str, str]) -> tuple[str, ...]:
-    """Warn of the variables that tasks with `inherit_env` get differently from the daemon than from the terminal."""
+    """Warn of variables that differ between the terminal and the daemon, whose values `inherit_env` tasks get."""
     tasks = spec.tasks + spec.finally_tasks
     envs = [task.env for task in tasks if task.env.get(_INHERIT_ENV) == "1"]
     if not envs:

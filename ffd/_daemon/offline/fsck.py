@@ -147,7 +147,7 @@ class Replay:
 
 
 def _may_have_changed(stored: Rows, replayed: Workflow) -> bool:
-    """Return whether the stored row shows a command that can follow the end of the replayed workflow."""
+    """Return whether the workflow may have changed after its end, through a retry, a new `ttl` or a removal."""
     try:
         row = msgspec.msgpack.decode(stored.workflows.get(replayed.id, b""), type=Workflow)
     except msgspec.MsgspecError:

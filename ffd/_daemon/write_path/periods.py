@@ -48,7 +48,7 @@ class Periods(msgspec.Struct, frozen=True):
         return listing.ended_at_ms + period_ms
 
     def warnings(self) -> tuple[str, ...]:
-        """Name each period that is only implied, for `ffd doctor` and `ffd daemon status`."""
+        """Return a warning for each period that applies although the settings do not state it."""
         return tuple(map(implied_warning, self.implied))
 
 

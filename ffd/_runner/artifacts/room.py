@@ -60,7 +60,10 @@ def copy_source(setup: Setup, path: str) -> str:
 
 
 def report_left_out(setup: Setup, name: str) -> list[str]:
-    """Say so in the log if a stored artifact lacks the checkpoint directory, and return the line of that warning."""
+    """Log a notice if an artifact was stored without the checkpoint directory.
+
+    Return the output line that marks the artifact as partial, or no lines if nothing was left out.
+    """
     if name not in setup.without_checkpoint:
         return []
     command = f"ffd cp --checkpoint {copy_source(setup, '.')} DEST"
@@ -87,7 +90,10 @@ class Reservation:
         self._has_asked = False
 
     def choose_left_out(self, name: str, root: str, link: CheckpointLink | None, size: int) -> str:
-        """Return the path of the checkpoint directory in an artifact of `size` bytes if it is left out, or else ""."""
+        """Decide whether to store an artifact of `size` bytes without its checkpoint directory.
+
+        Return that directory's path within the artifact if it is left out, or else "".
+        """
         setup = self._setup
         if link is None or name not in setup.plan.get("optional_checkpoint", ()):
             return ""
@@ -102,7 +108,7 @@ class Reservation:
         return os.path.relpath(link.path, root)
 
     def require(self, size: int, chunks: Iterable[list[Span]]) -> None:
-        """Reserve `size` bytes more, or raise `Refusal`. `chunks` are those of them that this replica can read."""
+        """Reserve `size` more bytes, or raise `Refusal`. `chunks` is the part of the data that this replica has."""
         if size <= transfer.CHUNK_BYTES:  # A single blob is stored whole or not at all.
             return
         client = self._setup.daemon.blobs

@@ -32,7 +32,10 @@ PART_CHARS = 400
 
 
 def wait_after_success(setup: Setup, paths: Sequence[str], started_s: float) -> None:
-    """Make the uploads wait, now that the program that started at the monotonic time `started_s` has succeeded."""
+    """Make refused uploads wait for space. Call this after the program has succeeded.
+
+    `started_s` is the monotonic time at which the program started.
+    """
     volumes = setup.plan["shared"]
     latest_s = started_s + (setup.plan.get("run_s") or math.inf) - MARGIN_S
     ran_s = None

@@ -28,7 +28,10 @@ def upstream_checksums(live: LiveWorkflow, task: Task, upstream: list[str]) -> d
 
 
 def _uncovered_tasks(live: LiveWorkflow, task: Task, upstream: list[str]) -> list[str]:
-    """Return the tasks behind `task.written_needs` whose rerun would not change the result of any task `upstream`."""
+    """Return the tasks in `task.written_needs`, and in their sub-workflows, that the cache key does not cover yet.
+
+    The key covers the tasks in `upstream`, and the tasks whose rerun would change their results.
+    """
     written = set(task.written_needs)
     names = set(written)
     if any(live.dag.tasks[name].is_workflow for name in written):

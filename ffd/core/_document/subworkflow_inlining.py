@@ -227,7 +227,11 @@ def _check_caches(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagno
 
 
 def _inline_within_limits(spec: Spec, used: Mapping[str, Subworkflow], budget: Budget) -> Spec:
-    """Inline the sub-workflows. If an expression has no room for a variable of each copy, read results instead."""
+    """Inline the sub-workflows.
+
+    Reading an output normally takes one variable for each copy. If that makes an expression too large, declare the
+    outputs as results, which take one variable in all, and try again.
+    """
     totals = budget.totals.copy()
     try:
         return _inline_all(spec, used, _Rewriter(used, budget))
@@ -291,7 +295,7 @@ def _inline_all(spec: Spec, used: Mapping[str, Subworkflow], names: _Rewriter) -
 
 
 def copy_labels(bindings: Iterable[Mapping[str, Any]]) -> list[str]:
-    """Return `SubworkflowCopy.label` for each copy: a hash of its fan-out values, and how often they have occurred."""
+    """Return `SubworkflowCopy.label` for each copy: a hash of its fan-out values, and a counter for duplicates."""
     counts: Counter[str] = Counter()
     labels = []
     for binding in bindings:

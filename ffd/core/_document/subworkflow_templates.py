@@ -46,7 +46,7 @@ def variables_in(value: Any) -> list[str]:
 
 
 def item_arguments(task: Task, given: Given) -> dict[str, Any]:
-    """Return the entries of `with` that need an item of a computed list, and nothing else that comes at run time."""
+    """Return the entries of `with` whose only run-time input is the item of a computed list."""
     arguments: dict[str, Any] = {}
     if not is_computed(task, given):
         return arguments

@@ -95,7 +95,7 @@ def hang_warning(task: Task, item: Item, step: int, stepped_at_ms: int, now_ms: 
 
 
 def has_recovered(item: Item, stall: _Attention, step: int, now_ms: int) -> bool:
-    """Return whether a running item's stall is over, although it has saved no checkpoint. `step` is -1 if unknown."""
+    """Return whether a stalled item is working again, even without a new checkpoint. `step` is -1 if unknown."""
     if stall.hung_at_step is not None:
         return step not in (-1, stall.hung_at_step)
     if stall == NOTHING_SAVED or item.live is None or item.live.saves is not None:

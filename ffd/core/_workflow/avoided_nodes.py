@@ -39,7 +39,7 @@ def with_nodes(avoided: _AvoidedNodes, nodes: Sequence[str], now_ms: int) -> _Av
 
 
 def without_suspicion(avoided: _AvoidedNodes) -> _AvoidedNodes | None:
-    """Drop the suspect and the failures that would make one. Return None if no node is left on the list."""
+    """Forget the suspect node and the failures that count toward a suspicion. Return None if no node stays avoided."""
     entries = tuple([entry for entry in avoided.entries if entry[0] != avoided.suspect])
     if not entries:
         return None
@@ -63,7 +63,7 @@ def suspect_wait_end_ms(item: Item) -> int:
 
 
 def has_failed_on_suspect(task: Task, item: Item, attempt: Attempt, cause: Cause, now_ms: int) -> bool:
-    """Return whether a failed attempt had returned to the suspect after waiting in vain for a replacement."""
+    """Return whether a failed attempt ran on the suspect node again because no replacement became free in time."""
     avoided = item.avoided
     if avoided is None or not is_retryable(task, cause):
         return False

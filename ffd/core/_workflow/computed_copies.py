@@ -103,7 +103,10 @@ def _without_templates(spec: Spec, templates: dict[str, SubworkflowCopy]) -> Spe
 
 
 def _resolver_needs(template: SubworkflowCopy, main_tasks: dict[str, Task]) -> tuple[Need, ...]:
-    """Return the template's Python environments as needs of its join, so that an abort spares them for a handler."""
+    """Return the template's dependencies on tasks that resolve Python environments.
+
+    The join task gets these dependencies, so that an abort does not cancel an environment that a failure handler needs.
+    """
     needs = [need for name in template.tasks if name in main_tasks for need in main_tasks[name].needs]
     return tuple(dict.fromkeys(need for need in needs if main_tasks[need.task].resolves_python))
 
@@ -156,7 +159,11 @@ def _with_copies(spec: Spec, added: _Expansions) -> Spec:
 def _inserted(
     tasks: Iterable[Task], owners: dict[str, str], new_tasks: dict[str, list[Task]], new_names: dict[str, list[str]]
 ) -> tuple[Task, ...]:
-    """Add each join's `new_tasks` to a section. `owners` and `new_names` give a template task's join and copies."""
+    """Return `tasks` with the copies' tasks inserted before their templates, and with dependencies on the copies added.
+
+    `owners` maps each template task to its join task, and `new_names` maps it to the names of its copies. `new_tasks`
+    has the tasks to insert, by join task.
+    """
     result: list[Task] = []
     for task in tasks:
         if task.name in owners:

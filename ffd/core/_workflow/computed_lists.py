@@ -166,7 +166,7 @@ def _arguments(context: ExprContext, template: _CopyTemplate, index: int) -> dic
 
 
 def used_directories(live: LiveWorkflow) -> dict[str, tuple[str, int]]:
-    """Return the label and the generation of the latest copy that has had each prefix in this run."""
+    """Map each copy prefix that this run has used to the label and generation of its latest copy."""
     current = {copy.prefix: (copy.label, copy.generation) for copy in live.dag.spec.subworkflows if copy.label}
     return {**live.row.removed_copies, **current}
 
@@ -227,7 +227,7 @@ def outdated_lists(dag: Dag, rerun: Container[str]) -> dict[str, None]:
 
 
 def discarded_tasks(dag: Dag, rerun: Container[str]) -> dict[str, None]:
-    """Return the tasks of the copies for `outdated_lists`."""
+    """Return the tasks that a retry discards because their copies came from one of the `outdated_lists`."""
     copies = [copy for join in outdated_lists(dag, rerun) for copy in dag.copies.get(join, ())]
     return {name: None for copy in copies for name in copy.tasks}
 

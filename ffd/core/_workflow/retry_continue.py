@@ -37,7 +37,7 @@ def check_continued_tasks(live: LiveWorkflow, command: Retry, old: Inputs, new: 
 
 
 def check_not_reset(live: LiveWorkflow, command: Retry, plan: RetryPlan) -> None:
-    """Raise `Refusal` if the plan starts one of `command.continue_tasks` over."""
+    """Raise `Refusal` if the plan would restart one of `command.continue_tasks` from the beginning."""
     for name in command.continue_tasks:
         if name in plan.waiting:
             rerun = plan.names()

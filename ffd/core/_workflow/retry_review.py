@@ -125,7 +125,10 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
 
 
 def _weakened_gates(live: LiveWorkflow, diff: SpecDiff, plan: RetryPlan) -> tuple[str, ...]:
-    """Return the gates that an updated file weakens, and the rejected ones that a new list could leave out."""
+    """Return the tasks whose approval the retry could bypass.
+
+    Either the updated file weakens the approval, or the task was rejected and a recomputed list could omit it.
+    """
     discarded = discarded_tasks(diff.dag, plan.names())
     gates = [name for name in discarded if name in live.tasks and is_rejected(live.tasks[name].row)]
     if diff.dag is not live.dag:
@@ -136,7 +139,10 @@ def _weakened_gates(live: LiveWorkflow, diff: SpecDiff, plan: RetryPlan) -> tupl
 def _fresh_start_warnings(
     live: LiveWorkflow, command: Retry, plan: RetryPlan, old: Inputs, new: Inputs
 ) -> Iterator[str]:
-    """Name the tasks that leave their checkpoints although they have results, or despite `keep_checkpoints`."""
+    """Warn of tasks that will start over without their checkpoints when the user may not expect it.
+
+    That is the case if a task loses a successful result, or if the user has passed `--keep-checkpoints`.
+    """
     rerun = plan.names()
     lost = set(plan.lost)
     discarded = discarded_tasks(new.dag, rerun)

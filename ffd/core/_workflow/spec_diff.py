@@ -63,12 +63,18 @@ def diff_spec(
 
 
 def _generations(dag: Dag, name: str) -> dict[str, int]:
-    """Return what changes when a computed copy around the task gets another value, and with it new directories."""
+    """Return the nonzero generations of the sub-workflow copies that contain the task, by prefix.
+
+    A copy gets a new generation, and new directories, when a retry computes another value for it.
+    """
     return {copy.prefix: copy.generation for copy in dag.enclosing.get(name, ()) if copy.generation}
 
 
 def _awaits_same_copies(name: str, old: Inputs, new: Inputs) -> bool:
-    """Compare the templates of a join that has no list yet. Return True for any other task."""
+    """Return whether a task that waits for a computed list would create the same copies under both definitions.
+
+    Return True if the task waits for a list in neither definition.
+    """
     if not old.dag.awaits_list(name) or not new.dag.awaits_list(name):
         return old.dag.awaits_list(name) == new.dag.awaits_list(name)
     template = old.dag.computed.templates[name]

@@ -67,7 +67,10 @@ def sources_behind(dag: Dag, sources: Iterable[str]) -> dict[str, list[str]]:
 
 
 def variables_behind(dag: Dag, sources: Sequence[str]) -> list[str]:
-    """Return the variables of `sources`, with each result replaced by those that it reads, or [] without results."""
+    """Return the variables that `sources` read, following each sub-workflow result to the variables in its expression.
+
+    Return [] if `sources` read no sub-workflow result.
+    """
     variables: list[str] = []
     results = sources_behind(dag, sources)
     if not results:

@@ -58,7 +58,11 @@ def run_state(live: LiveWorkflow, name: str) -> str:
 
 
 def task_state(live: LiveWorkflow, name: str) -> str:
-    """Return `tasks.<name>.state`. For copies that are known at submission, the compiler adds this check."""
+    """Return the value of `tasks.<name>.state` in an expression.
+
+    A sub-workflow with a computed list is "failed" if one of its tasks has failed without `allow_failure`. For other
+    sub-workflows, the compiler puts that check in the expression.
+    """
     if name in live.dag.computed.expansions:
         for inner in live.dag.inner_tasks(name):
             if live.tasks[inner].row.state == "failed" and not live.dag.tasks[inner].allow_failure:

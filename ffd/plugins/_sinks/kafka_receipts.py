@@ -95,7 +95,7 @@ class LossDetector:
         return None
 
     async def _read(self, partition: TopicPartition, start: int, count: int) -> list[Receipt]:
-        """Return the records at `count` offsets from `start`, or nothing without the permission or codec for them."""
+        """Return the receipts at `count` offsets from `start`. Return [] if reading is denied or a codec is missing."""
         consumer, records = self._consumer, []
         consumer.assign([partition])
         try:

@@ -594,7 +594,7 @@ def _is_json(hint: Any) -> bool:
 
 
 def hints_of(owner: Any) -> dict[str, Any]:
-    """Return the resolved annotations of a function or class. A pickle can hold None, so `| None` adds nothing."""
+    """Return the resolved annotations of a function or class. `Pickled[T] | None` counts as `Pickled[T]`."""
     try:
         try:
             hints = typing.get_type_hints(owner)

@@ -32,7 +32,7 @@ else:
             return cls
 
         def __new__(cls, value):
-            """Return the value, so that `return ffd.Pickled(model)`, written like an `ffd.File`, loses no work."""
+            """Return the value unchanged, so that `return ffd.Pickled(model)` means the same as `return model`."""
             return value
 
     PICKLED = Pickled  # what the annotation is at run time, and the `Value.kind` of such a result
@@ -50,5 +50,5 @@ def holds_pickles(hint: Any) -> bool:
 
 
 def pickle_path(name: str) -> str:
-    """Return the artifact's path for a pickled result, which also tells it from an `ffd.File`."""
+    """Return the artifact path of a pickled result. Its suffix distinguishes it from an `ffd.File`."""
     return f"ffd-outputs/{name}.pickle"

@@ -1,4 +1,4 @@
-"""Check at submission what an `ffd.Pickled` parameter receives, so that a mistake does not wait for its producer."""
+"""Check the arguments of `ffd.Pickled` parameters at submission, so that mistakes show before any task runs."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class Results:
 
 
 def results_of(returned: Any, draft: Draft) -> Results:
-    """Describe the workflow `draft`, whose function has returned."""
+    """Build the `Results` of the workflow `draft` from the value that its function returned."""
     results = Results()
     for step in draft.steps:
         if isinstance(step, WorkflowStep):
@@ -110,7 +110,7 @@ def _as_result(name: Any, value: Any) -> Value:
 
 
 def are_redundant(outputs: Mapping[str, str], tasks: Mapping[str, dict[str, Any]]) -> bool:
-    """Return whether a search by name finds all the results anyway."""
+    """Return whether `outputs` can be omitted, because each only repeats the one task output of the same name."""
     if any("use" in fields for fields in tasks.values()):
         return False
     searched = searched_names(tasks.values())
@@ -155,7 +155,11 @@ class WorkflowStep(Step):
         return Value(f"{prefix}outputs.{name}", inner.is_file, kind)
 
     def _argument_or_output(self, name: str) -> Value:
-        """Return a list of `map` under `succeeded`, or else leave it to the daemon to find the name."""
+        """Return the placeholder for a name that is not a known result.
+
+        Under `succeeded`, the name of a `map` argument gives that argument's values. Any other name is treated as an
+        output, which the daemon looks up.
+        """
         document = self._fields["use"]
         is_output = name in document.get("outputs", ()) or name in searched_names(document["tasks"].values())
         argument = self._fields.get("with", {}).get(name)

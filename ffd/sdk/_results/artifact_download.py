@@ -59,7 +59,7 @@ def artifacts_among(outputs: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def is_one_stored_artifact(outputs: Mapping[str, Any], name: str) -> bool:
-    """Return whether an output can be downloaded without an item, as from a sub-workflow, which counts as a fan-out."""
+    """Return whether the output `name` is a single stored artifact, so that a download need not name an item."""
     value = artifacts_among(outputs).get(name)
     return value is not None and value["uri"].startswith("ffd://")
 

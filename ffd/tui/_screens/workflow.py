@@ -140,7 +140,7 @@ class Tasks(WorkflowScreen, LiveList):
 
 
 class OpenedRun(Tasks):
-    """The task list of a run that the user has just opened. It goes on to the trials or the log of an only task."""
+    """The task list of a run that the user has just opened. If there is only one task, its trials or log open next."""
 
     def on_mount(self) -> None:
         if self.workflow.task_count == 1:

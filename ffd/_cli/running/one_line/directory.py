@@ -52,7 +52,10 @@ class Directory(NamedTuple):
 
 
 def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
-    """Plan the directory. Only the user's own daemon gets `.env*` files, because others cannot read its trials."""
+    """Plan a job's private directory.
+
+    `.env*` files are copied only on the user's own daemon, where other users cannot read them.
+    """
     root = os.path.realpath(job.code_dir)
     if not job.code_dir and root in (home_directory(), "/"):
         hint = "change to your project's directory, or pass --no-code"

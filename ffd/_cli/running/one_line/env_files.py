@@ -13,7 +13,7 @@ from ffd.sdk._code.tree import LEFT_OUT, Tree
 
 
 def env_files(tree: Tree, start: str) -> dict[str, str]:
-    """Return the original of each file to copy, by its path from the directory `start`."""
+    """Return the `.env*` files to copy. Map each path, relative to the directory `start`, to the original file."""
     left_out = [path for path, reason in tree.left_out.items() if reason == LEFT_OUT[".env*"] and path.isprintable()]
     originals = [os.path.join(tree.root, path) for path in sorted(left_out)]
     return {os.path.relpath(path, start): path for path in originals if os.path.isfile(path)}

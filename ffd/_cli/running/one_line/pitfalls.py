@@ -1,4 +1,4 @@
-"""Warn about input to a one-line job that does not have the effect that it has in a terminal."""
+"""Warn about input that works differently in a one-line job than in a terminal, such as data on stdin."""
 
 from __future__ import annotations
 

@@ -125,7 +125,7 @@ def build_workflow(job: Job, destination: Destination) -> Workflow:
 
 
 def _header(job: Job, is_local: bool) -> dict[str, Any]:
-    """Return the fields that lists of runs show. None of them is part of the task's work."""
+    """Return the workflow fields that are shown in lists of runs. They do not affect what the task does."""
     header: dict[str, Any] = {"name": job.name or _name(job)}
     if not job.print:  # A printed file gets edited, which would outdate its description.
         header["description"] = quoting.argument(describe_job(job, is_local))

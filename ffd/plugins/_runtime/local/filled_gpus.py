@@ -74,7 +74,7 @@ class FilledGpus:
 
 
 async def read_filled(uuids: Sequence[str]) -> set[str]:
-    """Return those of the GPUs that are filled. One whose memory is unknown does not count."""
+    """Return the GPUs whose memory is filled. A GPU whose memory use is unknown does not count."""
     pipe = asyncio.subprocess.PIPE
     try:
         process = await asyncio.create_subprocess_exec(

@@ -166,7 +166,7 @@ class FilterWaits:
         self._is_stopping = is_stopping
 
     def begin(self, ended: Exit, log: str) -> bool:
-        """Start waiting if an exited replica has left such a process behind. Return whether it has."""
+        """Start waiting if an exited replica still has an output filter or a stopping process. Return True if so."""
         self._pipes.drain(log)
         return self._wait(ended, log, time.monotonic() + FILTER_WAIT_S)
 

@@ -37,7 +37,10 @@ def for_job(daemon: Mapping[str, str]) -> dict[str, str]:
 
 
 def for_task(worker: Mapping[str, str], submitter: Mapping[str, str]) -> dict[str, str]:
-    """Return the worker's variables, but the submitter's wherever those differ from the ones at sbatch."""
+    """Return a task's environment: the worker's variables, updated with the submitter's.
+
+    A submitter's variable applies only if it differs from the value that the job was submitted with.
+    """
     own_tmpdir = submitter.get("TMPDIR", "")
     submitter = _exported(submitter)
     at_sbatch = json.loads(worker.get(CHECKSUMS, "{}"))

@@ -159,7 +159,7 @@ class PoolHealth:
             self._change_offer(job, max_time_ms=time_ms)
 
     def require_model(self, job: Job, reason: str) -> None:
-        """Stop asking for any GPU model in the job's pool."""
+        """Make later jobs in this job's pool name their GPU model, instead of accepting any model."""
         pool = self._pools[job.request.size.node.name]
         if pool.any_model.groups:
             _log.warning(

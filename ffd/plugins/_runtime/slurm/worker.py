@@ -338,7 +338,7 @@ class Worker:
                 self._finish()
 
     async def _note_if_unsaved(self, key: Key) -> None:
-        """Add to an ended replica's cause that it had most of the allocation's time, but saved nothing."""
+        """Add a note to a preempted replica's cause if it ran for most of the allocation but saved no checkpoint."""
         replica = self._running.get(key)
         if replica is None or replica.launch is None or replica.interrupt is None:
             return

@@ -66,7 +66,7 @@ class History(msgspec.Struct):
         return self.is_complete or bool(self.lost)
 
     def add_queued(self, rows: list[Row], now_s: float) -> None:
-        """Take in the rows of squeue that have the job's ID."""
+        """Update the job's state from its rows in the output of squeue."""
         is_early = now_s - self.submitted_s < REMEMBERED_S
         rows = [row for row in rows if row.restarts_count or self._has_submit_time(row)]
         self._add(rows)
@@ -78,7 +78,7 @@ class History(msgspec.Struct):
             self.tolerance_s = 1
 
     def add_accounted(self, rows: list[Row]) -> None:
-        """Take in the rows of sacct that have the job's ID."""
+        """Update the job's state from its rows in the output of sacct."""
         candidates = [row.submitted_s for row in rows if self._has_submit_time(row)]
         if not candidates:
             return

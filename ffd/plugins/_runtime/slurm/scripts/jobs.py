@@ -33,7 +33,7 @@ _log = logging.getLogger(__name__)
 
 
 class ScriptJobs:
-    """The attempts that the core has not forgotten.
+    """The attempts of all `sbatch` tasks. Each stays here until the core tells the runtime to forget it.
 
     Attributes:
         allocations_count: Returns the number of ffd's other jobs, which share `slurm.max_jobs_count`.

@@ -95,7 +95,7 @@ class Poller:
         self.problem = problem
 
     async def _poll_cluster(self, cluster: str, jobs: list[Followed]) -> None:
-        """Update `jobs`, all of which were submitted before this call, so that a missing one has left the queue."""
+        """Update the state of `jobs`. They were submitted before this call, so an unlisted job has left the queue."""
         rows = await status.queued_rows(cluster)
         cancelled, missing = [], []
         for job in jobs:

@@ -16,7 +16,7 @@ from ffd.plugins._runtime.local.prepare import _expand_self_references, replica_
 
 
 class Setup(NamedTuple):
-    """The circumstances of a submission. `metrics` is described in `ReadMetrics`."""
+    """The directory and variables with which sbatch runs. `metrics` is described in `ReadMetrics`."""
 
     directory: str
     variables: dict[str, str]

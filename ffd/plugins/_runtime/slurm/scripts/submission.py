@@ -47,7 +47,7 @@ class Failure(NamedTuple):
 
 
 def read_job(path: str) -> History | None:
-    """Return the job that a file with sbatch's output names, if it exists and names one."""
+    """Read the submitted job from a file with sbatch's output. Return None if the file is missing or names no job."""
     try:
         found = _JOB_ID.findall(Path(path).read_text(errors="replace"))
     except FileNotFoundError:
@@ -71,7 +71,7 @@ class Submission:
         return os.path.exists(self.stdout)
 
     def start(self, arguments: Sequence[str], directory: str, variables: Mapping[str, str]) -> None:
-        """Start sbatch. This does not yield, so that a daemon that stops leaves no unclear submission."""
+        """Start sbatch. This never yields to the event loop, so a daemon's shutdown cannot interrupt it halfway."""
         argv = (shutil.which("sbatch") or "sbatch", "--parsable", *arguments)
         try:
             replace_file(self.stdout, b"", durable=True, mode=0o600)

@@ -40,7 +40,10 @@ class Turns:
         self._paused_until_s = time.monotonic() + self._pause_s
 
     def may_get_room(self) -> bool:
-        """Return whether ffd's own jobs may be why the site's limit refused the current submission."""
+        """Return whether waiting could help after the site's job limit refused a submission.
+
+        It could if ffd has jobs of its own, or just had some, because each frees a place when it ends.
+        """
         return self._had_jobs or self._jobs_count() > 0
 
     @asynccontextmanager
