@@ -9,7 +9,7 @@ implements:
         _supports_demand: type[SupportsDemand] = MyRuntime
 
 To give a plugin its own settings, register a `msgspec.Struct` under the plugin's name in the entry point group
-`ffd._config.settings`. ffd reads the settings table with that name and passes the struct to the constructor as
+`ffd.settings`. ffd reads the settings table with that name and passes the struct to the constructor as
 `settings`. Units, unknown keys, invalid values and secrets are handled in the same way as in the built-in tables.
 
 `ffd.testing.conformance` has test suites for stores, runtimes and log stores. The exceptions mentioned here are defined
