@@ -92,7 +92,8 @@ def reserve(
     The search simulates the end of running attempts, in their expected order, until the gang fits. Return None if the
     gang would not fit even after all of them have ended. `domains` and `models` restrict the nodes as in `find_places`.
     """
-    candidates, size = ReleaseCandidates(state, shape.ask), shape.sizes()[-1]
+    candidates = ReleaseCandidates(state, shape.ask)
+    size = shape.sizes()[-1]
     ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
     # End times of the attempts visited so far. If an attempt is listed twice, its first entry applies.
     end_times: dict[AttemptId, int] = {}
@@ -113,10 +114,19 @@ def reserve(
         return None
     ended, places = result
     reserved_nodes = {place.node for place in places}  # membership tests only
-    counts_on = tuple(
-        attempt for attempt in ended if any(place.node in reserved_nodes for place in allocation_of(state, attempt)[0])
+    counts_on: list[AttemptId] = []
+    for ended_attempt in ended:
+        freed_places, _ = allocation_of(state, ended_attempt)
+        if any(place.node in reserved_nodes for place in freed_places):
+            counts_on.append(ended_attempt)
+    return Reservation(
+        entry=entry,
+        ask=shape.ask,
+        start_at_ms=end_times[ended[-1]],
+        places=places,
+        counts_on=tuple(counts_on),
+        made_at_count=state.ready_queue.admitted_count,
     )
-    return Reservation(entry, shape.ask, end_times[ended[-1]], places, counts_on, state.ready_queue.admitted_count)
 
 
 def wants_reservation(state: State, shape: Shape) -> bool:
@@ -205,8 +215,10 @@ def is_used_up(state: State, reservation: Reservation, lane: Lane, places: tuple
     or quota. If the gang starts without them, the reservation passes to the next gang in the queue, so that the victims
     were not stopped for nothing (invariant L7).
     """
-    if not is_usable_by(reservation, lane) or not reservation.victims:
-        return is_usable_by(reservation, lane)
+    if not is_usable_by(reservation, lane):
+        return False
+    if not reservation.victims:
+        return True
     requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
     others = [other for other in state.reservations.values() if other.victims and other is not reservation]
     preemptions = [*others, reservation]  # Check this reservation last, because the others are already satisfied.
@@ -227,17 +239,14 @@ def conflicts(
     are only forecasts and may overlap each other.
     """
     nodes = {place.node for place in places}  # membership tests only
-    enforced = (
-        reservation
-        for original in reservations
-        if is_enforced(state, original)
-        for reservation in original.alternatives
-    )
-    overlapping = [reservation for reservation in enforced if any(place.node in nodes for place in reservation.places)]
+    overlapping: list[Reservation] = []
+    for reservation in _enforced_placements(state, reservations):
+        if any(place.node in nodes for place in reservation.places):
+            overlapping.append(reservation)
     conflicting: list[Reservation] = []
     for group in _alone_and_together(overlapping):
         with state.capacity.trial() as trial:
-            for attempt in dict.fromkeys(attempt for reservation in group for attempt in reservation.counts_on):
+            for attempt in _awaited_attempts(group):
                 if state.is_live(attempt):
                     trial.release(*allocation_of(state, attempt))
             trial.allocate(places, ask)
@@ -248,6 +257,24 @@ def conflicts(
                 elif reservation is not group[-1]:
                     trial.allocate(places_on_same_nodes(state.capacity, shared, request) or (), request)
     return conflicting
+
+
+def _enforced_placements(state: State, reservations: Sequence[Reservation]) -> list[Reservation]:
+    """List every placement of the enforced reservations, each as a separate `Reservation`."""
+    placements: list[Reservation] = []
+    for reservation in reservations:
+        if is_enforced(state, reservation):
+            placements.extend(reservation.alternatives)
+    return placements
+
+
+def _awaited_attempts(reservations: Sequence[Reservation]) -> dict[AttemptId, None]:
+    """Return the attempts that must end before the reserved gangs can start, as an ordered set."""
+    attempts: dict[AttemptId, None] = {}
+    for reservation in reservations:
+        for attempt in reservation.counts_on:
+            attempts[attempt] = None
+    return attempts
 
 
 def _alone_and_together(reservations: Sequence[Reservation]) -> Iterator[Sequence[Reservation]]:
@@ -274,15 +301,17 @@ def reserved_quota_block(
     This keeps other requests from taking the quota that a preemption frees. Reservations on lost nodes are ignored,
     because their gangs will be placed elsewhere.
     """
+    if not tenant.has_quota:
+        return None
     nodes = state.capacity.nodes
     preemptions = [
         reservation
         for reservation in reservations
         if reservation.victims and all(place.node in nodes for place in reservation.places)
     ]
-    for group in _alone_and_together(preemptions) if tenant.has_quota else ():
+    for group in _alone_and_together(preemptions):
         with state.tenancy.trial():
-            for attempt in dict.fromkeys(attempt for reservation in group for attempt in reservation.counts_on):
+            for attempt in _awaited_attempts(group):
                 current = state.current(attempt)
                 if current is not None:
                     live, _, _, running = current
@@ -300,10 +329,12 @@ def reserved_usage(state: State, found: Reservation) -> tuple[Tenant, Amounts]:
     """Return the tenant of a preemption reservation and the resources that its gang will use."""
     assert found.lane is not None
     models = state.models_of(found.places, found.ask)
-    # Without fair share, all projects share the lane.
-    live = None if state.is_fair else state.workflows.get(found.entry[ENTRY_WORKFLOW])
-    tenant = state.tenancy.tenant(found.lane.project) if live is None else live.tenant
-    return tenant, amounts_on(found.ask, len(found.places), models)
+    usage = amounts_on(found.ask, len(found.places), models)
+    if not state.is_fair:  # All projects share the lane, so only the workflow identifies the tenant.
+        live = state.workflows.get(found.entry[ENTRY_WORKFLOW])
+        if live is not None:
+            return live.tenant, usage
+    return state.tenancy.tenant(found.lane.project), usage
 
 
 def reserved_places(state: State, found: Reservation) -> tuple[Place, ...] | None:
@@ -326,13 +357,9 @@ def find_unreserved_places(
 ) -> tuple[Place, ...] | None:
     """Find a placement that avoids the nodes of all enforced reservations, or return None."""
     with state.capacity.trial() as trial:
-        enforced = (
-            reservation
-            for original in reservations
-            if is_enforced(state, original)
-            for reservation in original.alternatives
-        )
-        for node in dict.fromkeys(place.node for reservation in enforced for place in reservation.places):
+        enforced = _enforced_placements(state, reservations)
+        reserved_nodes = dict.fromkeys(place.node for reservation in enforced for place in reservation.places)
+        for node in reserved_nodes:
             trial.close(node, "reserved")
         return find_places(state.capacity, shape.ask, shape.gang, size, domains, models)
 
@@ -345,13 +372,11 @@ def affinity_domains(state: State, live: LiveWorkflow, task: Task) -> frozenset[
     """
     if not task.gang.topology_with:
         return ANY_DOMAIN
-    places = [
-        place
-        for name in task.gang.topology_with
-        for item in live.tasks[name].items
-        if item.live is not None
-        for place in item.live.places
-    ]
+    places: list[Place] = []
+    for name in task.gang.topology_with:
+        for item in live.tasks[name].items:
+            if item.live is not None:
+                places.extend(item.live.places)
     return frozenset(
         state.capacity.domain(place.node, task.gang.topology) for place in places if place.node in state.capacity.nodes
     )

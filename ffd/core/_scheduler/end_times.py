@@ -33,19 +33,26 @@ def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]
     the first entry of an attempt that appears twice.
     """
     allocations = state.allocations
-    ends = allocations.gpu_ends if with_gpus else allocations.ends
-    if len(ends.entries) > 2 * (len(allocations.with_gpus) if with_gpus else len(allocations)) + SPARE_COUNT:
+    if with_gpus:
+        ends = allocations.gpu_ends
+        running_count = len(allocations.with_gpus)
+    else:
+        ends = allocations.ends
+        running_count = len(allocations)
+    if len(ends.entries) > 2 * running_count + SPARE_COUNT:
         ends.invalidate_all()
-    added, entries = allocations.take_outdated(ends), ends.entries
-    if len(added) * 8 > len(entries):
+    added = allocations.take_outdated(ends)
+    entries = ends.entries
+    if len(added) * 8 > len(entries):  # One sort is faster than this many insertions.
         entries += (_end(state, *allocation, now_ms) for allocation in added)
         entries.sort()
     else:
         for sequence, attempt in added:
             insort(entries, _end(state, sequence, attempt, now_ms))
     overdue_count = bisect_right(entries, (now_ms, 1 << 62))
-    late, entries[:overdue_count] = entries[:overdue_count], []
-    for _, sequence, attempt in late:
+    overdue = entries[:overdue_count]
+    del entries[:overdue_count]
+    for _, sequence, attempt in overdue:
         if attempt in allocations:
             insort(entries, _end(state, sequence, attempt, now_ms))
     return entries
@@ -58,7 +65,8 @@ def _end(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:
 def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
     """Estimate when an attempt will end. The result is after `now_ms`, or `FOREVER_MS` if there is no estimate."""
     live = state.workflows[attempt.workflow]
-    task, item = live.dag.tasks[attempt.task], live.tasks[attempt.task].items[attempt.item]
+    task = live.dag.tasks[attempt.task]
+    item = live.tasks[attempt.task].items[attempt.item]
     running = item.live
     assert running is not None
     if item.state == "stopping":
@@ -73,4 +81,6 @@ def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
         return began_at_ms + duration_ms
     overdue_at_ms = now_ms + max(MIN_OVERDUE_MS, (now_ms - began_at_ms) // OVERDUE_DIVISOR)
     timeout_at_ms = began_at_ms + run_timeout_ms(task, running)
-    return min(overdue_at_ms, timeout_at_ms) if timeout_at_ms > now_ms else overdue_at_ms
+    if timeout_at_ms > now_ms:
+        return min(overdue_at_ms, timeout_at_ms)
+    return overdue_at_ms

@@ -96,16 +96,18 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
     delayed = _delay_on_same_nodes(state, found, nodes, now_ms)
     if delayed is None and not any(map(state.is_live, found.counts_on)):
         return None
-    also_kept, late_nodes = found.also_kept, found.late_nodes
+    also_kept = found.also_kept
+    late_nodes = found.late_nodes
     if delayed is not None:
         also_kept = ((found.places, found.counts_on), *also_kept)
         late_nodes = tuple(dict.fromkeys((*late_nodes, *busy_nodes)))
-    alternative = (
-        _reserve_elsewhere(state, shape, found, late_nodes, now_ms) if len(also_kept) <= MAX_KEPT_PLACEMENTS else None
-    )
-    if alternative is None:
-        return delayed._replace(late_nodes=late_nodes) if delayed is not None else None
-    return alternative._replace(made_at_count=found.made_at_count, late_nodes=late_nodes, also_kept=also_kept)
+    if len(also_kept) <= MAX_KEPT_PLACEMENTS:
+        alternative = _reserve_elsewhere(state, shape, found, late_nodes, now_ms)
+        if alternative is not None:
+            return alternative._replace(made_at_count=found.made_at_count, late_nodes=late_nodes, also_kept=also_kept)
+    if delayed is None:
+        return None
+    return delayed._replace(late_nodes=late_nodes)
 
 
 def _delay_on_same_nodes(
@@ -116,19 +118,23 @@ def _delay_on_same_nodes(
     `nodes` holds the reserved nodes. Return None if none of the tasks that must end first is overdue, or if the gang
     would not fit even after they have ended.
     """
-    candidates, is_late = ReleaseCandidates(state, reservation.ask), False
+    candidates = ReleaseCandidates(state, reservation.ask)
+    is_late = False
     ended: dict[AttemptId, None] = {}
     with state.capacity.trial() as trial:
         for at_ms, _, attempt in sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only):
             if attempt not in state.allocations or attempt in ended or not candidates.includes(attempt):
                 continue
             places, request = allocation_of(state, attempt)
-            if any(place.node in nodes for place in places):
-                is_late = is_late or _is_overdue(state, attempt, now_ms)
-                ended[attempt] = None
-                trial.release(places, request)
-                if fits_on_same_nodes(state.capacity, reservation.places, reservation.ask):
-                    return reservation._replace(start_at_ms=at_ms, counts_on=tuple(ended)) if is_late else None
+            if not any(place.node in nodes for place in places):
+                continue
+            is_late = is_late or _is_overdue(state, attempt, now_ms)
+            ended[attempt] = None
+            trial.release(places, request)
+            if fits_on_same_nodes(state.capacity, reservation.places, reservation.ask):
+                if not is_late:
+                    return None
+                return reservation._replace(start_at_ms=at_ms, counts_on=tuple(ended))
     return None
 
 
@@ -139,7 +145,8 @@ def _reserve_elsewhere(
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return None
-    domains = affinity_domains(state, live, live.dag.tasks[live.dag.names[reservation.entry[ENTRY_TASK]]])
+    name = live.dag.names[reservation.entry[ENTRY_TASK]]
+    domains = affinity_domains(state, live, live.dag.tasks[name])
     models = allowed_models(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
     with state.capacity.trial() as trial:
         for node in late_nodes:
@@ -153,4 +160,7 @@ def _is_overdue(state: State, attempt: AttemptId, now_ms: int) -> bool:
     live = state.workflows[attempt.workflow]
     running = live.tasks[attempt.task].items[attempt.item].live
     expected_ms = state.duration_estimates.duration_ms(live.series, live.dag.tasks[attempt.task])
-    return running is not None and expected_ms > 0 and 0 < running.running_at_ms <= now_ms - expected_ms
+    if running is None or expected_ms <= 0:
+        return False
+    has_started = running.running_at_ms > 0
+    return has_started and running.running_at_ms + expected_ms <= now_ms

@@ -49,15 +49,23 @@ class NodeNeeds(NamedTuple):
 
 
 def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
-    capacity, duration_ms = state.capacity, estimate_ms(state, live, task)
-    fit = batch_fit(capacity, ask_of(task), task.gang, task, duration_ms) if capacity.batch_pools else None
+    """Return how much time a node must have left for a task and, on a batch system, how many GPUs it may have."""
+    capacity = state.capacity
+    duration_ms = estimate_ms(state, live, task)
+    if not capacity.batch_pools:
+        return NodeNeeds(duration_ms)
+    fit = batch_fit(capacity, ask_of(task), task.gang, task, duration_ms)
     if fit is None:
         return NodeNeeds(duration_ms)
-    own, follows = live.tasks[task.name], bool(task.gang.topology_with)
-    is_held = any(key[0] == live.row.id and key[1] == own.vertex.order for key in state.recovering)
-    is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(own.items) <= 1  # an estimate may be from a trial run
-    gpus_count = None if follows or is_short else max_gpus_count(fit.pool, ask_of(task), fit.gang)
-    return NodeNeeds(needed_ms(capacity, fit.pool, task, duration_ms, follows or is_held), gpus_count, fit)
+    live_task = live.tasks[task.name]
+    follows = bool(task.gang.topology_with)
+    is_held = any(key[0] == live.row.id and key[1] == live_task.vertex.order for key in state.recovering)
+    is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(live_task.items) <= 1  # an estimate may be from a trial run
+    gpus_count: int | None = None
+    if not follows and not is_short:
+        gpus_count = max_gpus_count(fit.pool, ask_of(task), fit.gang)
+    left_ms = needed_ms(capacity, fit.pool, task, duration_ms, follows or is_held)
+    return NodeNeeds(left_ms, gpus_count, fit)
 
 
 def estimate_ms(state: State, live: LiveWorkflow, task: Task) -> int:
@@ -90,24 +98,30 @@ def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) 
 @contextmanager
 def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
     """Temporarily close the expiring nodes that do not meet the task's needs, and yield whether there are any."""
-    capacity, needs = state.capacity, node_needs(state, live, task)
+    capacity = state.capacity
+    needs = node_needs(state, live, task)
     needs_login_node = needs.fit is not None and needs.fit.pool.name == LOGIN_POOL
     reasons: dict[str, str] = {}
     for node_capacity in capacity.expiring:
         if node_capacity.is_closed:
             continue
-        node, ends_at_ms = node_capacity.node, capacity.ends_at_ms(node_capacity.node)
-        if (node.labels.get(POOL_LABEL) == LOGIN_POOL) != needs_login_node:
-            reasons[node.name] = "is not the login node" if needs_login_node else "only builds Python environments"
+        node = node_capacity.node
+        ends_at_ms = capacity.ends_at_ms(node)
+        is_login_node = node.labels.get(POOL_LABEL) == LOGIN_POOL
+        if needs_login_node and not is_login_node:
+            reasons[node.name] = "is not the login node"
+        elif is_login_node and not needs_login_node:
+            reasons[node.name] = "only builds Python environments"
         elif needs.max_gpus_count is not None and node.gpu_count > needs.max_gpus_count:
             reasons[node.name] = f"has {counted(node.gpu_count, 'GPU')}, which the task would keep billed"
         elif needs.fit is not None and _has_wrong_model(node, live, task, needs.fit):
             reasons[node.name] = "does not have the task's usual GPU model"
         elif ends_at_ms <= now_ms + needs.left_ms:
-            verb = "needs" if capacity.batch_pools else "takes"
-            note = f", but the task {verb} {duration_text(needs.left_ms)}" if needs.left_ms else ""
-            verb = "expires" if ends_at_ms == node.ends_at_ms else "is drained"
-            reasons[node.name] = f"{verb} {time_until_text(ends_at_ms, now_ms)}{note}"
+            ending = "expires" if ends_at_ms == node.ends_at_ms else "is drained"
+            reasons[node.name] = f"{ending} {time_until_text(ends_at_ms, now_ms)}"
+            if needs.left_ms:
+                verb = "needs" if capacity.batch_pools else "takes"
+                reasons[node.name] += f", but the task {verb} {duration_text(needs.left_ms)}"
     if not reasons:
         yield False
         return
@@ -124,7 +138,8 @@ def reserve_before_expiry(
     if not state.capacity.expiring:
         return reserve(state, entry, shape, domains, models, now_ms)
     live = state.workflows[entry[ENTRY_WORKFLOW]]
-    duration_ms = node_needs(state, live, live.dag.tasks[live.dag.names[entry[ENTRY_TASK]]]).left_ms
+    name = live.dag.names[entry[ENTRY_TASK]]
+    duration_ms = node_needs(state, live, live.dag.tasks[name]).left_ms
     with state.capacity.trial() as trial:
         for _ in range(MAX_SEARCHES):
             reservation = reserve(state, entry, shape, domains, models, now_ms)

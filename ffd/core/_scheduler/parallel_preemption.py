@@ -26,7 +26,7 @@ def is_preempting(state: State, shape: Shape) -> bool:
 
 
 def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidate | None, int]:
-    """Find the first gang in the lane of `head` that has no preemption in progress, and may have one.
+    """Find the next gang that may preempt in the lane of `head`. Skip one gang for each preemption in progress.
 
     Return (gang, 0) if it may preempt now, (None, time) if it must wait until then, and otherwise (None, 0).
     """
@@ -37,17 +37,24 @@ def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidat
         return head, 0
     if len(preemptions) >= MAX_PARALLEL_PREEMPTIONS or not state.is_fair or lane.count <= len(own):
         return None, 0
-    similar = (found for found in preemptions if found.ask == lane.kind.shape.ask)
-    current = (state.current(victim) for found in similar for victim in found.victims[:1])
-    due_ms = min((found[2].since_at_ms for found in current if found is not None), default=0) + SLOW_STOP_MS
+    stop_times_ms: list[int] = []
+    for preemption in preemptions:
+        if preemption.ask == lane.kind.shape.ask:
+            current = state.current(preemption.victims[0])
+            if current is not None:
+                _, _, victim, _ = current
+                stop_times_ms.append(victim.since_at_ms)
+    due_ms = min(stop_times_ms, default=0) + SLOW_STOP_MS
     if now_ms < due_ms:
         return None, due_ms
     # The front of a heap holds its smallest entries only roughly, but any of the lane's gangs will do.
     front = (entry for heap in lane.levels.values() for entry in islice(heap, 4 * MAX_PARALLEL_PREEMPTIONS))
-    pending = sorted({item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}.values())
+    by_item = {item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}
+    pending = sorted(by_item.values())
     if len(pending) <= len(own):
         return None, 0
-    return Candidate((), pending[len(own)][0], pending[len(own)], 0, lane), 0
+    chosen = pending[len(own)]
+    return Candidate(path=(), rank=chosen[0], entry=chosen, order=0, lane=lane), 0
 
 
 def with_storage_key(state: State, found: Reservation, shape: Shape) -> Reservation:

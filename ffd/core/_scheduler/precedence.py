@@ -46,8 +46,9 @@ class Obligations:
         if not state.ready_queue.holds:
             return []
         holds = binding_holds(state, lane, live.row.priority)
-        is_entitled = self.is_insisting or bool(self.overridden)
-        return [hold for hold in holds if not (is_entitled and overrides_hold(state, lane, live, hold))]
+        if self.is_insisting or self.overridden:
+            return [hold for hold in holds if not overrides_hold(state, lane, live, hold)]
+        return holds
 
     def recovery_holds(self, lane: Lane) -> list[RecoveryHold]:
         """Return the recovery holds that a gang must respect."""
@@ -57,23 +58,28 @@ class Obligations:
 
     def reservations(self, candidate: Candidate) -> list[Reservation]:
         """Return the reservations of other gangs that a gang must not delay, including those of the holds."""
-        lane, live = candidate.lane, self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
-        ahead = [
-            reservation
-            for shape, reservation in self._enforced.items()
-            if (shape is not lane.kind.shape or not is_usable_by(reservation, lane))
-            and (reservation.victims or not self.overridden)
-            and not (self.is_insisting and overrides_reservation(self._state, lane, live, reservation))
-        ]
+        lane = candidate.lane
+        live = self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+        ahead: list[Reservation] = []
+        for shape, reservation in self._enforced.items():
+            if shape is lane.kind.shape and is_usable_by(reservation, lane):
+                continue  # This is the gang's own reservation.
+            if self.overridden and not reservation.victims:
+                continue
+            if self.is_insisting and overrides_reservation(self._state, lane, live, reservation):
+                continue
+            ahead.append(reservation)
         return ahead + [hold.reservation for hold in self.holds(lane, live)]
 
     def quota_block(self, candidate: Candidate, places: tuple[Place, ...]) -> QuotaBlock | None:
         """Return the quota that would block a placement once the gangs with reserved quota have started."""
-        state, kind = self._state, candidate.lane.kind
+        state = self._state
+        kind = candidate.lane.kind
         live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
-        if not live.tenant.has_quota or not (
-            state.ready_queue.holds or state.recovering or any(r.victims for r in self._enforced.values())
-        ):
+        if not live.tenant.has_quota:
+            return None
+        has_holds = bool(state.ready_queue.holds) or bool(state.recovering)
+        if not has_holds and not any(reservation.victims for reservation in self._enforced.values()):
             return None
         requested = amounts_on(kind.shape.ask, len(places), state.models_of(places, kind.shape.ask))
         ends_at_ms = self._now_ms + kind.duration_ms if kind.duration_ms else FOREVER_MS
@@ -97,22 +103,27 @@ def is_any_reserved_to_borrow(state: State) -> bool:
     owners = [_owner_of(state, reservation) for reservation in state.reservations.values()]
     owners += [(hold.tenant, hold.usage) for hold in state.ready_queue.holds.values()]
     for owner in owners:
-        if owner is not None:
-            claims = claims_of(*owner)
-            if any(claims.get(ancestor, NONE) < FULL for ancestor in owner[0].chain()[1:]) or owner[0].children:
-                return True
+        if owner is None:
+            continue
+        tenant, usage = owner
+        claims = claims_of(tenant, usage)
+        would_borrow = any(claims.get(ancestor, NONE) < FULL for ancestor in tenant.chain()[1:])
+        if would_borrow or tenant.children:
+            return True
     return False
 
 
 def _owner_of(state: State, reservation: Reservation) -> tuple[Tenant, Amounts] | None:
     """Return the tenant and the future usage of the gang that has an ordinary reservation, or None."""
-    live, places = state.workflows.get(reservation.entry[ENTRY_WORKFLOW]), reservation.places
+    live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
+    places = reservation.places
     if reservation.victims or live is None or any(place.node not in state.capacity.nodes for place in places):
         return None
     return live.tenant, amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
 
 
 def _could_reclaim(state: State, lane: Lane, live: LiveWorkflow, owner: Tenant, usage: Amounts) -> bool:
+    """Return whether a gang in `lane` has a stronger quota guarantee than the tenant `owner` has for `usage`."""
     ancestor = common_ancestor(live.tenant, owner)
     guarantee = claims_of(owner, usage).get(ancestor, NONE)
     return best_claims(state, lane.kind.shape, live.tenant).get(ancestor, NONE) > guarantee
@@ -132,12 +143,18 @@ def choose_victims_around_holds(
     """
     holds = binding_holds(state, candidate.lane, live.row.priority)
     firm = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
-    for avoided in (holds, firm) if len(firm) < len(holds) else (firm,):
+    holds_to_avoid = [holds]
+    if len(firm) < len(holds):
+        holds_to_avoid.append(firm)
+    for avoided in holds_to_avoid:
+        held_nodes = dict.fromkeys(place.node for hold in avoided for place in hold.reservation.places)
         with state.capacity.trial() as trial:
-            for node in dict.fromkeys(place.node for hold in avoided for place in hold.reservation.places):
+            for node in held_nodes:
                 trial.close(node, "held")
             found = choose_victims(state, candidate, live, domains, block, now_ms)
         if found is not None:
             requested = amounts_on(found.ask, len(found.places), state.models_of(found.places, found.ask))
-            return found if held_quota_block(state, firm, live.tenant, requested, FOREVER_MS) is None else None
+            if held_quota_block(state, firm, live.tenant, requested, FOREVER_MS) is not None:
+                return None
+            return found
     return None

@@ -82,7 +82,8 @@ def choose_victims(
 
     Return None if preemption is unnecessary, is not allowed, or would not let the gang start.
     """
-    shape, solutions = candidate.lane.kind.shape, list[Solution]()
+    shape = candidate.lane.kind.shape
+    solutions: list[Solution] = []
     candidates = _release_candidates(state, shape, live.tenant)
     # Other projects cannot help with the project's own quota, unless the gang can switch to another GPU model.
     is_local = block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
@@ -103,9 +104,17 @@ def choose_victims(
     stopping = _stopping_attempts(state, places, is_quota=block is not None)
     counts_on = (*victim_ids, *(attempt for attempt in stopping if attempt not in staying))
     start_at_ms = max(now_ms + grace_ms(state, attempt) for attempt in counts_on)
-    lane, made_at_count = candidate.lane, state.ready_queue.admitted_count
-    found = Reservation(candidate.entry, shape.ask, start_at_ms, places, counts_on, made_at_count, victim_ids, lane)
-    return found._replace(rules=tuple(rule_by_victim[attempt] for attempt in victim_ids))
+    return Reservation(
+        entry=candidate.entry,
+        ask=shape.ask,
+        start_at_ms=start_at_ms,
+        places=places,
+        counts_on=counts_on,
+        made_at_count=state.ready_queue.admitted_count,
+        victims=victim_ids,
+        lane=candidate.lane,
+        rules=tuple(rule_by_victim[attempt] for attempt in victim_ids),
+    )
 
 
 def _search_uncovered_first(
@@ -118,7 +127,8 @@ def _search_uncovered_first(
     borrowers = [victim for victim in victims if victim[0] == LENT]
     uncovered: list[Victim] = []
     for victim in borrowers:
-        live, _, _, usage = simulation.allocation_of(victim[4])
+        _, _, _, _, attempt = victim
+        live, _, _, usage = simulation.allocation_of(attempt)
         ancestor = common_ancestor(simulation.tenant, live.tenant)
         if guarantee_below(ancestor, live.tenant, usage) == NONE:
             uncovered.append(victim)
@@ -136,35 +146,39 @@ def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count:
     from a gang with a weaker guarantee. The search is then repeated without the tenant's victims of at least that size.
     """
     for _ in range(_MAX_SEARCHES):
-        is_possible = bool(victims) and may_free_enough(simulation, victims)
-        solution = VictimSearch(simulation, victims).run() if is_possible else None
+        if not victims or not may_free_enough(simulation, victims):
+            return None
+        solution = VictimSearch(simulation, victims).run()
         if solution is None or _is_acceptable(simulation, solution, runs_count=runs_count):
             return solution
         culprit = _first_unsafe_victim(simulation, solution)
         if culprit is None:
             return None
         owner, _, _, usage = simulation.allocation_of(culprit)
-        victims = [
-            victim
-            for victim in victims
-            for live, _, _, other in [simulation.allocation_of(victim[4])]
-            if live.tenant is not owner.tenant or other.get("gpus", 0) < usage.get("gpus", 0)
-        ]
+        remaining: list[Victim] = []
+        for victim in victims:
+            _, _, _, _, attempt = victim
+            live, _, _, victim_usage = simulation.allocation_of(attempt)
+            if live.tenant is not owner.tenant or victim_usage.get("gpus", 0) < usage.get("gpus", 0):
+                remaining.append(victim)
+        victims = remaining
     return None
 
 
 def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> AttemptId | None:
-    """Return the victim after whose end another gang could reclaim from this one, or None if no victim causes that."""
-    state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
+    """Return the first victim whose end would let another gang reclaim from the preempting gang, or None."""
+    state = simulation.state
+    tenant = simulation.tenant
+    ask = simulation.shape.ask
     victims, places = solution
     models = state.models_of(places, ask)
     if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
         return None
     with simulation.trial():
-        for victim in victims:
-            simulation.end(victim[4])
+        for _, _, _, _, attempt in victims:
+            simulation.end(attempt)
             if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
-                return victim[4]
+                return attempt
     return None
 
 
@@ -176,8 +190,12 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     if type(shape.ask) is RoleRequest:
         scopes = Scopes(state.capacity, shape.ask, shape.gang, domains, None, ANY_MIXING, is_future=True)
         fixed, is_spread = scopes.model_limits()
-        return [*fixed[:_MAX_MODEL_COMBINATIONS], *([models] if is_spread else [])]
-    size, groups = shape.sizes()[-1], fit_index_of(state.capacity).groups
+        combinations: list[Models] = list(fixed[:_MAX_MODEL_COMBINATIONS])
+        if is_spread:
+            combinations.append(models)
+        return combinations
+    size = shape.sizes()[-1]
+    groups = fit_index_of(state.capacity).groups
     gpus = amounts(shape.ask, size)["gpus"]
     possible = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
     if shape.gang.roles and is_placed_by_role(state.capacity, shape.ask, shape.gang, domains, possible):
@@ -186,30 +204,35 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
     by_choice = [groups.models_in(choice) for choice in choices]
     # A model that is in no choice is too small, or would mix unequal GPUs although another model has enough equal ones.
     separate: list[Models] = [(model,) for model in models if any(model in each for each in by_choice)]
-    return [*separate, models] if size > 1 and any(len(each) > 1 for each in by_choice) else separate
+    may_mix_models = size > 1 and any(len(each) > 1 for each in by_choice)
+    if may_mix_models:
+        return [*separate, models]
+    return separate
 
 
 def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_count: int) -> bool:
     """Check that the preemption respects `victims_count` and cannot start a loop (invariant L7).
 
-    The gang must be safe from reclaim. In addition, a victim that is left with a stronger guarantee than the gang could
-    reclaim from a third gang, which could preempt this one in turn. Fair share and recovery never stop such a
-    victim. Priority does so only if the gang has not run before (`runs_count`). Any remaining loop through fair share
-    ends after `MAX_FAIR_SHARE_RUNS` rounds.
+    `runs_count` is how often the preempting gang has run before. These rules prevent loops:
 
-    Reclaiming several victims can take a borrower so far below its quota that one of them could reclaim from this gang
-    in return. That is also accepted only if the gang has not run before.
+    * No pending gang may be entitled to reclaim from the gang once it has started.
+    * No victim may be left with a stronger guarantee than the gang. Such a victim could reclaim from the gang, or from
+      a third gang that then preempts it. Preemption by priority or reclaim is exempt if the gang has not run before.
+    * The gang stops preempting by fair share after `MAX_FAIR_SHARE_RUNS` runs.
     """
-    state, tenant, ask = simulation.state, simulation.tenant, simulation.shape.ask
+    state = simulation.state
+    tenant = simulation.tenant
+    ask = simulation.shape.ask
     victims, places = solution
-    if not victims or sum(victim[0] != LENT for victim in victims) > state.policy.victims_count:
+    limited_count = sum(victim[0] != LENT for victim in victims)  # The limit does not apply to quota reclaim.
+    if not victims or limited_count > state.policy.victims_count:
         return False
     if runs_count >= MAX_FAIR_SHARE_RUNS and any(victim[0] == FAIR_SHARE for victim in victims):
         return False
     models = state.models_of(places, ask)
     with simulation.trial():
-        for victim in victims:
-            simulation.end(victim[4])
+        for _, _, _, _, attempt in victims:
+            simulation.end(attempt)
         if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
             return False
         usage = amounts_on(ask, len(places), models)
@@ -219,7 +242,10 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
             if rule in (FAIR_SHARE, RECOVERY) or runs_count:
                 workflow, _, _, released = simulation.allocation_of(attempt)
                 claims = claims_of(workflow.tenant, released)
-                levels = [common_ancestor(tenant, workflow.tenant)] if rule == LENT else list(claims)
+                if rule == LENT:
+                    levels = [common_ancestor(tenant, workflow.tenant)]
+                else:
+                    levels = list(claims)
                 if any(claims.get(level, NONE) > own.get(level, NONE) for level in levels):
                     return False
         return True
@@ -241,14 +267,14 @@ def _release_candidates(state: State, shape: Shape, tenant: Tenant) -> ReleaseCa
 
     Every attempt qualifies if the gang is short of a quota for a resource other than GPUs.
     """
-    is_short = any(
-        quota.bound is not None
-        and level.usage.get(resource, 0) + level.reserve.get(resource, 0) + shape.asked[resource] > quota.bound
-        for level in tenant.chain()
-        for resource, quota in level.row.quotas.items()
-        if resource in shape.asked and not resource.startswith("gpus")
-    )
-    return ReleaseCandidates(state, shape.ask, is_any=is_short)
+    for level in tenant.chain():
+        for resource, quota in level.row.quotas.items():
+            if resource not in shape.asked or resource.startswith("gpus") or quota.bound is None:
+                continue
+            needed = level.usage.get(resource, 0) + level.reserve.get(resource, 0) + shape.asked[resource]
+            if needed > quota.bound:
+                return ReleaseCandidates(state, shape.ask, is_any=True)
+    return ReleaseCandidates(state, shape.ask, is_any=False)
 
 
 # ------------------------------------------------------------------------------------------------------ When to preempt
@@ -271,25 +297,35 @@ def may_preempt_other_projects(state: State, shape: Shape, tenant: Tenant) -> bo
     if not tenant.has_quota:
         return False
     is_lent = any(_has_borrower(state, ancestor) for ancestor in tenant.chain()[1:])
-    return (is_lent or not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)) and bool(
-        best_claims(state, shape, tenant)
-    )
+    may_have_victims = is_lent or not shape.ask.has_gpus or _may_be_blocked_by_cpu_tasks(state, shape)
+    return may_have_victims and bool(best_claims(state, shape, tenant))
 
 
 def _has_borrower(state: State, parent: Tenant) -> bool:
     """Check cheaply whether work below `parent` may be using a resource for which other tenants have nominal quota."""
-    allocations, queue = state.allocations, state.ready_queue
-    if allocations.of(parent.path) or not parent.lent:
-        return bool(allocations.of(parent.path))
+    allocations = state.allocations
+    queue = state.ready_queue
+    if allocations.of(parent.path):
+        return True
+    if not parent.lent:
+        return False
     versions = allocations.version, state.tenancy.rules_count
-    if queue.borrowers_at != versions or queue.journal.is_open:
-        queue.borrowers, queue.borrowers_at = {}, (NEVER, NEVER) if queue.journal.is_open else versions
+    if queue.journal.is_open:  # Results from a dry run must not be reused.
+        queue.borrowers = {}
+        queue.borrowers_at = (NEVER, NEVER)
+    elif queue.borrowers_at != versions:
+        queue.borrowers = {}
+        queue.borrowers_at = versions
     if parent not in queue.borrowers:
         # `lent` includes all usage of a child without quotas, even if the quotas of its own children cover it.
-        found = any(
-            any(child.above_nominal(name) for name in parent.lent) if child.row.quotas else _has_borrower(state, child)
-            for child in parent.children.values()
-        )
+        found = False
+        for child in parent.children.values():
+            if child.row.quotas:
+                found = any(child.above_nominal(name) for name in parent.lent)
+            else:
+                found = _has_borrower(state, child)
+            if found:
+                break
         queue.borrowers[parent] = found
     return queue.borrowers[parent]
 
@@ -299,7 +335,8 @@ def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
         return False
     versions = state.allocations.version, state.capacity.version
     if shape.bottleneck_at != versions:
-        shape.bottleneck_at, shape.has_bottleneck = versions, has_non_gpu_bottleneck(state.capacity, shape.ask)
+        shape.has_bottleneck = has_non_gpu_bottleneck(state.capacity, shape.ask)
+        shape.bottleneck_at = versions
     return shape.has_bottleneck
 
 
@@ -311,12 +348,15 @@ def lends(level: Tenant, asked: Amounts) -> bool:
     parent = level.parent
     if parent is None:
         return False
-    limited = (name for name in level.row.quotas if name in asked or ("gpus" in asked and name.startswith("gpus")))
-    return any(parent.lent.get(resource) for resource in limited)
+    for resource in level.row.quotas:
+        is_requested = resource in asked or ("gpus" in asked and resource.startswith("gpus"))
+        if is_requested and parent.lent.get(resource):
+            return True
+    return False
 
 
 def patience_deadline_ms(state: State, lane: Lane, entry: Entry, now_ms: int) -> int:
-    """Return the time until which a gang prefers waiting to preempting, provided that it should start by then.
+    """Return the end of a gang's `patience_ms`. A gang that is expected to start by then does not preempt.
 
     The period counts from when the gang was queued or became entitled to preempt, whichever is later. It is not renewed
     when the expected start slips. A recovering gang does not wait, because its other nodes would be idle meanwhile.
@@ -326,7 +366,8 @@ def patience_deadline_ms(state: State, lane: Lane, entry: Entry, now_ms: int) ->
     live = state.workflows[entry[ENTRY_WORKFLOW]]
     queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM])
     entitled_ms = now_ms if lane.entitled_at_ms == NEVER else lane.entitled_at_ms
-    return min(now_ms, max(queued_ms or 0, entitled_ms)) + state.policy.patience_ms
+    since_ms = max(queued_ms or 0, entitled_ms)
+    return min(now_ms, since_ms) + state.policy.patience_ms
 
 
 def defer_preemption_until_ms(
@@ -344,7 +385,8 @@ def defer_preemption_until_ms(
     case, return the time at which the first of them should end. Otherwise return 0. The default deadline is
     `patience_ms` from now.
     """
-    candidates, allocations = _release_candidates(state, shape, tenant), state.allocations
+    candidates = _release_candidates(state, shape, tenant)
+    allocations = state.allocations
     latest_ms = now_ms + state.policy.patience_ms if deadline_ms is None else deadline_ms
     ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
     end_times: dict[AttemptId, int] = {}
@@ -354,19 +396,23 @@ def defer_preemption_until_ms(
     if not end_times:
         return 0
     with SimulatedEviction(state, shape, tenant, domains) as simulation:
-        return min(end_times.values()) if simulation.fits_without(end_times) is not None else 0
+        if simulation.fits_without(end_times) is None:
+            return 0
+    return min(end_times.values())
 
 
 # ---------------------------------------------------------------------------------------------------- Stopping a victim
 
 
 def grace_ms(state: State, attempt: AttemptId) -> int:
-    """Return how long an attempt may keep running after it is preempted, or after the stop request that it has had."""
+    """Return the grace period that an attempt gets if it is preempted. A stopping attempt keeps its current period."""
     live = state.workflows[attempt.workflow]
-    running, checkpoint = live.tasks[attempt.task].items[attempt.item].live, live.dag.tasks[attempt.task].checkpoint
+    running = live.tasks[attempt.task].items[attempt.item].live
+    checkpoint = live.dag.tasks[attempt.task].checkpoint
     if running is not None and running.stop_cause is not None:
         return running.stop_grace_ms
-    return min(checkpoint.grace_ms if checkpoint else state.limits.stop_grace_ms, state.policy.max_grace_ms)
+    wanted_ms = checkpoint.grace_ms if checkpoint else state.limits.stop_grace_ms
+    return min(wanted_ms, state.policy.max_grace_ms)
 
 
 def record_preemption(state: State, preemptor: AttemptId, victim: AttemptId, rule: int) -> Cause:
@@ -397,11 +443,12 @@ def safe_size(state: State, tenant: Tenant, shape: Shape, promised: int) -> int:
     """
     larger_sizes = range(promised + 1, shape.gang.replicas + 1)
     models = quota_models(state, shape, tenant) or ("",)
-    return promised + bisect_left(
-        larger_sizes,
-        True,
-        key=lambda size: not all(is_safe_from_reclaim(state, tenant, shape.ask, size, (model,)) for model in models),
-    )
+
+    def is_unsafe(size: int) -> bool:
+        return not all(is_safe_from_reclaim(state, tenant, shape.ask, size, (model,)) for model in models)
+
+    safe_sizes_count = bisect_left(larger_sizes, True, key=is_unsafe)
+    return promised + safe_sizes_count
 
 
 def is_safe_from_reclaim(
@@ -413,16 +460,18 @@ def is_safe_from_reclaim(
     """
     if not state.tenancy.has_quotas:
         return True
-    claims, own_side = claims_of(tenant, amounts_on(ask, replicas, models)), tenant
+    claims = claims_of(tenant, amounts_on(ask, replicas, models))
+    own_side = tenant
     for ancestor in tenant.chain():
         guarantee = claims.get(ancestor, NONE)
-        for branch in state.ready_queue.branches.get(ancestor.path, {}).values() if guarantee < FULL else ():
-            request = branch.kind.shape.ask
-            if request.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, request):
-                continue  # Stopping a gang without GPUs would not help these gangs.
-            rivals = (child for child in branch.children.values() if child.tenant is not own_side)
-            if any(_has_stronger_claim(state, rival, ancestor, guarantee) for rival in rivals):
-                return False
+        if guarantee < FULL:
+            for branch in state.ready_queue.branches.get(ancestor.path, {}).values():
+                request = branch.kind.shape.ask
+                if request.has_gpus and not ask.has_gpus and not has_non_gpu_bottleneck(state.capacity, request):
+                    continue  # Stopping a gang without GPUs would not help these gangs.
+                for rival in branch.children.values():
+                    if rival.tenant is not own_side and _has_stronger_claim(state, rival, ancestor, guarantee):
+                        return False
         own_side = ancestor
     return True
 
@@ -432,7 +481,8 @@ def _has_stronger_claim(state: State, branch: Branch, ancestor: Tenant, guarante
 
     An elastic gang counts at its minimum size, which it will eventually accept.
     """
-    shape, lane = branch.kind.shape, branch.lane
+    shape = branch.kind.shape
+    lane = branch.lane
     if lane is not None and branch.tenant.has_quota:
         claims = best_claims(state, shape, branch.tenant, shape.gang.min_replicas or shape.gang.replicas)
         if claims.get(ancestor, NONE) > guarantee and lane.head(state, None) is not None:

@@ -66,7 +66,9 @@ class VictimSearchBudget:
         if self._uses_cache and self._has_failed(lane, live):
             self.failed.add(*search_key)
             return False
-        if search_key in self._searched or (self._uses_cache and shape.is_search_deferred(cache_key, versions, now_ms)):
+        if search_key in self._searched:
+            return False
+        if self._uses_cache and shape.is_search_deferred(cache_key, versions, now_ms):
             return False
         if not may_preempt(state, shape, live):
             if self._uses_cache and not state.ready_queue.preemption_deferred.get(lane):
@@ -174,7 +176,9 @@ class VictimSearchBudget:
         cycle did not reach. The result is empty if the budget did not run out.
         """
         is_exhausted = self._was_rate_limited or (not self.left_count and self._state.policy.preempt != "off")
-        return {lane: None for lane in (*news, *self._postponed) if is_exhausted and lane.branch.lane is lane}
+        if not is_exhausted:
+            return {}
+        return {lane: None for lane in (*news, *self._postponed) if lane.branch.lane is lane}
 
     def _versions(self) -> tuple[int, int, int]:
         """Return the change counters of the GPU allocations, the node inventory and the tenant settings.
@@ -215,7 +219,9 @@ class FailedVictimSearches:
         if shape.owner is not None and self._state.policy.recovery_preemption != "off":
             self._has_recovering = True
         self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
-        for level, strength in best_claims(self._state, shape, tenant).items() if tenant.has_quota else ():
+        if not tenant.has_quota:
+            return
+        for level, strength in best_claims(self._state, shape, tenant).items():
             self._claims[level] = max(strength, self._claims.get(level, NONE))
 
     def may_stop(self, live: LiveWorkflow, ask: Resources, replicas: int) -> bool:
@@ -224,14 +230,15 @@ class FailedVictimSearches:
         This is possible if the new gang has a lower priority in the same project, if its tenant will be borrowing, or
         if it raises its tenant's share while preemption by fair share is on.
         """
-        priority, state = live.row.priority, self._state
+        priority = live.row.priority
+        state = self._state
         if self._preempts_by_priority and priority < self._priorities.get(live.tenant, priority):
             return True
         if self._has_recovering or (state.policy.fair_share_preemption and self._priorities):
             return True
-        for usage in (
-            possible_usages(state.tenancy, ask, replicas, state.tenancy.models_for(ask)) if self._claims else ()
-        ):
+        if not self._claims:
+            return False
+        for usage in possible_usages(state.tenancy, ask, replicas, state.tenancy.models_for(ask)):
             own = claims_of(live.tenant, usage)
             if any(own.get(level, NONE) < self._claims.get(level, NONE) for level in live.tenant.chain()):
                 return True

@@ -52,16 +52,20 @@ def plan_preemption(
     if not delayed:
         return PreemptionPlan(found, None)
     with state.capacity.trial() as trial:
-        for node in dict.fromkeys(place.node for reservation in ahead for place in reservation.places):
+        reserved_nodes = dict.fromkeys(place.node for reservation in ahead for place in reservation.places)
+        for node in reserved_nodes:
             if node in state.capacity.nodes:
                 trial.close(node, "reserved")
         found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
-    return PreemptionPlan(found, delayed[0] if found is None else None)
+    if found is None:
+        return PreemptionPlan(None, yields_to=delayed[0])
+    return PreemptionPlan(found, None)
 
 
 def delays_gang_ahead(state: State, candidate: Candidate, places: tuple[Place, ...], now_ms: int) -> bool:
     """Return whether starting a gang now on the free resources `places` would delay a gang ahead of it."""
-    return bool(_delayed(state, _reservations_ahead(state, candidate), candidate.lane, places, (), now_ms))
+    ahead = _reservations_ahead(state, candidate)
+    return bool(_delayed(state, ahead, candidate.lane, places, ended=(), start_at_ms=now_ms))
 
 
 def _reservations_ahead(state: State, candidate: Candidate, preemption: Reservation | None = None) -> list[Reservation]:
@@ -72,18 +76,20 @@ def _reservations_ahead(state: State, candidate: Candidate, preemption: Reservat
     if candidate.lane in state.ready_queue.holds or candidate.lane.kind.shape.owner is not None:
         return []
     own = _urgency(state, candidate)
-    return [
-        alternative
-        for shape, reservation in state.reservations.items()
-        if not reservation.victims and reservation.start_at_ms < FOREVER_MS
-        if any(_urgency(state, head) < own for head in _heads(state, shape, reservation, candidate.lane))
-        if preemption is None or not _makes_room_for(state, preemption, reservation)
-        for alternative in reservation.alternatives
-    ]
+    ahead: list[Reservation] = []
+    for shape, reservation in state.reservations.items():
+        if reservation.victims or reservation.start_at_ms >= FOREVER_MS:
+            continue
+        heads = _heads(state, shape, reservation, candidate.lane)
+        if not any(_urgency(state, head) < own for head in heads):
+            continue
+        if preemption is None or not _makes_room_for(state, preemption, reservation):
+            ahead.extend(reservation.alternatives)
+    return ahead
 
 
 def _makes_room_for(state: State, preemption: Reservation, reservation: Reservation) -> bool:
-    """Return whether the victims vacate one of a late reservation's placements, on nodes that the preemptor leaves."""
+    """Return whether a preemption also frees a placement of a postponed reservation, without taking its nodes."""
     if not reservation.also_kept:
         return False
     taken = {place.node for place in preemption.places}  # membership tests only
@@ -102,15 +108,17 @@ def _heads(state: State, shape: Shape, reservation: Reservation, excluded: Lane)
     live = state.workflows.get(reservation.entry[ENTRY_WORKFLOW])
     if live is None:
         return []
-    branches = state.ready_queue.branches.get(live.tenant.path if state.is_fair else "", {}).values()
+    project = live.tenant.path if state.is_fair else ""
+    branches = state.ready_queue.branches.get(project, {}).values()
     lanes = [branch.lane for branch in branches if branch.kind.shape is shape and branch.lane is not excluded]
     heads = [head_of(state, lane) for lane in lanes if lane is not None]
     return [head for head in heads if head is not None]
 
 
 def _urgency(state: State, candidate: Candidate) -> Urgency:
-    """Return a gang's position in the queue. The `urgency` of a lane's first gang may omit the order of tenants."""
-    return path_of(state, candidate.lane.branch), *candidate.urgency[1:3]
+    """Return a gang's full sort key in the queue. Unlike `candidate.urgency`, it always includes the tenant order."""
+    _, rank, entry, _ = candidate.urgency
+    return path_of(state, candidate.lane.branch), rank, entry
 
 
 def _delayed(

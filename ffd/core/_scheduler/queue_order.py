@@ -71,7 +71,10 @@ def peek(state: State, kind: Kind, order: int) -> Candidate | None:
     if _is_single_project(state):
         for lane in kind.lanes.values():
             head = _head(state, lane)
-            return None if head is None else Candidate((), *head, order, lane)
+            if head is None:
+                return None
+            rank, entry = head
+            return Candidate((), rank, entry, order, lane)
     return _first_in_subtree(state, kind.root, (), order)
 
 
@@ -81,7 +84,10 @@ def head_of(state: State, lane: Lane) -> Candidate | None:
     Unlike `peek`, this does not compare tenants, and it returns the gang even if it is known not to fit.
     """
     head = _head(state, lane, include_blocked=True)
-    return None if head is None else Candidate((), *head, 0, lane)
+    if head is None:
+        return None
+    rank, entry = head
+    return Candidate((), rank, entry, 0, lane)
 
 
 def _is_single_project(state: State) -> bool:
@@ -99,8 +105,11 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
         return None
     if branch.fresh:
         _update_heap(state, branch)
-    tenant, lane = branch.tenant, branch.lane
-    head = _head(state, lane) if lane is not None and not branch.is_own_closed else None
+    tenant = branch.tenant
+    lane = branch.lane
+    head: tuple[int, Entry] | None = None
+    if lane is not None and not branch.is_own_closed:
+        head = _head(state, lane)
     # A tenant's own lane competes with its children. The root is exempt, because its lane is the single queue for all
     # projects.
     competes_with_children = head is not None and tenant.children and tenant.parent is not None
@@ -111,20 +120,30 @@ def _first_in_subtree(state: State, branch: Branch, path: tuple[Key, ...], order
         if key != child.key or not child.is_queued:
             heappop(heap)
             continue
-        if (own_key is not None and own_key < key) or (key[KEY_BORROWS] and branch.closed_pool):
-            break  # The tenant's own lane goes first, or all remaining children would borrow from an exhausted pool.
+        if own_key is not None and own_key < key:
+            break  # The tenant's own lane goes first.
+        if key[KEY_BORROWS] and branch.closed_pool:
+            break  # All remaining children would borrow from an exhausted pool.
         candidate = _first_in_subtree(state, child, (*path, key), order)
         if candidate is not None:
             return candidate
         state.ready_queue.journal.reopen_on_undo(child)
         heappop(heap)
-        child.is_queued, child.is_known = False, True  # Skip the child until its subtree changes.
+        child.is_queued = False  # Skip the child until its subtree changes.
+        child.is_known = True
     if head is None or lane is None:
         return None
-    return Candidate(path if own_key is None else (*path, own_key), *head, order, lane)
+    if own_key is not None:
+        path = (*path, own_key)
+    rank, entry = head
+    return Candidate(path, rank, entry, order, lane)
 
 
 def _head(state: State, lane: Lane, *, include_blocked: bool = False) -> tuple[int, Entry] | None:
+    """Return the rank and entry of a lane's first gang, or None if the lane is empty or known to be blocked.
+
+    A blocked lane with a reservation is still visited once per cycle, so that the cycle enforces the reservation.
+    """
     if lane.blocked_at == state.capacity.version and not include_blocked:
         was_visited = lane.blocked_in_cycle == state.ready_queue.cycle_count
         if was_visited or lane.kind.shape not in state.reservations:
@@ -138,8 +157,9 @@ def bonus_of(state: State, lane: Lane) -> AgingBonus | None:
     Return None if priority aging is disabled.
     """
     policy = state.policy
-    max_points = policy.aging_points_count if state.is_fair else 0
-    return state.ready_queue.bonus(lane, policy.aging_admissions_count, max_points) if max_points else None
+    if not state.is_fair or not policy.aging_points_count:
+        return None
+    return state.ready_queue.bonus(lane, policy.aging_admissions_count, policy.aging_points_count)
 
 
 def _update_heap(state: State, branch: Branch) -> None:
@@ -150,7 +170,8 @@ def _update_heap(state: State, branch: Branch) -> None:
     for child in branch.fresh:
         key = _key(child, _cached_share(state, child.tenant))
         is_unchanged = child.is_stale and key == child.key
-        child.is_stale, child.is_known = False, True
+        child.is_stale = False
+        child.is_known = True
         if is_unchanged:
             continue
         child.key = key
@@ -231,11 +252,13 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
     subtree: Branch | None = None
     branch: Branch | None = lane.branch
     while branch is not None and branch.tenant.path != block.tenant:
-        subtree, branch = branch, branch.parent
+        subtree = branch
+        branch = branch.parent
     if branch is None:
         return False
     state.ready_queue.journal.reopen_on_undo(branch)
-    branch.is_known = lane.branch.is_known = True
+    branch.is_known = True
+    lane.branch.is_known = True
     if block.is_full:
         branch.is_closed = True
     elif subtree is None:
@@ -244,7 +267,8 @@ def close(state: State, lane: Lane, block: QuotaBlock) -> bool:
         lane.branch.is_own_closed = True  # Other tenants in the subtree may still use their withheld quota.
         branch.refused.append(lane.branch)
     else:
-        subtree.is_closed = subtree.is_known = True
+        subtree.is_closed = True
+        subtree.is_known = True
         branch.refused.append(subtree)
         if subtree.key and subtree.key[KEY_BORROWS]:
             # Later siblings borrow too. A sibling with no nominal quota for this resource must borrow that resource.
@@ -262,7 +286,9 @@ def in_order(state: State) -> Iterator[list[Lane]]:
     """
     refresh(state)
     roots = [kind.root for kind in state.ready_queue.kinds.values()]
-    heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)] if roots else []
+    if not roots:
+        return
+    heap: list[tuple[tuple[Key, ...], bool, list[Branch]]] = [((), False, roots)]
     while heap:
         path, is_own, branches = heappop(heap)
         if is_own:
@@ -271,7 +297,10 @@ def in_order(state: State) -> Iterator[list[Lane]]:
         with_lanes = [branch for branch in branches if branch.lane is not None]
         if with_lanes:
             tenant = with_lanes[0].tenant
-            heappush(heap, ((*path, own_key_of(state, tenant)) if tenant.children else path, True, with_lanes))
+            own_path = path
+            if tenant.children:
+                own_path = (*path, own_key_of(state, tenant))
+            heappush(heap, (own_path, True, with_lanes))
         for key, children in _children(state, branches).items():
             heappush(heap, ((*path, key), False, children))
 
@@ -353,4 +382,5 @@ class Heads:
 def item_of(state: State, candidate: Candidate) -> Item:
     entry = candidate.entry
     live = state.workflows[entry[ENTRY_WORKFLOW]]
-    return live.tasks[live.dag.names[entry[ENTRY_TASK]]].items[entry[ENTRY_ITEM]]
+    name = live.dag.names[entry[ENTRY_TASK]]
+    return live.tasks[name].items[entry[ENTRY_ITEM]]

@@ -95,6 +95,7 @@ def deserves_hold(item: Item, attempt: Attempt, cause: Cause) -> bool:
 
 
 def is_held_cause(cause: Cause) -> bool:
+    """Return whether a multi-node gang that ends for this cause may keep its nodes."""
     if cause.kind == "timeout":  # A hang is a failure, but a limit on run time must free nodes.
         return cause.message.startswith((IDLE_TIMEOUT, _STALLED))
     return cause.kind not in REQUEUED_CAUSES or bool(cause.node)  # A drain names a node, but ffd's preemption does not.
@@ -116,12 +117,14 @@ def period_end_ms(state: State, progress: _Progress | None) -> int:
     """Return the end of the period in which a gang gets any number of holds, or 0 if it has made no progress."""
     if progress is None:
         return 0
-    return (progress.held_at_ms or state.now_ms) + min(state.policy.recovery_ms, progress.trained_ms)
+    start_ms = progress.held_at_ms or state.now_ms
+    return start_ms + min(state.policy.recovery_ms, progress.trained_ms)
 
 
 def hold_end_ms(state: State, live: LiveWorkflow, task: Task, item: Item) -> int:
     """Return when an item's hold expires."""
-    recovery, progress = item.recovery, item.last_progress
+    recovery = item.recovery
+    progress = item.last_progress
     assert recovery is not None
     earlier_count = progress.holds_count - 1 if progress else 0
     if earlier_count >= MAX_HOLDS_IN_A_ROW or live.row.state == "suspended" or has_grown(task, item):
@@ -144,21 +147,23 @@ def may_use_hold(live: LiveWorkflow, name: str, item: Item) -> bool:
 
 def restart_keeps_nodes(state: State, live: LiveWorkflow, attempt_id: AttemptId) -> int:
     """Return until when an item would keep its nodes if it were restarted now and paused, or 0 if it keeps none."""
-    item, task = live.tasks[attempt_id.task].items[attempt_id.item], live.spec_of(attempt_id.task, attempt_id.item)
-    attempt, progress = item.live, item.last_progress
-    if item.recovery is not None:
-        since_ms, earlier_count = item.recovery.since_at_ms, progress.holds_count - 1 if progress else 0
-    elif attempt is None or not (
-        item.restarted_from or attempt.stop_cause is None or is_held_cause(attempt.stop_cause)
-    ):
+    item = live.tasks[attempt_id.task].items[attempt_id.item]
+    task = live.spec_of(attempt_id.task, attempt_id.item)
+    progress = item.last_progress
+    if item.recovery is not None:  # The item already has a hold.
+        earlier_count = progress.holds_count - 1 if progress else 0
+        return _idle_end_ms(state, progress, item.recovery.since_at_ms, earlier_count)
+    attempt = item.live
+    if attempt is None:
         return 0
-    else:
-        progress = progress_after(task, item, attempt, Cause("preempted"), state.policy, state.now_ms)
-        count = 0 if has_made_progress(item, attempt, state.now_ms) else item.recoveries_count
-        if not has_holds_left(state, progress, count, state.now_ms):
-            return 0
-        since_ms, earlier_count = state.now_ms, progress.holds_count if progress else 0
-    return _idle_end_ms(state, progress, since_ms, earlier_count)
+    if not item.restarted_from and attempt.stop_cause is not None and not is_held_cause(attempt.stop_cause):
+        return 0
+    progress = progress_after(task, item, attempt, Cause("preempted"), state.policy, state.now_ms)
+    holds_count = 0 if has_made_progress(item, attempt, state.now_ms) else item.recoveries_count
+    if not has_holds_left(state, progress, holds_count, state.now_ms):
+        return 0
+    earlier_count = progress.holds_count if progress else 0
+    return _idle_end_ms(state, progress, state.now_ms, earlier_count)
 
 
 def _idle_end_ms(state: State, progress: _Progress | None, since_ms: int, earlier_count: int) -> int:
@@ -166,7 +171,9 @@ def _idle_end_ms(state: State, progress: _Progress | None, since_ms: int, earlie
 
     Each of the first `MAX_HOLDS_IN_A_ROW` holds gets at least `MAX_BACKOFF_MS` or `recovery_ms`, whichever is less.
     """
-    least_ms = since_ms + min(MAX_BACKOFF_MS, state.policy.recovery_ms) if earlier_count < MAX_HOLDS_IN_A_ROW else 0
+    least_ms = 0
+    if earlier_count < MAX_HOLDS_IN_A_ROW:
+        least_ms = since_ms + min(MAX_BACKOFF_MS, state.policy.recovery_ms)
     return max(period_end_ms(state, progress), least_ms)
 
 
@@ -179,7 +186,8 @@ def stopping_to_recover(state: State) -> list[AttemptId]:
         attempt = item.live
         if attempt is None or attempt.stop_cause is None or not deserves_hold(item, attempt, attempt.stop_cause):
             continue
-        task, cause = live.dag.tasks[attempt_id.task], attempt.stop_cause
+        task = live.dag.tasks[attempt_id.task]
+        cause = attempt.stop_cause
         if cause.kind == "leader-done" or not may_use_hold(live, task.name, item):
             continue
         has_progressed = has_made_progress(item, attempt, state.now_ms)
@@ -188,7 +196,8 @@ def stopping_to_recover(state: State) -> list[AttemptId]:
         has_retry = will_retry(task, item, cause, state.limits, has_progressed=has_progressed, left_ms=left_ms)
         has_retry = has_retry or has_failed_on_suspect(task, item, attempt, cause, state.now_ms)
         is_retried = cause.kind in REQUEUED_CAUSES or (has_retry and task.retry.backoff_ms <= MAX_BACKOFF_MS)
-        if is_retried and has_holds_left(state, progress, 0 if has_progressed else item.recoveries_count, state.now_ms):
+        holds_count = 0 if has_progressed else item.recoveries_count
+        if is_retried and has_holds_left(state, progress, holds_count, state.now_ms):
             found.append(attempt_id)
     return found
 
@@ -203,7 +212,9 @@ def active_holds(state: State) -> list[RecoveryHold]:
 
 def own_hold(state: State, lane: Lane) -> RecoveryHold | None:
     owner = lane.kind.shape.owner
-    return None if owner is None else state.ready_queue.recovery_holds.get(owner)
+    if owner is None:
+        return None
+    return state.ready_queue.recovery_holds.get(owner)
 
 
 def holds_against(state: State, lane: Lane) -> list[RecoveryHold]:
@@ -212,8 +223,10 @@ def holds_against(state: State, lane: Lane) -> list[RecoveryHold]:
     A recovering gang respects only the holds that precede its own, so two of them never wait for each other's nodes.
     """
     holds = active_holds(state)
-    keys = [hold.key for hold in holds]
-    return holds[: keys.index(lane.kind.shape.owner)] if lane.kind.shape.owner in keys else holds
+    for position, hold in enumerate(holds):
+        if hold.key == lane.kind.shape.owner:
+            return holds[:position]
+    return holds
 
 
 @contextmanager

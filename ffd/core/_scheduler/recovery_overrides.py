@@ -30,21 +30,28 @@ from ffd.core.model import AttemptId, Place
 
 def overriding_gangs(state: State, now_ms: int) -> Iterator[tuple[Candidate, list[RecoveryHold]]]:
     """Yield each blocked gang that may override holds now, with those holds."""
-    holds = active_holds(state) if state.policy.preempt != "off" else []
+    if state.policy.preempt == "off":
+        return
+    holds = active_holds(state)
+    if not holds:
+        return
     tenants = [hold.live.tenant for hold in holds]
-    for lane in list(state.ready_queue.lanes.values()) if holds else ():
-        is_possible = lane.branch.tenant.has_quota or lane.branch.tenant in tenants or not state.is_fair
-        is_possible = is_possible and lane.kind.shape.owner is None and not _is_preempting(state, lane)
-        candidate = head_of(state, lane) if is_possible else None
+    for lane in list(state.ready_queue.lanes.values()):
+        may_be_entitled = lane.branch.tenant.has_quota or lane.branch.tenant in tenants or not state.is_fair
+        if not may_be_entitled or lane.kind.shape.owner is not None or _is_preempting(state, lane):
+            continue
+        candidate = head_of(state, lane)
         if candidate is None:
             continue
-        live, entry = state.workflows[candidate.entry[ENTRY_WORKFLOW]], candidate.entry
-        overridden, later = overridable_holds(state, lane, live)
+        entry = candidate.entry
+        live = state.workflows[entry[ENTRY_WORKFLOW]]
+        overridden, reclaimable = overridable_holds(state, lane, live)
         queued_ms = live.waits_since_ms(live.dag.names[entry[ENTRY_TASK]], entry[ENTRY_ITEM]) or 0
-        if later and now_ms < queued_ms + state.policy.patience_ms:
-            _check_again(state, queued_ms + state.policy.patience_ms)
+        reclaim_at_ms = queued_ms + state.policy.patience_ms
+        if reclaimable and now_ms < reclaim_at_ms:
+            _check_again(state, reclaim_at_ms)
         else:
-            overridden += later
+            overridden += reclaimable
         if overridden and _is_blocked(state, lane, live, holds):
             yield candidate, overridden
 
@@ -59,8 +66,10 @@ def overridable_holds(state: State, lane: Lane, live: LiveWorkflow) -> tuple[lis
         return outranked, []
     with quota_set_aside(state, holds):
         claims = best_claims(state, lane.kind.shape, live.tenant)
+    if not claims:
+        return outranked, []
     borrowing = []
-    for hold in holds if claims else ():
+    for hold in holds:
         ancestor = common_ancestor(live.tenant, hold.live.tenant)
         if claims.get(ancestor, NONE) > claims_of(hold.live.tenant, hold.usage).get(ancestor, NONE):
             borrowing.append(hold)
@@ -95,23 +104,28 @@ def _check_again(state: State, at_ms: int) -> None:
 
 def victims_beside(state: State, candidate: Candidate, kept: Sequence[RecoveryHold], now_ms: int) -> Reservation | None:
     """Choose victims for a gang that needs more than the overridden holds. `kept` lists the other holds."""
-    live, shape = state.workflows[candidate.entry[ENTRY_WORKFLOW]], candidate.lane.kind.shape
-    who = f"{live.tenant.path} with {len(kept)} holds", live.row.priority
+    live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
+    shape = candidate.lane.kind.shape
+    cache_key = (f"{live.tenant.path} with {len(kept)} holds", live.row.priority)
     versions = state.allocations.gpu_version, state.capacity.inventory_version, state.tenancy.rules_count
     uses_cache = not state.ready_queue.journal.is_open
-    if uses_cache and shape.has_search_failed(who, versions, state.allocations.version):
+    if uses_cache and shape.has_search_failed(cache_key, versions, state.allocations.version):
         return None
     if is_preempting(state, shape) or not may_preempt(state, shape, live):
         return None
-    domains = affinity_domains(state, live, live.dag.tasks[live.dag.names[candidate.entry[ENTRY_TASK]]])
+    name = live.dag.names[candidate.entry[ENTRY_TASK]]
+    domains = affinity_domains(state, live, live.dag.tasks[name])
     with quota_set_aside(state, kept):
         block = check_gang(state.tenancy, live.tenant, shape.ask, shape.sizes()[-1])
         found = choose_victims_around_holds(state, candidate, live, domains, block, now_ms)
-    if found is None and (unprotected_ms := next_unprotected_ms(state, now_ms)):
+    if found is not None:
+        return found
+    unprotected_ms = next_unprotected_ms(state, now_ms)
+    if unprotected_ms:
         _check_again(state, unprotected_ms)
-    elif found is None and uses_cache:
-        shape.record_failed_search(who, versions, state.allocations.version)
-    return found
+    elif uses_cache:
+        shape.record_failed_search(cache_key, versions, state.allocations.version)
+    return None
 
 
 def holds_ended_by(
@@ -121,7 +135,8 @@ def holds_ended_by(
 
     Losing an awaited node does not end a hold, because another node can take its place.
     """
-    ask, tenant = candidate.lane.kind.shape.ask, state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
+    ask = candidate.lane.kind.shape.ask
+    tenant = state.workflows[candidate.entry[ENTRY_WORKFLOW]].tenant
     requested = amounts_on(ask, len(places), state.models_of(places, ask))
     nodes = {place.node for place in places}  # membership tests only
     ended = [hold for hold in overridden if any(name in nodes for name in hold.by_node)]

@@ -40,7 +40,11 @@ def failed_devices(state: State, live: LiveWorkflow, name: str, number: int) -> 
     if cause is None:
         return []
     devices = state.failures.devices_of((live.row.id, name, number))
-    return devices or ([(cause.node, ())] if cause.node and cause.kind != "preempted" else [])
+    if devices:
+        return devices
+    if cause.node and cause.kind != "preempted":
+        return [(cause.node, ())]
+    return []
 
 
 def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Device | None:
@@ -60,10 +64,15 @@ def suspect_to_avoid(state: State, live: LiveWorkflow, task: Task, number: int, 
         gpus = ()
     empty = state.capacity.emptied()
     with empty.trial():
-        for device in ((node, gpus), *((name, ()) for name in state.capacity.closed), *state.capacity.withheld.items()):
+        _exclude(empty, (node, gpus))
+        for name in state.capacity.closed:
+            _exclude(empty, (name, ()))
+        for device in state.capacity.withheld.items():
             _exclude(empty, device)
         places = find_places(empty, ask_of(task), task.gang, task.gang.min_replicas or task.gang.replicas)
-    return None if places is None else (node, gpus)
+    if places is None:
+        return None
+    return node, gpus
 
 
 def is_whole_node(state: State, node: str, gpus: Sequence[int]) -> bool:
@@ -77,7 +86,8 @@ def listed_nodes(state: State, task: Task, item: Item, now_ms: int) -> list[str]
 
     The oldest entries are left out until the task fits on the other nodes, unless it can wait for a spare batch node.
     """
-    avoided, recovery = item.avoided, item.recovery
+    avoided = item.avoided
+    recovery = item.recovery
     if avoided is None:
         return []
     nodes = [node for node, until_ms in avoided.entries if until_ms > now_ms]
@@ -107,7 +117,9 @@ def can_run_without(state: State, task: Task, nodes: Sequence[str]) -> bool:
 def exclude_suspect(state: State, live: LiveWorkflow, task: Task, number: int, now_ms: int) -> Iterator[bool]:
     """Temporarily close the hardware from `listed_nodes` and `suspect_to_avoid`. Yield whether there is any."""
     items = live.tasks[task.name].items
-    listed = listed_nodes(state, task, items[number], now_ms) if number < len(items) else []
+    listed: list[str] = []
+    if number < len(items):
+        listed = listed_nodes(state, task, items[number], now_ms)
     if not listed and not (state.failures.nodes and suspect_to_avoid(state, live, task, number, now_ms)):
         yield False
         return
@@ -143,7 +155,10 @@ def avoidance_ends(state: State, live: LiveWorkflow, task: Task, number: int, no
 
 def suspect_text(device: Device) -> str:
     node, gpus = device
-    return f"this retry avoids {gpus_text(gpus) + ' of ' if gpus else ''}{node}, where several items failed in a row"
+    hardware = node
+    if gpus:
+        hardware = f"{gpus_text(gpus)} of {node}"
+    return f"this retry avoids {hardware}, where several items failed in a row"
 
 
 def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservation]) -> Proposal:
@@ -152,10 +167,13 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
     The gang keeps its size and GPU model, so its quota checks still hold, and it stays off reserved nodes. If it cannot
     avoid all of that hardware, it ignores the oldest failures.
     """
-    attempt, shape = proposal.attempt, proposal.lane.kind.shape
+    attempt = proposal.attempt
+    shape = proposal.lane.kind.shape
     live = state.workflows[attempt.workflow]
     devices = failed_devices(state, live, attempt.task, attempt.item)
-    models = state.models_of(proposal.places, shape.ask) if devices else ()
+    if not devices:
+        return proposal
+    models = state.models_of(proposal.places, shape.ask)
     own = state.reservations.get(shape)
     if type(shape.ask) is RoleRequest and len(models) > 1:
         millis = Counter[str]()
@@ -164,14 +182,12 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
         models = ModelLimits(millis)
     elif len(models) > 1:
         return proposal
-    if not devices or (own is not None and own.victims):
+    if own is not None and own.victims:
         return proposal
     domains = affinity_domains(state, live, live.dag.tasks[attempt.task])
     key = attempt.workflow, attempt.task, attempt.item
     devices.sort(key=lambda device: state.failures.failed_at_ms(key, device[0]))
-    nodes: list[Device] = [(node, ()) for node, _ in devices]
-    recent = [nodes[-count:] for count in range(min(len(nodes) - 1, MAX_RECENT_COUNT), 0, -1)]
-    for avoided in filter(None, (nodes, [device for device in devices if device[1]], *recent)):
+    for avoided in _avoidance_choices(devices):
         if not any(_is_on(place, device) for place in proposal.places for device in avoided):
             break
         with state.capacity.trial():
@@ -181,6 +197,19 @@ def move_retry(state: State, proposal: Proposal, reservations: Sequence[Reservat
         if places is not None:
             return Proposal(attempt, places, proposal.lane)
     return proposal
+
+
+def _avoidance_choices(devices: list[Device]) -> list[list[Device]]:
+    """List the sets of hardware that a retry tries to avoid, best first. `devices` holds its failures, oldest first."""
+    nodes: list[Device] = [(node, ()) for node, _ in devices]
+    choices = [nodes]
+    only_gpus: list[Device] = [(node, gpus) for node, gpus in devices if gpus]
+    if only_gpus:
+        choices.append(only_gpus)
+    recent_count = min(len(nodes) - 1, MAX_RECENT_COUNT)
+    for count in range(recent_count, 0, -1):
+        choices.append(nodes[-count:])
+    return choices
 
 
 def _is_on(place: Place, device: Device) -> bool:

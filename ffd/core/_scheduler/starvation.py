@@ -74,7 +74,8 @@ def update_holds(state: State) -> None:
     holds: dict[Lane, Hold] = {}
     plans_count = 0
     for position, candidate in enumerate(_starving(state)):
-        lane, ask = candidate.lane, candidate.lane.kind.shape.ask
+        lane = candidate.lane
+        ask = lane.kind.shape.ask
         hold: Hold | None = queue.holds.get(lane)
         if hold is None and (position >= MAX_LANES_EXAMINED or plans_count >= MAX_PLANS):
             continue
@@ -109,10 +110,12 @@ def update_holds(state: State) -> None:
 
 def _starving(state: State) -> list[Candidate]:
     """Return the first gang of each starving lane, longest wait first."""
-    queue, policy = state.ready_queue, state.policy
+    queue = state.ready_queue
+    policy = state.policy
     if not (policy.starvation_ms and policy.backfill and policy.reservations_count and state.is_fair):
         return []
-    cutoff_ms, starving = state.now_ms - policy.starvation_ms, list[tuple[int, int, Candidate]]()
+    cutoff_ms = state.now_ms - policy.starvation_ms
+    starving: list[tuple[int, int, Candidate]] = []
     for lane in queue.lanes.values():
         if lane.stalled_at_count == NEVER:
             lane.stalled_at_count = queue.admitted_count
@@ -125,7 +128,8 @@ def _starving(state: State) -> list[Candidate]:
         candidate = head_of(state, lane)
         if candidate is not None:
             live, task = _task_of(state, candidate)
-            since_ms = max(lane.stalled_at_ms, live.waits_since_ms(task.name, candidate.entry[ENTRY_ITEM]) or 0)
+            queued_ms = live.waits_since_ms(task.name, candidate.entry[ENTRY_ITEM]) or 0
+            since_ms = max(lane.stalled_at_ms, queued_ms)
             if since_ms <= cutoff_ms:
                 starving.append((since_ms, len(starving), candidate))
     return [candidate for _, _, candidate in sorted(starving)]
@@ -133,13 +137,16 @@ def _starving(state: State) -> list[Candidate]:
 
 def _task_of(state: State, candidate: Candidate) -> tuple[LiveWorkflow, Task]:
     live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
-    return live, live.spec_of(live.dag.names[candidate.entry[ENTRY_TASK]], candidate.entry[ENTRY_ITEM])
+    name = live.dag.names[candidate.entry[ENTRY_TASK]]
+    return live, live.spec_of(name, candidate.entry[ENTRY_ITEM])
 
 
 def is_outranked(state: State, lane: Lane, priority: int) -> bool:
-    """Return whether the lane's project has a pending gang whose priority is too much higher for aging to catch up."""
+    """Return whether the lane's project has a pending gang more than `aging_points_count` above `priority`."""
     for branch in state.ready_queue.branches.get(lane.project, {}).values():
-        head = head_of(state, branch.lane) if branch.lane is not None else None
+        if branch.lane is None:
+            continue
+        head = head_of(state, branch.lane)
         if head is not None:
             live, task = _task_of(state, head)
             is_higher = live.row.priority > priority + state.policy.aging_points_count
@@ -156,12 +163,13 @@ def _competes(state: State, older: Hold, ask: Resources, block: QuotaBlock | Non
 
 
 def _could_use(state: State, reservation: Reservation, ask: Resources) -> bool:
+    """Return whether any reserved node could host a replica of the request `ask`."""
     nodes = state.capacity.nodes
-    return any(
-        place.node in nodes and could_host(nodes[place.node].node, request)
-        for request, _ in parts_of(ask, 1)
-        for place in reservation.places
-    )
+    for request, _ in parts_of(ask, 1):
+        for place in reservation.places:
+            if place.node in nodes and could_host(nodes[place.node].node, request):
+                return True
+    return False
 
 
 def _waits_its_turn(state: State, candidate: Candidate) -> bool:
@@ -179,7 +187,9 @@ def _waits_its_turn(state: State, candidate: Candidate) -> bool:
 
 
 def _is_outdated(state: State, hold: Hold, block: QuotaBlock | None) -> bool:
-    reservation, capacity = hold.reservation, state.capacity
+    """Return whether a hold needs a new plan: it now needs nodes, has lost a node, or waits for no running attempt."""
+    reservation = hold.reservation
+    capacity = state.capacity
     if block is None and not reservation.places:
         return True
     if any(place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places):
@@ -201,9 +211,11 @@ def _plan_around_recoveries(
 def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_nodes: bool) -> Hold | None:
     """Plan the gang's earliest start, or return None if it would not fit even after all running attempts had ended."""
     live, task = _task_of(state, candidate)
-    shape, end_times = candidate.lane.kind.shape, _end_times(state)
+    shape = candidate.lane.kind.shape
+    end_times = _end_times(state)
+    avoided = listed_nodes(state, task, item_of(state, candidate), state.now_ms)
     with (
-        set_aside(state, (), listed_nodes(state, task, item_of(state, candidate), state.now_ms)),
+        set_aside(state, (), avoided),
         SimulatedEviction(state, shape, live.tenant, affinity_domains(state, live, task)) as simulation,
     ):
         places = simulation.fits()
@@ -216,17 +228,25 @@ def _plan(state: State, candidate: Candidate, previous: Hold | None, *, holds_no
     held = places if holds_nodes else ()
     nodes = {place.node for place in held}  # membership tests only
     limiting = _limiting_tenants(live.tenant)
-    counts_on = tuple(
-        attempt
-        for attempt in (*ended, *state.allocations.stopping)
-        if any(place.node in nodes for place in allocation_of(state, attempt)[0])
-        or any(level in limiting for level in state.workflows[attempt.workflow].tenant.chain())
-    )
+    counts_on: list[AttemptId] = []
+    for attempt in (*ended, *state.allocations.stopping):
+        is_on_held_node = any(place.node in nodes for place in allocation_of(state, attempt)[0])
+        owner = state.workflows[attempt.workflow].tenant
+        if is_on_held_node or any(level in limiting for level in owner.chain()):
+            counts_on.append(attempt)
     # A start time that has passed allows no backfill. Only the first plan for quota, and for nodes, allows it.
     is_renewal = previous is not None and bool(previous.reservation.places) == holds_nodes
-    start_at_ms = end_times[ended[-1]] if ended and not is_renewal else state.now_ms
-    made_at_count = state.ready_queue.admitted_count - state.policy.overtakes_count  # It is enforced at once.
-    reservation = Reservation(candidate.entry, shape.ask, start_at_ms, held, counts_on, made_at_count)
+    start_at_ms = state.now_ms
+    if ended and not is_renewal:
+        start_at_ms = end_times[ended[-1]]
+    reservation = Reservation(
+        entry=candidate.entry,
+        ask=shape.ask,
+        start_at_ms=start_at_ms,
+        places=held,
+        counts_on=tuple(counts_on),
+        made_at_count=state.ready_queue.admitted_count - state.policy.overtakes_count,  # It is enforced at once.
+    )
     usage = amounts_on(shape.ask, len(places), state.models_of(places, shape.ask))
     return Hold(reservation, live.tenant, usage, live.row.priority)
 
@@ -237,10 +257,12 @@ def _end_times(state: State) -> dict[AttemptId, int]:
     Among attempts without an estimate, the youngest come first. The oldest are the most likely to be services. A
     gang that has recovered from a failure is older than its attempt, so it comes last.
     """
-    allocations, end_times = state.allocations, dict[AttemptId, int]()
+    allocations = state.allocations
+    end_times: dict[AttemptId, int] = {}
     ends = sorted_end_times(state, state.now_ms, with_gpus=False)
     known = [end for end in ends if end[0] < FOREVER_MS]
-    unknown = ends[len(known) :][::-1]
+    unknown = ends[len(known) :]
+    unknown.reverse()
     unknown.sort(key=lambda end: _has_recovered(state, end[2]))
     for at_ms, _, attempt in (*known, *unknown):
         if attempt in allocations and attempt not in allocations.stopping:
@@ -249,8 +271,13 @@ def _end_times(state: State) -> dict[AttemptId, int]:
 
 
 def _has_recovered(state: State, attempt: AttemptId) -> bool:
-    current = state.current(attempt) if attempt.attempt > 1 else None
-    return current is not None and current[2].recoveries_count > 0
+    if attempt.attempt <= 1:
+        return False
+    current = state.current(attempt)
+    if current is None:
+        return False
+    _, _, item, _ = current
+    return item.recoveries_count > 0
 
 
 def _limiting_tenants(tenant: Tenant) -> list[Tenant]:
@@ -261,7 +288,8 @@ def _limiting_tenants(tenant: Tenant) -> list[Tenant]:
 def _restart_wait(state: State, lane: Lane) -> None:
     queue = state.ready_queue
     if not queue.journal.is_open:
-        lane.stalled_at_ms, lane.stalled_at_count = state.now_ms, queue.admitted_count
+        lane.stalled_at_ms = state.now_ms
+        lane.stalled_at_count = queue.admitted_count
 
 
 # ------------------------------------------------------------------------------------------------------ Enforcing holds
@@ -283,7 +311,9 @@ def held_quota_block(
 ) -> QuotaBlock | None:
     """Return the quota that a request would take from a starving gang by running until `ends_at_ms`, or None."""
     limiting = _limiting_tenants(tenant)
-    for hold in holds if limiting else ():
+    if not limiting:
+        return None
+    for hold in holds:
         if _ends_in_time(state, hold, ends_at_ms) or not any(level in limiting for level in hold.tenant.chain()):
             continue
         with state.tenancy.trial():
@@ -309,7 +339,8 @@ def record_start(state: State, lane: Lane, attempt: AttemptId, places: tuple[Pla
 
     `binding` lists the holds that the gang had to respect.
     """
-    queue, ask = state.ready_queue, lane.kind.shape.ask
+    queue = state.ready_queue
+    ask = lane.kind.shape.ask
     _restart_wait(state, lane)
     if not queue.holds:
         return

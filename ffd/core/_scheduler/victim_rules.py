@@ -64,12 +64,11 @@ class Entitlement:
         by_model = [claims_of(tenant, usage) for usage in usages]
         self._claims = {level: min(claims.get(level, NONE) for claims in by_model) for level in by_model[0]}
         self._ancestors: dict[Tenant, Tenant] = {}  # project -> common ancestor with the pending gang's project
-        hold = None if shape.owner is None else state.ready_queue.recovery_holds.get(shape.owner)
-        mode = (
-            state.policy.recovery_preemption
-            if hold is not None and not hold.has_grown and "gpus" in shape.asked
-            else "off"
-        )
+        mode = "off"
+        if shape.owner is not None:
+            hold = state.ready_queue.recovery_holds.get(shape.owner)
+            if hold is not None and not hold.has_grown and "gpus" in shape.asked:
+                mode = state.policy.recovery_preemption
         self._needs_full_guarantee = mode == "quota"
         self._may_replace = mode == "all" or (mode == "quota" and FULL in self._claims.values())
 
@@ -83,14 +82,16 @@ class Entitlement:
             return FAIR_SHARE
         if self._may_replace and usage.get("gpus", 0) * _RECOVERY_SIZE_RATIO <= self._asked["gpus"]:
             claim = self._claims.get(ancestor, NONE)
-            if guarantee <= claim and (claim == FULL or ancestor is self._tenant or not self._needs_full_guarantee):
+            is_entitled = claim == FULL or ancestor is self._tenant or not self._needs_full_guarantee
+            if is_entitled and guarantee <= claim:
                 return RECOVERY
         return None
 
     def _ancestor_of(self, project: Tenant) -> Tenant:
         ancestor = self._ancestors.get(project)
         if ancestor is None:
-            ancestor = self._ancestors[project] = common_ancestor(self._tenant, project)
+            ancestor = common_ancestor(self._tenant, project)
+            self._ancestors[project] = ancestor
         return ancestor
 
     def _evens_shares(self, ancestor: Tenant, project: Tenant, usage: Amounts) -> bool:
@@ -101,29 +102,41 @@ class Entitlement:
         if ancestor is project or ancestor is self._tenant:
             return False
         tenancy = self._state.tenancy
-        own, other = _child_of(ancestor, self._tenant), _child_of(ancestor, project)
-        own_share = share_with_billionths(tenancy, own, self._asked, 1)
-        return own_share <= share_with_billionths(tenancy, other, usage, -1) and own_share < share_with_billionths(
-            tenancy, other, {}, 1
-        )
+        own_side = _child_of(ancestor, self._tenant)
+        victim_side = _child_of(ancestor, project)
+        own_share_after = share_with_billionths(tenancy, own_side, self._asked, 1)
+        victim_share_after = share_with_billionths(tenancy, victim_side, usage, -1)
+        if own_share_after > victim_share_after:
+            return False
+        victim_share_now = share_with_billionths(tenancy, victim_side, {}, 1)
+        return own_share_after < victim_share_now
 
     def victims(self, priority: int, candidates: ReleaseCandidates, now_ms: int, *, is_local: bool) -> list[Victim]:
         """List the attempts that the gang may preempt. With `is_local`, consider only its own project."""
-        state, victims = self._state, list[Victim]()
+        state = self._state
+        victims: list[Victim] = []
         if state.policy.preempt == "all":
-            rescued, margin = state.ready_queue.rescued, state.policy.aging_points_count
-            lower = [
-                (LOWER_PRIORITY, allocation)
-                for allocation in candidates.for_tenant(self._tenant.path)
-                if allocation[2].row.priority + (margin if allocation[1] in rescued else 0) < priority
-            ]
+            rescued = state.ready_queue.rescued
+            lower: list[tuple[int, AllocationEntry]] = []
+            for allocation in candidates.for_tenant(self._tenant.path):
+                _, attempt, live = allocation
+                victim_priority = live.row.priority
+                if attempt in rescued:  # It was starving before it started.
+                    victim_priority += state.policy.aging_points_count
+                if victim_priority < priority:
+                    lower.append((LOWER_PRIORITY, allocation))
             victims += _with_costs(state, lower, now_ms)
         if self._may_replace:
             chosen = {victim[4] for victim in victims}  # membership tests only
-            own = candidates.for_tenant(self._tenant.path)
-            peers = [each for each in own if each[2].row.priority <= priority and each[1] not in chosen]
+            peers: list[AllocationEntry] = []
+            for allocation in candidates.for_tenant(self._tenant.path):
+                _, attempt, live = allocation
+                if live.row.priority <= priority and attempt not in chosen:
+                    peers.append(allocation)
             victims += _with_costs(state, self._with_rules(self._tenant, peers), now_ms)
-        for path in () if is_local else state.allocations.tenants():
+        if is_local:
+            return victims
+        for path in state.allocations.tenants():
             project = state.tenancy.tenant(path)
             if project is not self._tenant and self._may_have_victims(project, candidates):
                 victims += _with_costs(state, self._with_rules(project, candidates.for_tenant(path)), now_ms)
@@ -141,6 +154,7 @@ class Entitlement:
         return any(level.above_nominal(resource) for level in project.chain() for resource in level.row.quotas)
 
     def _with_rules(self, project: Tenant, allocations: Iterable[AllocationEntry]) -> list[tuple[int, AllocationEntry]]:
+        """Pair each allocation with the rule under which it may be preempted. Omit it if no rule applies."""
         rules: dict[object, int | None] = {}  # Attempts of the same size fall under the same rule.
         found = []
         for allocation in allocations:
@@ -181,7 +195,8 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
         if live.dag.tasks[attempt.task].kind == "sbatch":  # Only Slurm preempts such a job.
             continue
         if not live.dag.tasks[attempt.task].preemptible:
-            covered = _non_preemptible(state, live.row.project) if covered is None else covered
+            if covered is None:
+                covered = _non_preemptible(state, live.row.project)
             if attempt in covered:
                 continue
         if not state.policy.min_runtime_ms or now_ms >= _protected_until_ms(state, running):
@@ -191,7 +206,8 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
             victims.append((rule, cost, live.row.priority, sequence, attempt))
     if len({priority for _, _, priority, _, _ in victims}) > 1:
         max_lost = 0
-        for k, (rule, lost, priority, sequence, attempt) in enumerate(sorted(victims, key=itemgetter(2, 1))):
+        by_priority_and_cost = sorted(victims, key=itemgetter(2, 1))
+        for k, (rule, lost, priority, sequence, attempt) in enumerate(by_priority_and_cost):
             max_lost = max(max_lost, lost)
             victims[k] = (rule, max_lost, priority, sequence, attempt)
     return victims
@@ -199,10 +215,13 @@ def _with_costs(state: State, allocations: list[tuple[int, AllocationEntry]], no
 
 def _non_preemptible(state: State, project: str) -> dict[AttemptId, None]:
     """Return the project's attempts with `preemptible: false` that fit in its nominal quota, counting oldest first."""
-    tenant, attempts = state.tenancy.tenant(project), list[tuple[int, AttemptId, Amounts]]()
-    for path in (project, *(child for child in tenant.children if project_of(child) == project)):
+    tenant = state.tenancy.tenant(project)
+    attempts: list[tuple[int, AttemptId, Amounts]] = []
+    children = [child for child in tenant.children if project_of(child) == project]
+    for path in (project, *children):
         for _, attempt, live in state.allocations.of(path):
-            task, running = live.spec_of(attempt.task, attempt.item), live.tasks[attempt.task].items[attempt.item].live
+            task = live.spec_of(attempt.task, attempt.item)
+            running = live.tasks[attempt.task].items[attempt.item].live
             if running is not None and not task.preemptible:
                 usage = amounts_on(ask_of(task), len(running.places), running.models)
                 attempts.append((running.admitted_at_ms, attempt, usage))
@@ -232,8 +251,9 @@ def work_lost(live: LiveWorkflow, attempt: AttemptId, running: Attempt, now_ms: 
 
     The result is the milliseconds since its start or last checkpoint, multiplied by its size (see `_size_of`).
     """
-    since_ms = max(0, now_ms - max(running.running_at_ms or now_ms, running.saved_at_ms))
-    return since_ms * _size_of(live, attempt, running)
+    unsaved_since_ms = max(running.running_at_ms or now_ms, running.saved_at_ms)
+    lost_ms = max(0, now_ms - unsaved_since_ms)
+    return lost_ms * _size_of(live, attempt, running)
 
 
 def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
@@ -242,8 +262,12 @@ def _size_of(live: LiveWorkflow, attempt: AttemptId, running: Attempt) -> int:
     if type(request) is RoleRequest:
         totals = amounts(request, len(running.places))
         return totals.get("gpus") or totals.get("cpus", 0) // 1_000 or 1
-    gpu_millis = amounts(request, 1)["gpus"] if request.mig_count else request.gpu_count * request.gpu_millis
-    return (gpu_millis or request.cpu_millis // 1_000 or 1) * len(running.places)
+    if request.mig_count:
+        gpu_millis = amounts(request, 1)["gpus"]
+    else:
+        gpu_millis = request.gpu_count * request.gpu_millis
+    replica_size = gpu_millis or request.cpu_millis // 1_000 or 1
+    return replica_size * len(running.places)
 
 
 def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
@@ -251,7 +275,10 @@ def quota_models(state: State, shape: Shape, tenant: Tenant) -> tuple[str, ...]:
     if shape.ask.gpu_count and any(resource.startswith(MODEL_PREFIX) for resource in tenant.quota_resources):
         requests = parts_of(shape.ask, 1)
         by_part = [state.tenancy.models_for(request) for request, _ in requests if request.gpu_count]
-        return by_part[0] if len(by_part) == 1 else tuple(dict.fromkeys([each for part in by_part for each in part]))
+        if len(by_part) == 1:
+            return by_part[0]
+        models = [model for part in by_part for model in part]
+        return tuple(dict.fromkeys(models))
     return ()
 
 

@@ -59,20 +59,25 @@ def find_places(
     A nonempty `domains` restricts the gang to those topology domains, such as the rack of a task that it must run near.
     `models` restricts the gang to the GPU models for which it has quota, and None allows all models.
     """
-    if type(ask) is RoleRequest or (
-        gang.roles and replicas == gang.replicas and is_placed_by_role(space, ask, gang, domains, models)
-    ):
+    by_role = type(ask) is RoleRequest
+    if not by_role and gang.roles and replicas == gang.replicas:
+        by_role = is_placed_by_role(space, ask, gang, domains, models)
+    if by_role:
         with PlacingRoles(space):
             return RolePlacement(space, ask, gang, domains, models).find()
     fit_index = fit_index_of(space)
-    for accepted in fit_index.groups.accepted(ask, models) if ask.gpu_types else (models,):
+    preferences = fit_index.groups.accepted(ask, models) if ask.gpu_types else (models,)
+    for accepted in preferences:
         places = _place(fit_index.vectors(ask, accepted), gang, replicas, domains)
         if places is None:
             continue
         if replicas == 1 or fit_index.groups.is_uniform or _is_uniform(space, ask, places):
             return places
+        # This placement mixes GPU models or networks. Keep it only if no better choice of models fits.
         for choice in model_choices(space, ask, gang, replicas, domains, models):
-            found = places if choice == accepted else _place(fit_index.vectors(ask, choice), gang, replicas, domains)
+            if choice == accepted:
+                return places
+            found = _place(fit_index.vectors(ask, choice), gang, replicas, domains)
             if found is not None:
                 return found
     return None
@@ -81,11 +86,13 @@ def find_places(
 def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...]) -> bool:
     """Return whether the replicas are on one node, or else have equal GPUs and can reach each other through RDMA."""
     fit_index = fit_index_of(space)
-    groups, kind_of = fit_index.groups, fit_index.arrays.kind_of
+    groups = fit_index.groups
+    kind_of = fit_index.arrays.kind_of
     kinds = list({kind_of[space.nodes[place.node].index] for place in places})
     if len(kinds) == 1 and groups.is_known[kinds[0]]:
         return True
-    if (not ask.has_gpus or groups.are_equal(kinds)) and (not ask.rdma or groups.share_network(kinds)):
+    has_equal_gpus = not ask.has_gpus or groups.are_equal(kinds)
+    if has_equal_gpus and (not ask.rdma or groups.share_network(kinds)):
         return True
     return all(place.node == places[0].node for place in places)
 
@@ -102,6 +109,7 @@ def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int])
 
 
 def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:
+    """Place equal replicas in the gang's topology, or anywhere if it is only preferred. Return None if neither fits."""
     if vectors.total < replicas:
         return None
     if replicas == 1 and (not domains or gang.topology in (ANY, COMPACT)):
@@ -111,7 +119,10 @@ def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[st
         counts = on_fewest_nodes(vectors, None, replicas)
     if counts is None:
         return None
-    return tuple(place for index, count in in_rank_order(vectors, counts) for place in vectors.places(index, count))
+    places: list[Place] = []
+    for index, count in in_rank_order(vectors, counts):
+        places.extend(vectors.places(index, count))
+    return tuple(places)
 
 
 def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> Counts | None:
