@@ -132,12 +132,14 @@ def brief_reason(state: State, it: PendingItem, now_ms: int) -> str:
 
 
 def _run_checks(exam: Examination) -> CheckResults:
-    state, subject = exam.state, exam.subject
+    state = exam.state
+    subject = exam.subject
     checks = [suspended(exam.live), parallel(subject), enabled(exam.tenant), _quota_check(exam)]
     is_queued = all(check.verdict == "pass" for check in checks[:3])
-    exam.ahead = ahead = (
-        ahead_of(state, exam.lane, subject, exam.visibility) if is_queued and not exam.is_brief else None
-    )
+    exam.ahead = None
+    if is_queued and not exam.is_brief:
+        exam.ahead = ahead_of(state, exam.lane, subject, exam.visibility)
+    ahead = exam.ahead
     checks += [_order_check(exam, ahead), cluster_check(state, subject, exam.findings, is_brief=exam.is_brief)]
     may_start = is_queued and all(check.verdict != "fail" for check in checks)
     may_start = may_start and not needs_new_nodes(state, subject.task)
@@ -145,7 +147,8 @@ def _run_checks(exam: Examination) -> CheckResults:
     with set_aside(state, exam.kept):
         checks.append(space_check(exam, fits_on_kept_nodes=fits_on_kept_nodes and may_start and exam.block is None))
         if may_start:
-            reservation, preemption = reservation_check(exam), preemption_check(exam)
+            reservation = reservation_check(exam)
+            preemption = preemption_check(exam)
             checks += [with_start(exam, reservation), preemption]
     if exam.recovery is not None:
         exam.findings.hold_notes = own_hold_notes(exam.recovery, exam.now_ms)
@@ -192,7 +195,9 @@ def _quota_holders(exam: Examination, block: QuotaBlock) -> tuple[HolderPage, ..
     state = exam.state
     if len(state.allocations) > MAX_ACTIVE_ATTEMPTS:
         return ()
-    model = block.resource.removeprefix(MODEL_PREFIX) if block.resource.startswith(MODEL_PREFIX) else ""
+    model = ""
+    if block.resource.startswith(MODEL_PREFIX):
+        model = block.resource.removeprefix(MODEL_PREFIX)
     attempts = [
         attempt
         for attempt, running, live in state.active_attempts()

@@ -21,7 +21,8 @@ class Part(NamedTuple):
     @property
     def title(self) -> str:
         """The part's name in a sentence, e.g. `gang role rollout` or `gang roles judge and reward`."""
-        return f"gang role{'s' * (len(self.roles) > 1)} {' and '.join(self.roles)}"
+        noun = "gang roles" if len(self.roles) > 1 else "gang role"
+        return f"{noun} {' and '.join(self.roles)}"
 
 
 def parts_of_task(task: Task, size: int) -> list[Part]:

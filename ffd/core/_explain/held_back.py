@@ -39,7 +39,8 @@ def held_back(exam: Examination) -> Check:
     The item must wait if it needs resources that are reserved for that gang and may still hold them when the gang
     is due to start. It must also wait if the reservation no longer lets other gangs use those resources.
     """
-    state, subject = exam.state, exam.subject
+    state = exam.state
+    subject = exam.subject
     assert exam.fits_on is not None
     candidate = candidate_of(state, exam.lane, exam.entry)
     # A reservation serves whichever gang with its request is first in line, not only the one it was made for.
@@ -64,9 +65,10 @@ def held_back(exam: Examination) -> Check:
         requested = amounts_on(subject.ask, size, state.models_of(exam.fits_on, subject.ask))
         block = reserved_quota_block(state, others, exam.tenant, requested)
         block = block or held_quota_block(state, holds, exam.tenant, requested, ends_at_ms)
-        if block is None and (block := kept_quota_block(state, exam.kept, exam.tenant, requested)) is not None:
-            return held_for_recovery(exam, f"the {block.resource} quota")
         if block is None:
+            kept_block = kept_quota_block(state, exam.kept, exam.tenant, requested)
+            if kept_block is not None:
+                return held_for_recovery(exam, f"the {kept_block.resource} quota")
             return Check(name="reservation", verdict="pass", detail="would not delay any reservation")
         return _held(exam, f"the {block.resource} quota that it needs is set aside for another gang")
     first = delayed[0]

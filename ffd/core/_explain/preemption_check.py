@@ -21,7 +21,9 @@ NO_VICTIMS = "the running gangs are protected from it, are already stopping, or 
 
 def preemption_check(exam: Examination) -> Check:
     """Report the gangs that are being preempted for the item, or explain why there are none."""
-    detail = "" if exam.is_brief else _why_no_preemption(exam) + _last_preemption_text(exam)
+    detail = ""
+    if not exam.is_brief:
+        detail = _why_no_preemption(exam) + _last_preemption_text(exam)
     own = own_preemption(exam)
     if own is not None:
         victims = [exam.visibility.attempt(exam.state, who) for who in own.victims if exam.state.is_live(who)]
@@ -40,14 +42,19 @@ def _last_preemption_text(exam: Examination) -> str:
         return ""
     gang, project, rule = exam.state.ready_queue.preempted_for[key]
     sight = exam.visibility
-    gang = gang + sight.project_suffix(project) if sight.project(project) else "another tenant's gang"
+    if sight.project(project):
+        gang += sight.project_suffix(project)
+    else:
+        gang = "another tenant's gang"
     text = f"it was last preempted for {gang} ({RULE_NAMES[rule]})"
     exam.findings.note("preemption", text)
     return f"; {text}"
 
 
 def _why_no_preemption(exam: Examination) -> str:
-    state, policy, block = exam.state, exam.state.policy, exam.block
+    state = exam.state
+    policy = state.policy
+    block = exam.block
     if policy.preempt == "off":
         return "preemption is disabled"
     if block is None and exam.fits_on is not None:
@@ -75,16 +82,22 @@ def _why_no_preemption(exam: Examination) -> str:
         return text
     if plan.found is None:
         return NO_VICTIMS
-    exam.findings.preempts = "after-min-runtime" if is_too_early else "in-its-turn"
-    return VICTIMS_TOO_YOUNG if is_too_early else WILL_PREEMPT
+    if is_too_early:
+        exam.findings.preempts = "after-min-runtime"
+        return VICTIMS_TOO_YOUNG
+    exam.findings.preempts = "in-its-turn"
+    return WILL_PREEMPT
 
 
 def _why_no_victims(exam: Examination) -> str:
     is_lent = any(lends(level, exam.shape.asked) for level in exam.tenant.chain())
-    reason = (
-        "its tenant would exceed its nominal quota" if is_lent else "no other tenant is borrowing its tenant's quota"
-    )
-    return reason + (", and its project has no lower-priority work" if exam.state.policy.preempt == "all" else "")
+    if is_lent:
+        reason = "its tenant would exceed its nominal quota"
+    else:
+        reason = "no other tenant is borrowing its tenant's quota"
+    if exam.state.policy.preempt == "all":
+        reason += ", and its project has no lower-priority work"
+    return reason
 
 
 def _starts_soon(exam: Examination) -> bool:

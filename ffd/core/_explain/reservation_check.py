@@ -82,11 +82,14 @@ def with_start(exam: Examination, check: Check) -> Check:
         return check
     if not exam.reservation.victims and (exam.kept or stopping_to_recover(exam.state)):
         return check  # Nobody knows when the recovering gangs will give up their nodes.
-    plan, is_first = exam.reservation, exam.ahead is not None and exam.ahead.position == 1
-    earliest = _forecast(exam) if exam.is_own and not plan.victims else None
-    if earliest is not None and earliest.start_at_ms < plan.start_at_ms:
-        # Resources will be free sooner than planned, but backfilled gangs may use them until the planned time.
-        plan, is_first = earliest, False
+    plan = exam.reservation
+    is_first = exam.ahead is not None and exam.ahead.position == 1
+    if exam.is_own and not plan.victims:
+        earliest = _forecast(exam)
+        if earliest is not None and earliest.start_at_ms < plan.start_at_ms:
+            # Resources will be free sooner than planned, but backfilled gangs may use them until the planned time.
+            plan = earliest
+            is_first = False
     exam.start = start_forecast(
         exam.state,
         exam.subject,
@@ -104,9 +107,13 @@ def with_start(exam: Examination, check: Check) -> Check:
 def _own_hold(exam: Examination) -> Hold | None:
     """Return the hold that protects the item from starvation, unless it is already preempting other gangs."""
     hold: Hold | None = exam.state.ready_queue.holds.get(exam.lane)
-    head = head_of(exam.state, exam.lane) if hold is not None else None
+    if hold is None:
+        return None
+    head = head_of(exam.state, exam.lane)
     is_own = head is not None and item_key(head.entry) == item_key(exam.entry)
-    return hold if is_own and own_preemption(exam) is None else None
+    if is_own and own_preemption(exam) is None:
+        return hold
+    return None
 
 
 def _why_no_reservation(exam: Examination, owner: Entry | None) -> str:
@@ -136,7 +143,8 @@ def _why_no_reservation(exam: Examination, owner: Entry | None) -> str:
 
 
 def _forecast(exam: Examination) -> Reservation | None:
-    state, models = exam.state, exam.models(exam.sizes[-1])
+    state = exam.state
+    models = exam.models(exam.sizes[-1])
     if len(state.allocations) > MAX_ACTIVE_ATTEMPTS:
         return None
     with state.allocations.trial():  # discard the end times computed here, so that they do not affect scheduling

@@ -53,4 +53,7 @@ def candidate_of(state: State, lane: Lane, entry: Entry) -> Candidate:
     `lane` is the sub-queue that holds the entry.
     """
     bonus = bonus_of(state, lane)
-    return Candidate(path_of(state, lane.branch), entry[ENTRY_RANK] - (bonus.of(entry) if bonus else 0), entry, 0, lane)
+    rank = entry[ENTRY_RANK]
+    if bonus:
+        rank -= bonus.of(entry)
+    return Candidate(path_of(state, lane.branch), rank, entry, 0, lane)

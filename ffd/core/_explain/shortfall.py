@@ -81,10 +81,9 @@ def nearest(state: State, it: PendingItem, domains: frozenset[str], models: Mode
             return near
     nodes = np.unique(np.concatenate([near.nodes for near in alone]))
     closed = [text for part in parts for text in closed_hosts(state, part.ask)]
-    notes = (
-        _conflict_text(state, it, domains, models),
-        *([f"nodes not accepting work: {some(closed)}"] * bool(closed)),
-    )
+    notes: tuple[str, ...] = (_conflict_text(state, it, domains, models),)
+    if closed:
+        notes = (*notes, f"nodes not accepting work: {some(closed)}")
     facts = {"replicas": size, "node_count": int(nodes.size), "roles": [role.name for role in gang.roles]}
     return Nearest("; ".join((f"needs {request} at once", *notes)), facts, nodes, notes)
 

@@ -17,7 +17,8 @@ from ffd.core.pages import Check
 
 
 def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
-    state, subject = exam.state, exam.subject
+    state = exam.state
+    subject = exam.subject
     if exam.is_brief and not state.recovering:
         if state.capacity.version in (exam.shape.blocked_at, exam.lane.blocked_at):
             return Check(name="space", verdict="wait", detail="")  # a cycle already found that it does not fit
@@ -34,7 +35,8 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
     if exam.is_brief:
         return Check(name="space", verdict="wait", detail="")
     near = nearest(state, subject, exam.domains, exam.models(exam.sizes[-1]))
-    exam.findings.short_part, avoided = near.part, []
+    exam.findings.short_part = near.part
+    avoided = []
     suspect = suspect_to_avoid(state, exam.live, subject.task, subject.number, exam.now_ms)
     if suspect is not None:
         avoided.append(suspect_text(suspect))
@@ -50,14 +52,16 @@ def space_check(exam: Examination, *, fits_on_kept_nodes: bool) -> Check:
 
 
 def free_places(exam: Examination) -> tuple[Place, ...] | None:
-    ask, gang = exam.subject.ask, exam.subject.task.gang
+    ask = exam.subject.ask
+    gang = exam.subject.task.gang
     found = (find_places(exam.state.capacity, ask, gang, n, exam.domains, exam.models(n)) for n in exam.sizes)
     return next(filter(None, found), None)
 
 
 def _elastic_text(exam: Examination) -> str:
     """Describe when an elastic gang will accept its minimum size, or return "" if that does not apply."""
-    gang, since_ms = exam.subject.task.gang, exam.live.waits_since_ms(exam.subject.name, exam.subject.number)
+    gang = exam.subject.task.gang
+    since_ms = exam.live.waits_since_ms(exam.subject.name, exam.subject.number)
     if not gang.min_replicas or exam.subject.is_small or since_ms is None:
         return ""
     exam.findings.shrinks_at_ms = since_ms + gang.wait_ms

@@ -70,7 +70,12 @@ def start_forecast(
     if relaxed_at_ms < at_ms:
         return Start(relaxed_at_ms, True, f"{_not_before(relaxed_at_ms, now_ms)}, when {change}")
     names = [sight.attempt(state, attempt) for attempt in running]
-    ends = f"{some(names)} {'end' if len(names) > 1 else 'ends'}" if names else "the running tasks end"
+    if not names:
+        ends = "the running tasks end"
+    elif len(names) == 1:
+        ends = f"{some(names)} ends"
+    else:
+        ends = f"{some(names)} end"
     sources = ["past" if source == "learnt" else source for attempt in running if (source := basis_of(state, attempt))]
     if sources:
         ends += f" (based on {' and '.join(dict.fromkeys(sources))} durations)"

@@ -473,7 +473,12 @@ def _min_quota_increase(state: State, subject: PendingItem) -> dict[str, tuple[i
             if block is None:
                 return increases
             shortfall = block.used + block.ask + block.kept - block.bound
-            unit = 1 if block.resource in COUNTS else 1 << 20 if block.resource in BYTES else 1_000
+            if block.resource in COUNTS:
+                unit = 1
+            elif block.resource in BYTES:
+                unit = 1 << 20
+            else:
+                unit = 1_000
             step, per_gang = -(-shortfall // unit) * unit, -(-block.ask // unit) * unit
             increases[block.resource] = increases.get(block.resource, (0, 0))[0] + step, per_gang
             for level in subject.live.tenant.chain():

@@ -28,6 +28,7 @@ from ffd.core._resources import MODEL_PREFIX, Amounts, amount_text, amounts, amo
 from ffd.core._role_request import ModelLimits, RoleRequest, groups_of
 from ffd.core.spec import Resources
 
+_MAX_OTHER_MODELS: Final = 16  # combinations of GPU models that a gang with unequal roles tries instead
 _MAX_MODEL_COMBINATIONS: Final = 256
 
 
@@ -236,3 +237,19 @@ def disabled_by(tenant: Tenant) -> Tenant | None:
     if tenant.is_open:
         return None
     return next(node for node in tenant.chain() if not node.row.enabled)
+
+
+def other_models(
+    tenancy: TenantTree, ask: Resources, allowed: tuple[str, ...] | None, blocked: str
+) -> list[tuple[str, ...]]:
+    """List the choices of GPU models that may remain if part of the quota for the model `blocked` is reserved."""
+    if type(ask) is not RoleRequest:
+        return [(model,) for model in allowed or tenancy.models_for(ask) if model != blocked]
+    limits = allowed.millis if isinstance(allowed, ModelLimits) else None
+    combinations = model_combinations(tenancy, ask, sum([count for _, count in ask.parts]))[0]
+    choices: list[tuple[str, ...]] = [
+        ModelLimits(millis)
+        for millis in sorted(combinations, key=lambda millis: millis.get(blocked, 0))
+        if limits is None or all(amount <= limits.get(model, 0) for model, amount in millis.items())
+    ]
+    return choices[:_MAX_OTHER_MODELS]

@@ -168,6 +168,13 @@ def forbids_backfill(state: State, reservation: Reservation) -> bool:
     return bool(reservation.late_nodes) and is_overtaken(state, reservation)
 
 
+def backfill_deadline_ms(state: State, reservations: list[Reservation]) -> int:
+    """Return the time by which a gang must end to delay none of the reservations, or -1 if one forbids backfill."""
+    if any(forbids_backfill(state, reservation) for reservation in reservations):
+        return -1
+    return min(reservation.start_at_ms for reservation in reservations)
+
+
 def can_estimate_start(state: State, reservation: Reservation) -> bool:
     """Return whether a reservation that has no start time could now be given one.
 

@@ -32,26 +32,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Final
 
-from ffd.core._queue.groups import (
-    ENTRY_ATTEMPT,
-    ENTRY_ITEM,
-    ENTRY_TASK,
-    ENTRY_WORKFLOW,
-    Kind,
-    Lane,
-    QueueKey,
-    Shape,
-)
-from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang, check_quota, model_combinations
-from ffd.core._quota.tenant_tree import TenantTree
+from ffd.core._queue.groups import ENTRY_ATTEMPT, ENTRY_ITEM, ENTRY_TASK, ENTRY_WORKFLOW, Kind, Lane, QueueKey, Shape
+from ffd.core._quota.admission import QuotaBlock, allowed_models, check_gang, check_quota, other_models
 from ffd.core._resources import MODEL_PREFIX, amounts_on
-from ffd.core._role_request import ModelLimits, RoleRequest
+from ffd.core._role_request import RoleRequest
 from ffd.core._scheduler.backfill import (
     Reservation,
     affinity_domains,
+    backfill_deadline_ms,
     conflicts,
     find_unreserved_places,
-    forbids_backfill,
     is_usable_by,
     is_used_up,
     reserved_places,
@@ -62,7 +52,7 @@ from ffd.core._scheduler.end_times import FOREVER_MS
 from ffd.core._scheduler.fit.placement import find_places
 from ffd.core._scheduler.late_reservations import expire_reservations, has_pending_gang
 from ffd.core._scheduler.node_expiry import exclude_expiring_nodes, reserve_before_expiry
-from ffd.core._scheduler.parallel_preemption import next_preemptor, with_storage_key
+from ffd.core._scheduler.parallel_preemption import next_preemptor, preemptor_of, with_storage_key
 from ffd.core._scheduler.precedence import Obligations, is_any_reserved_to_borrow
 from ffd.core._scheduler.preemption import defer_preemption_until_ms, patience_deadline_ms, safe_size
 from ffd.core._scheduler.preemption_budget import VictimSearchBudget
@@ -81,22 +71,16 @@ from ffd.core._scheduler.recovery_overrides import holds_ended_by, overriding_ga
 from ffd.core._scheduler.reservation_slots import competing_reservations, has_free_slot
 from ffd.core._scheduler.retry_placement import exclude_suspect, move_retry
 from ffd.core._scheduler.review import review_at_expiry
-from ffd.core._scheduler.starvation import (
-    is_outranked,
-    record_start,
-    release_hold,
-)
-from ffd.core._scheduler.victim_rules import best_claims, next_unprotected_ms
+from ffd.core._scheduler.starvation import is_outranked, record_start, release_hold
+from ffd.core._scheduler.victim_rules import best_claims
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.model import AttemptId, Place
-from ffd.core.spec import Resources
 
 ADMISSION_UNITS: Final = 8  # work units charged per proposal, in addition to the placement search
 NODES_PER_UNIT: Final = 256  # A placement search costs one work unit per this many nodes.
 ANYWHERE: Final = nullcontext()  # used instead of the expiry filter when no node expires
 _ROLE_UNITS: Final = 32  # work units charged per gang role when a gang with unequal roles is placed
-_MAX_OTHER_MODELS: Final = 16  # combinations of GPU models that a gang with unequal roles tries instead
 ALLOCATIONS_PER_UNIT: Final = 16  # A reservation or victim search costs one work unit per this many allocations.
 
 
@@ -148,12 +132,13 @@ class Cycle:
         self._completed_preemptions = expire_reservations(state, now_ms)
         # The reservations that the next gang must respect: all preemption reservations, plus the backfill reservations
         # of gangs visited earlier in this cycle.
-        self._enforced = {
-            **self._completed_preemptions,
-            **{shape: reservation for shape, reservation in state.reservations.items() if reservation.victims},
-        }
+        self._enforced = dict(self._completed_preemptions)
+        for shape, reservation in state.reservations.items():
+            if reservation.victims:
+                self._enforced[shape] = reservation
         self._ahead = Obligations(state, self._enforced, now_ms)
         state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
+        # These lists are reversed, so that `pop` returns their entries in order.
         self._preemption_checks = self._search_budget.lanes_to_check()[::-1]
         holds = active_holds(state)[::-1] if state.recovering else []
         self._recovering = [hold.key for hold in holds if not hold.has_grown]
@@ -168,7 +153,8 @@ class Cycle:
         not to fit, unless it affects the gangs behind it. It does so if it has or could get a reservation, or if
         backfill is off and no gang may overtake it.
         """
-        state, shape = self._state, kind.shape
+        state = self._state
+        shape = kind.shape
         if shape.owner is not None:
             return False  # `_recover` handles this gang.
         if kind.held_at == (state.capacity.version, state.ready_queue.stamp):
@@ -185,7 +171,10 @@ class Cycle:
 
         The caller must apply the proposal or pass it to `refuse` before calling this method again.
         """
-        proposal = self._next_around_holds() if self._state.recovering else self._next_in_order()
+        if self._state.recovering:
+            proposal = self._next_around_holds()
+        else:
+            proposal = self._next_in_order()
         if proposal is not None:
             self._work_left -= ADMISSION_UNITS
             self._has_proposed = True
@@ -201,26 +190,31 @@ class Cycle:
     def _next_around_holds(self) -> Proposal | None:
         """Return the next proposal while there are recovery holds, which most gangs must see as resources in use."""
         proposal = self._admit_preemptor() or self._recover(self._recovering)
-        if proposal is None and self._work_left <= 0:
+        if proposal is not None:
+            return proposal
+        if self._work_left <= 0:
             self.is_done = False
-        elif proposal is None:
-            holds = active_holds(self._state)
-            self._are_holds_set_aside = True
-            with set_aside(self._state, holds):
-                proposal = self._next_in_order()
-            self._are_holds_set_aside = False
-            self._work_left -= sum(len(hold.by_node) for hold in holds)  # Each held node costs one work unit.
-        return proposal or (self._recover(self._grown) or self._override_holds() if self.is_done else None)
+            return None
+        holds = active_holds(self._state)
+        self._are_holds_set_aside = True
+        with set_aside(self._state, holds):
+            proposal = self._next_in_order()
+        self._are_holds_set_aside = False
+        self._work_left -= sum(len(hold.by_node) for hold in holds)  # Each held node costs one work unit.
+        if proposal is None and self.is_done:
+            return self._recover(self._grown) or self._override_holds()
+        return proposal
 
     def _next_in_order(self) -> Proposal | None:
+        """Try gangs in queue order until one yields a proposal. Gangs that have preempted or are starving go first."""
         while self._work_left > 0:
-            proposal, should_continue = self._admit_preemptor() or self._admit_starving(), True
-            if proposal is None:
-                candidate = self._heads.next(self._skipped_shapes)
-                if candidate is None:
-                    proposal, should_continue = self._preempt_for_changed_lanes(), False
-                else:
-                    proposal, should_continue = self._schedule(candidate)
+            proposal = self._admit_preemptor() or self._admit_starving()
+            if proposal is not None:
+                return proposal
+            candidate = self._heads.next(self._skipped_shapes)
+            if candidate is None:
+                return self._preempt_for_changed_lanes()
+            proposal, should_continue = self._schedule(candidate)
             if proposal is not None or not should_continue:
                 return proposal
         self.is_done = False
@@ -234,7 +228,8 @@ class Cycle:
         The new gang may also be a preemption victim for a pending gang that found none earlier. In that case, request
         another cycle.
         """
-        state, lane = self._state, proposal.lane
+        state = self._state
+        lane = proposal.lane
         reservation = self._enforced.get(lane.kind.shape)
         if reservation is not None and is_used_up(state, reservation, lane, proposal.places):
             del self._enforced[lane.kind.shape]
@@ -257,7 +252,8 @@ class Cycle:
             candidate = head_of(state, self._preemption_checks.pop())
             if candidate is None or candidate.lane.kind.shape.owner is not None:
                 continue
-            lane, shape = candidate.lane, candidate.lane.kind.shape
+            lane = candidate.lane
+            shape = lane.kind.shape
             workflow, name = self._task_of(candidate)
             with quota_set_aside(state, self._ahead.recovery_holds(lane)):
                 block = check_gang(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
@@ -278,16 +274,18 @@ class Cycle:
 
         See `precedence` for the reservations and holds that it then overrides.
         """
-        state, lane = self._state, candidate.lane
+        lane = candidate.lane
         own = self._enforced.get(lane.kind.shape)
         if own is not None and own.victims and is_usable_by(own, lane):
             return None  # It is waiting for its victims to stop.
         self._search_budget.note_entitled(lane, self._now_ms)
-        deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
+        deadline_ms = patience_deadline_ms(self._state, lane, candidate.entry, self._now_ms)
         if self._now_ms < deadline_ms:
             self._search_budget.wait(lane, workflow, deadline_ms)
             return None
-        proposal = self._try_preempt(candidate, workflow, name, None) if self._ahead.holds(lane, workflow) else None
+        proposal: Proposal | None = None
+        if self._ahead.holds(lane, workflow):
+            proposal = self._try_preempt(candidate, workflow, name, block=None)
         if proposal is None:
             self._ahead.is_insisting = True
             proposal = self._try_admit(candidate)[0]
@@ -315,35 +313,37 @@ class Cycle:
             shape = next(iter(self._completed_preemptions))
             reservation = self._completed_preemptions.pop(shape)
             del self._enforced[shape]  # The reservation is now either used or no longer usable.
-            candidate = _preemptor_of(self._state, reservation)
-            proposal = None
-            if candidate is not None:
-                tenant = self._task_of(candidate)[0].tenant
-                max_replicas = safe_size(self._state, tenant, shape, len(reservation.places))
-                with self._without_expiring_nodes(candidate):
-                    proposal = self._try_admit(candidate, max_replicas)[0]
-                    if proposal is None or delays_gang_ahead(self._state, candidate, proposal.places, self._now_ms):
-                        proposal = self._admit_on_reserved_nodes(candidate, reservation) or proposal
+            candidate = preemptor_of(self._state, reservation)
+            if candidate is None:
+                continue
+            tenant = self._task_of(candidate)[0].tenant
+            max_replicas = safe_size(self._state, tenant, shape, len(reservation.places))
+            with self._without_expiring_nodes(candidate):
+                proposal = self._try_admit(candidate, max_replicas)[0]
+                if proposal is None or delays_gang_ahead(self._state, candidate, proposal.places, self._now_ms):
+                    proposal = self._admit_on_reserved_nodes(candidate, reservation) or proposal
             if proposal is not None:
                 return proposal
         return None
 
     def _recover(self, keys: list[QueueKey]) -> Proposal | None:
-        """Propose starting one of these gangs with a recovery hold, or preempting for it, outside the queue order."""
+        """Propose starting the next recovering gang in `keys`, or preempting for it. Remove each key that is tried."""
         state = self._state
         while keys:
             key = keys.pop()
             lanes = (lane for lane in state.workflows[key[0]].lanes if lane.kind.shape.owner == key)
-            candidate = next(filter(None, (head_of(state, lane) for lane in lanes)), None)
+            heads = (head_of(state, lane) for lane in lanes)
+            candidate = next(filter(None, heads), None)
             if candidate is None:
                 continue  # It is still in its backoff.
-            later = active_holds(state)[len(holds_against(state, candidate.lane)) + 1 :]
+            own_position = len(holds_against(state, candidate.lane))
+            later_holds = active_holds(state)[own_position + 1 :]
             with self._without_expiring_nodes(candidate):
-                with set_aside(state, later):  # Its plan already includes the nodes that it must take from them.
+                with set_aside(state, later_holds):  # Its plan already includes the nodes that it must take from them.
                     proposal, block, lacks_capacity = self._try_admit(candidate)
                     if proposal is not None:
                         proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
-                if proposal is None and later:
+                if proposal is None and later_holds:
                     proposal, block, lacks_capacity = self._try_admit(candidate)
                 if proposal is None and (block is not None or lacks_capacity):
                     proposal = self._try_preempt(candidate, *self._task_of(candidate), block)
@@ -352,7 +352,7 @@ class Cycle:
         return None
 
     def _override_holds(self) -> Proposal | None:
-        """Propose giving the resources of recovery holds to a gang that could have preempted their gangs."""
+        """Propose giving the resources of a recovering gang to a gang that could have preempted it while it ran."""
         state = self._state
         for candidate, overridden in overriding_gangs(state, self._now_ms):
             is_postponed = self._search_budget.is_postponed(candidate.lane, self._preemption_checks)
@@ -370,12 +370,14 @@ class Cycle:
         return None
 
     def _preempt_beside_holds(self, candidate: Candidate) -> Proposal | None:
+        """Propose a preemption for a gang that needs more resources than the recovery holds that it overrides."""
         lane = candidate.lane
         reservation = victims_beside(self._state, candidate, self._ahead.recovery_holds(lane), self._now_ms)
         if reservation is None:
             return None
         self._enforced[lane.kind.shape] = reservation
-        return Proposal(_next_attempt_id(*self._task_of(candidate), candidate), (), lane, reservation)
+        workflow, name = self._task_of(candidate)
+        return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 
     def _admit_starving(self) -> Proposal | None:
         """Propose starting a gang that has a hold, ahead of the normal queue order (invariant L8)."""
@@ -400,7 +402,8 @@ class Cycle:
         This is the fallback for when the best placement would conflict with another gang's reservation. Only other
         preemptions can prevent the start. If a hold could, the victims would have been stopped for nothing.
         """
-        state, lane = self._state, candidate.lane
+        state = self._state
+        lane = candidate.lane
         workflow, name = self._task_of(candidate)
         places = reserved_places(state, reservation)
         if places is None or lane.kind.shape.gang.topology_with:  # The task named in `with` may have moved.
@@ -409,10 +412,11 @@ class Cycle:
         if conflicts(state, ahead, places, reservation.ask):
             return None
         requested = amounts_on(reservation.ask, len(places), state.models_of(places, reservation.ask))
-        block = check_quota(workflow.tenant, requested) or reserved_quota_block(
-            state, ahead, workflow.tenant, requested
-        )
-        return Proposal(_next_attempt_id(workflow, name, candidate), places, lane) if block is None else None
+        if check_quota(workflow.tenant, requested) is not None:
+            return None
+        if reserved_quota_block(state, ahead, workflow.tenant, requested) is not None:
+            return None
+        return Proposal(_next_attempt_id(workflow, name, candidate), places, lane)
 
     def refuse(self, proposal: Proposal) -> None:
         """Record that a proposal failed verification, which indicates a scheduler bug.
@@ -424,13 +428,16 @@ class Cycle:
 
     def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
         """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue."""
-        state, is_retry = self._state, candidate.entry[ENTRY_ATTEMPT] > 0
-        is_retry = is_retry or item_of(state, candidate).avoided is not None
-        with self._without_expiring_nodes(candidate) if state.capacity.expiring or is_retry else ANYWHERE:
+        state = self._state
+        is_retry = candidate.entry[ENTRY_ATTEMPT] > 0 or item_of(state, candidate).avoided is not None
+        may_exclude_nodes = is_retry or len(state.capacity.expiring) > 0
+        with self._without_expiring_nodes(candidate) if may_exclude_nodes else ANYWHERE:
             proposal, block, lacks_capacity = self._try_admit(candidate)
-            if proposal is not None and is_retry:
+            if proposal is None:
+                return self._handle_blocked(candidate, block, lacks_capacity)
+            if is_retry:
                 proposal = move_retry(state, proposal, self._ahead.reservations(candidate))
-            return (proposal, True) if proposal is not None else self._handle_blocked(candidate, block, lacks_capacity)
+            return proposal, True
 
     @contextmanager
     def _without_expiring_nodes(self, candidate: Candidate) -> Iterator[None]:
@@ -467,7 +474,9 @@ class Cycle:
         say why the gang cannot start even at its smallest size. The result (None, None, False) means that the gang fits
         but would delay another gang's reservation.
         """
-        state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
+        state = self._state
+        lane = candidate.lane
+        shape = lane.kind.shape
         self._work_left -= 1
         workflow, name = self._task_of(candidate)
         block: QuotaBlock | None = None
@@ -507,13 +516,14 @@ class Cycle:
 
         Return (placement, None) on success, and (None, `block`) otherwise.
         """
-        state, ask = self._state, candidate.lane.kind.shape.ask
+        ask = candidate.lane.kind.shape.ask
         blocked = block.resource.removeprefix(MODEL_PREFIX)
-        for choice in _other_models(state.tenancy, ask, models, blocked):
+        for choice in other_models(self._state.tenancy, ask, models, blocked):
             options = self._search_placement(candidate, size, choice)
-            places = options.unreserved if options is not None else None
-            if places is not None and self._ahead.quota_block(candidate, places) is None:
-                return places, None
+            if options is None or options.unreserved is None:
+                continue
+            if self._ahead.quota_block(candidate, options.unreserved) is None:
+                return options.unreserved, None
         return None, block
 
     def _task_of(self, candidate: Candidate) -> tuple[LiveWorkflow, str]:
@@ -524,21 +534,24 @@ class Cycle:
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None
     ) -> BackfillPlacement | None:
         """Return the gang's placement options, from the cache if possible, or None if the gang does not fit."""
-        state, shape = self._state, candidate.lane.kind.shape
+        state = self._state
+        shape = candidate.lane.kind.shape
         if shape.blocked_at == state.capacity.version and not self._ahead.overridden:
             return None
         # The result can be cached only if it is the same for every gang of this shape, whatever its project or
         # duration.
-        is_shape_wide = models is None and len(shape.sizes()) == 1
         is_shape_wide = (
-            is_shape_wide
+            models is None
+            and len(shape.sizes()) == 1
             and not (self._has_excluded_nodes or self._ahead.is_insisting or state.ready_queue.holds)
             and not (shape in self._enforced and self._enforced[shape].victims)
         )
-        options = self._placement_cache.get(shape) if is_shape_wide else None
+        if not is_shape_wide:
+            return self._search_placement(candidate, size, models)
+        options = self._placement_cache.get(shape)
         if options is None:
             options = self._search_placement(candidate, size, models)
-            if options is not None and is_shape_wide:
+            if options is not None:
                 self._placement_cache[shape] = options
         return options
 
@@ -546,7 +559,8 @@ class Cycle:
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None
     ) -> BackfillPlacement | None:
         """Find the gang's best placement and, if it conflicts with a reservation, an alternative on other nodes."""
-        state, shape = self._state, candidate.lane.kind.shape
+        state = self._state
+        shape = candidate.lane.kind.shape
         workflow, name = self._task_of(candidate)
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         self._work_left -= len(state.capacity.nodes) // NODES_PER_UNIT
@@ -559,11 +573,10 @@ class Cycle:
         conflicting = conflicts(state, ahead, places, shape.ask)
         if not conflicting:
             return BackfillPlacement(places, FOREVER_MS, places)
-        until_ms = min(
-            -1 if forbids_backfill(state, reservation) else reservation.start_at_ms for reservation in conflicting
-        )
+        until_ms = backfill_deadline_ms(state, conflicting)
         self._work_left -= len(state.capacity.nodes) // NODES_PER_UNIT
-        return BackfillPlacement(places, until_ms, find_unreserved_places(state, ahead, shape, size, domains, models))
+        unreserved = find_unreserved_places(state, ahead, shape, size, domains, models)
+        return BackfillPlacement(places, until_ms, unreserved)
 
     # ---------------------------------------------------------------------------------------------------- Blocked gangs
 
@@ -577,7 +590,8 @@ class Cycle:
 
         Return the preemption proposal, if any, and whether the cycle should continue.
         """
-        state, shape = self._state, candidate.lane.kind.shape
+        state = self._state
+        shape = candidate.lane.kind.shape
         workflow, name = self._task_of(candidate)
         if block is not None:
             if not close(state, candidate.lane, block):
@@ -591,19 +605,21 @@ class Cycle:
                 candidate.lane.kind.held_at = (state.capacity.version, state.ready_queue.stamp)
             self._has_held_back = True
             self._heads.drop()
-        proposal = None
         if block is not None or lacks_capacity:
             proposal = self._try_preempt(candidate, workflow, name, block)
-        if proposal is None and block is None and lacks_capacity and state.policy.backfill:
+            if proposal is not None:
+                return proposal, True
+        if block is None and lacks_capacity and state.policy.backfill:
             self._reserve(candidate, workflow, name)
-        return proposal, proposal is not None or state.policy.backfill
+        return None, state.policy.backfill  # Without backfill, no gang may overtake this one.
 
     def _reserve(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> None:
         """Find or create the reservation for a gang that does not fit, and enforce it for the rest of the cycle.
 
         The reservation carries over to later cycles while the gang stays near the front of the queue.
         """
-        state, shape = self._state, candidate.lane.kind.shape
+        state = self._state
+        shape = candidate.lane.kind.shape
         reservation = state.reservations.get(shape)
         if reservation is None and wants_reservation(state, shape) and self._ensure_reservation_slot(shape):
             reservation = self._forecast(candidate, workflow, name)
@@ -616,12 +632,14 @@ class Cycle:
 
     def _forecast(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Reservation | None:
         """Predict where and when the gang can start without preemption. Return None if it can never fit."""
-        state, shape = self._state, candidate.lane.kind.shape
+        state = self._state
+        shape = candidate.lane.kind.shape
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
         domains = affinity_domains(state, workflow, workflow.dag.tasks[name])
         models = allowed_models(state.tenancy, workflow.tenant, shape.ask, shape.sizes()[-1])
         reservation = reserve_before_expiry(state, candidate.entry, shape, domains, models, self._now_ms)
-        if reservation is None and models is None and not (domains or self._has_excluded_nodes or state.recovering):
+        may_use_all_nodes = models is None and not (domains or self._has_excluded_nodes or state.recovering)
+        if reservation is None and may_use_all_nodes:
             state.ready_queue.mark_infeasible(shape, state.capacity.inventory_version)
         return reservation
 
@@ -647,13 +665,16 @@ class Cycle:
 
         While the victims are stopping, the gang holds a reservation and cannot preempt again (invariant L7).
         """
-        state, lane, shape = self._state, candidate.lane, candidate.lane.kind.shape
+        state = self._state
+        lane = candidate.lane
+        shape = lane.kind.shape
         forecast = state.reservations.get(shape)
         preemptor, until_ms = next_preemptor(state, candidate, self._now_ms)
         if preemptor is None:
             self._search_budget.check_again(lane, workflow, until_ms)
             return None
-        is_parallel, candidate = preemptor is not candidate, preemptor
+        is_parallel = preemptor is not candidate
+        candidate = preemptor
         workflow, name = self._task_of(candidate)
         if not self._search_budget.begin(lane, workflow, self._now_ms):
             return None
@@ -675,7 +696,14 @@ class Cycle:
         with quota_set_aside(state, self._ahead.recovery_holds(lane)):
             reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
         if reservation is None:
-            self._record_no_victims(lane, workflow, block, has_yielded=yields_to is not None)
+            self._search_budget.record_no_victims(
+                lane,
+                workflow,
+                block,
+                self._now_ms,
+                has_yielded=yields_to is not None,
+                has_excluded_nodes=self._has_excluded_nodes,
+            )
             return None
         self._search_budget.record_success(lane)
         self.needs_rerun = self.needs_rerun or shape in state.reservations
@@ -685,55 +713,11 @@ class Cycle:
             self._search_budget.check_again(lane, workflow, self._now_ms + 1)
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 
-    def _record_no_victims(
-        self, lane: Lane, workflow: LiveWorkflow, block: QuotaBlock | None, *, has_yielded: bool
-    ) -> None:
-        """Record a failed search for victims. `has_yielded` means that only a reservation was in the way."""
-        budget = self._search_budget
-        if has_yielded:
-            budget.record_yield(lane)
-        unprotected_ms = next_unprotected_ms(self._state, self._now_ms)
-        if has_yielded or self._has_excluded_nodes or self._state.ready_queue.holds:
-            budget.record_lane_failure(lane, workflow)
-            budget.check_again(lane, workflow, unprotected_ms)
-        elif unprotected_ms:
-            budget.wait(lane, workflow, unprotected_ms)
-        else:
-            budget.record_failure(lane, workflow, block)
-
-
-def _other_models(
-    tenancy: TenantTree, ask: Resources, allowed: tuple[str, ...] | None, blocked: str
-) -> list[tuple[str, ...]]:
-    """List the choices of GPU models that may remain if part of the quota for the model `blocked` is reserved."""
-    if type(ask) is not RoleRequest:
-        return [(model,) for model in allowed or tenancy.models_for(ask) if model != blocked]
-    limits = allowed.millis if isinstance(allowed, ModelLimits) else None
-    combinations = model_combinations(tenancy, ask, sum([count for _, count in ask.parts]))[0]
-    choices: list[tuple[str, ...]] = [
-        ModelLimits(millis)
-        for millis in sorted(combinations, key=lambda millis: millis.get(blocked, 0))
-        if limits is None or all(amount <= limits.get(model, 0) for model, amount in millis.items())
-    ]
-    return choices[:_MAX_OTHER_MODELS]
-
-
-def _preemptor_of(state: State, reservation: Reservation) -> Candidate | None:
-    """Return the gang that may use the capacity that a preemption has freed, normally the first in its lane.
-
-    Without fair share, a lane mixes projects and priorities, and its first gang may be the victim itself.
-    """
-    lane, entry = reservation.lane, reservation.entry
-    if lane is None:
-        return None
-    if not state.is_fair and state.is_eligible(entry, lane):
-        return Candidate((), entry[0], entry, 0, lane)
-    return head_of(state, lane)
-
 
 def _next_attempt_id(workflow: LiveWorkflow, name: str, candidate: Candidate) -> AttemptId:
     number = candidate.entry[ENTRY_ITEM]
-    return AttemptId(workflow.row.id, name, number, workflow.tasks[name].items[number].number + 1)
+    item = workflow.tasks[name].items[number]
+    return AttemptId(workflow.row.id, name, number, item.number + 1)
 
 
 def plan(state: State, now_ms: int) -> Proposal | None:

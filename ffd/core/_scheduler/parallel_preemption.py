@@ -13,7 +13,7 @@ from typing import Final
 
 from ffd.core._queue.groups import Shape, item_key
 from ffd.core._scheduler.backfill import Reservation
-from ffd.core._scheduler.queue_order import Candidate
+from ffd.core._scheduler.queue_order import Candidate, head_of
 from ffd.core._state.apply import State
 
 MAX_PARALLEL_PREEMPTIONS: Final = 128  # in the whole cluster; each one slows down every placement
@@ -64,3 +64,17 @@ def with_storage_key(state: State, found: Reservation, shape: Shape) -> Reservat
     copy = Shape(shape.task_resources, shape.gang, shape.follows, shape.is_small)
     copy.kinds_count = 1  # The reservation lasts as long as its lane has pending gangs.
     return found._replace(key=copy)
+
+
+def preemptor_of(state: State, reservation: Reservation) -> Candidate | None:
+    """Return the gang that may use the capacity that a preemption has freed, normally the first in its lane.
+
+    Without fair share, a lane mixes projects and priorities, and its first gang may be the victim itself.
+    """
+    lane = reservation.lane
+    entry = reservation.entry
+    if lane is None:
+        return None
+    if not state.is_fair and state.is_eligible(entry, lane):
+        return Candidate((), entry[0], entry, 0, lane)
+    return head_of(state, lane)

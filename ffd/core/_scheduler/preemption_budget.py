@@ -24,7 +24,7 @@ from ffd.core._quota.guarantee import NONE, Claims, claims_of
 from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._scheduler.fit.fit_index import has_non_gpu_bottleneck
 from ffd.core._scheduler.preemption import may_preempt
-from ffd.core._scheduler.victim_rules import best_claims
+from ffd.core._scheduler.victim_rules import best_claims, next_unprotected_ms
 from ffd.core._state.apply import State
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core.spec import Resources
@@ -148,6 +148,32 @@ class VictimSearchBudget:
         """Request a preemption check for a lane at `at_ms` if its gangs may be entitled to preempt. 0 means never."""
         if at_ms and self._uses_cache and may_preempt(self._state, lane.kind.shape, live):
             self._state.ready_queue.preemption_deferred[lane] = at_ms
+
+    def record_no_victims(
+        self,
+        lane: Lane,
+        live: LiveWorkflow,
+        block: QuotaBlock | None,
+        now_ms: int,
+        *,
+        has_yielded: bool,
+        has_excluded_nodes: bool,
+    ) -> None:
+        """Record that a search found no victims, and decide when to search again.
+
+        `has_yielded` means that only a reservation was in the way. `has_excluded_nodes` means that the search left out
+        nodes that a similar gang might use.
+        """
+        if has_yielded:
+            self.record_yield(lane)
+        unprotected_ms = next_unprotected_ms(self._state, now_ms)
+        if has_yielded or has_excluded_nodes or self._state.ready_queue.holds:
+            self.record_lane_failure(lane, live)
+            self.check_again(lane, live, unprotected_ms)
+        elif unprotected_ms:
+            self.wait(lane, live, unprotected_ms)
+        else:
+            self.record_failure(lane, live, block)
 
     def record_failure(self, lane: Lane, live: LiveWorkflow, block: QuotaBlock | None) -> None:
         """Record a failed victim search. `block` is the quota that blocks the gang, or None if it lacks capacity."""
