@@ -521,8 +521,8 @@ BUGS = [
         "a gang queued after similar gangs never preempts",
         "golden schedule_preempt_priority",
         "core/_scheduler/cycle.py",
-        "self._preempt_for_changed_lanes(), False\n",
-        "None, False\n",
+        "return self._preempt_for_changed_lanes()\n",
+        "return None\n",
         golden("schedule_preempt_priority"),
     ),
     Bug(
