@@ -81,7 +81,9 @@ class Submitter:
             Refusal: If the request is rejected for another reason (`limit`, `invalid`, `forbidden` or `conflict`).
         """
         result, command = await self.prepare(access, submission)
-        return result if command is None else await self.ask(access, command, result)
+        if command is None:
+            return result
+        return await self.ask(access, command, result)
 
     async def prepare(self, access: Access, submission: Submission) -> tuple[SubmitResult, Submit | None]:
         """Validate and compile a submission without starting the workflow.
@@ -97,19 +99,23 @@ class Submitter:
         has_code = bool(submission.code) or compiled.spec.code is not None
         if has_code and not submission.code and not submission.dry_run:
             raise missing_snapshot_error()
-        base_dir = submission.base_dir if self._capabilities.has_files and not has_code else ""
-        faults = [fault for fault in compiled.warnings if not (has_code and fault.hint.endswith(ADD_CODE_HINT))]
-        warnings = tuple(render(fault, None, submission.filename) for fault in faults)
-        warnings += tuple(warning for warning in compiled.lacking if not (has_code and warning in RESOLVED_BY_CODE))
+        has_snapshot = submission.code not in ("", PENDING_CODE)
+        base_dir = ""
+        if self._capabilities.has_files and not has_code:
+            base_dir = submission.base_dir
+
+        warnings = _compiler_warnings(compiled, submission.filename, has_code)
         warnings += secret_warnings + subject_warnings(self._auth, compiled.approvers)
         warnings += await case_warnings(access.engine, self._auth, compiled.approvers)
         warnings += number_warnings(compiled.spec, submission.params_text)
         warnings += await check_staging(access.engine, self._capabilities, compiled.staging, project, params, has_code)
+
+        # Examine the tasks' files, which are in a code snapshot, in the submit directory, or nowhere.
         digests: dict[str, str] = {}
         modules: tuple[str, ...] = ()
-        if compiled.has_python and (submission.code not in ("", PENDING_CODE) or not has_code):
+        if compiled.has_python and (has_snapshot or not has_code):
             compiled = await self._with_python_files(access, compiled, project, submission.code)
-        if submission.code not in ("", PENDING_CODE):
+        if has_snapshot:
             digests = await self._snapshots.digests(access.engine, project, submission.code, compiled.cache_files)
             warnings += await leftover_warnings(self._snapshots, access.engine, project, submission.code, compiled.spec)
         elif base_dir:
@@ -117,32 +123,16 @@ class Submitter:
             if compiled.cache_files:
                 digests = await access.engine.file_digests(base_dir, compiled.cache_files)
         elif not has_code:
-            warnings, modules = warnings + compiled.local_files.warnings, compiled.local_files.modules
+            warnings = warnings + compiled.local_files.warnings
+            modules = compiled.local_files.modules
             if compiled.cache_files and self._capabilities.has_files:
                 warnings += (NO_BASE_DIR_WARNING,)
         warnings += await self._script_warnings(access, compiled, project, submission.code, base_dir)
-        compiled = compiled if submission.dry_run else await self._with_image_ids(compiled)
-        result = SubmitResult(0, "", project, warnings=warnings, python_modules=modules)
-        command = Submit(
-            by=access.principal.name,
-            project=project,
-            key=submission.key,
-            payload_digest=_payload_digest(submission, compiled.source_digest, project),
-            spec=compiled.spec,
-            spec_digest=compiled.spec_digest,
-            params=params,
-            priority=submission.priority,
-            base_dir=base_dir,
-            code=submission.code,
-            code_commit=submission.code_commit,
-            no_cache=submission.no_cache,
-            file_digests=digests,
-            given=tuple(sorted({*submission.params, *submission.params_text})),
-            labels=submission.labels,
-            draft=await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, compiled.row)
-            if compiled.row and not submission.dry_run
-            else None,
-        )
+        if not submission.dry_run:
+            compiled = await self._with_image_ids(compiled)
+
+        result = SubmitResult(workflow=0, handle="", project=project, warnings=warnings, python_modules=modules)
+        command = await _build_command(access, submission, compiled, project, params, base_dir, digests)
         if compiled.staging.has_roles:  # The core checks this too, but never sees a dry run or a new schedule.
             await access.engine.check_fit(command)
         if submission.dry_run:
@@ -174,11 +164,16 @@ class Submitter:
         code, commit = submission.code, submission.code_commit
         if not code and compiled.spec.code is not None:
             raise missing_snapshot_error()
-        if not code and (page := await access.workflow(ref, project)).code:
-            code, commit, warnings = page.code, page.code_commit, (*warnings, SAME_CODE_WARNING)
+        if not code:
+            page = await access.workflow(ref, project)
+            if page.code:
+                code, commit = page.code, page.code_commit
+                warnings += (SAME_CODE_WARNING,)
         if compiled.has_python:
             compiled = await self._with_python_files(access, compiled, owner, code)
-        digests = await self._snapshots.digests(access.engine, owner, code, compiled.cache_files) if code else {}
+        digests: dict[str, str] = {}
+        if code:
+            digests = await self._snapshots.digests(access.engine, owner, code, compiled.cache_files)
         warnings += await check_staging(access.engine, self._capabilities, compiled.staging, owner, params, bool(code))
         compiled = await self._with_image_ids(compiled)
         return Change(compiled.spec, params, warnings, code, commit, digests)
@@ -204,7 +199,8 @@ class Submitter:
         return Change(spec, code=submission.code, code_commit=submission.code_commit, file_digests=digests)
 
     async def _with_image_ids(self, compiled: CompiledFile) -> CompiledFile:
-        if (identify := self._capabilities.identify_image) is None:
+        identify = self._capabilities.identify_image
+        if identify is None:
             return compiled
         return await anyio.to_thread.run_sync(lambda: _with_spec(compiled, with_image_ids(compiled.spec, identify)))
 
@@ -212,13 +208,16 @@ class Submitter:
         self, access: Access, compiled: CompiledFile, project: str, code: str, base_dir: str
     ) -> tuple[str, ...]:
         """Check the tasks' job scripts. The daemon reads files on its machine only for its own user."""
-        scripts, warnings = compiled.scripts, compiled.scripts.inline
+        scripts = compiled.scripts
+        warnings = compiled.scripts.inline
         if not scripts.paths:
             return warnings
         if code not in ("", PENDING_CODE):
 
             def read(tree: Archive, path: str) -> bytes | None:
-                return read_head("/", path) if path.startswith("/") and access.is_daemon_user else tree.read(path)
+                if path.startswith("/") and access.is_daemon_user:
+                    return read_head("/", path)
+                return tree.read(path)
 
             warnings += await self._snapshots.inspect(
                 access.engine, project, code, lambda tree: scripts.warnings(partial(read, tree))
@@ -240,12 +239,21 @@ class Submitter:
         return await anyio.to_thread.run_sync(complete, None)
 
     async def ask(self, access: Access, command: Submit, prepared: SubmitResult) -> SubmitResult:
+        """Send a prepared command to the core, and combine the response with the result of `prepare`."""
         answer = await access.ask(command)
         assert isinstance(answer, Accepted)
-        warnings, modules = prepared.warnings + answer.warnings, prepared.python_modules
+        warnings = prepared.warnings + answer.warnings
+        modules = prepared.python_modules
         url = page_url(self._public_url, str(answer.workflow)) if answer.handle else ""
         return SubmitResult(
-            answer.workflow, answer.handle, answer.project, answer.duplicate, warnings, None, modules, url
+            workflow=answer.workflow,
+            handle=answer.handle,
+            project=answer.project,
+            duplicate=answer.duplicate,
+            warnings=warnings,
+            code=None,
+            python_modules=modules,
+            url=url,
         )
 
     async def _check_policy(self, access: Access, compiled: CompiledFile, project: str) -> tuple[str, ...]:
@@ -261,6 +269,7 @@ class Submitter:
         return await check_secrets(access, compiled.asked.secrets, project, self._capabilities)
 
     def _check(self, submission: Submission) -> None:
+        """Raise `Refusal` if a field of the request is invalid or exceeds a limit."""
         limits = self._limits
         if source_bytes(submission) > limits.document_bytes:
             raise limit_exceeded("document_bytes", "the workflow file is larger than", limits.document_bytes)
@@ -335,6 +344,50 @@ class Submitter:
             results[index] = error
 
 
+def _compiler_warnings(compiled: CompiledFile, filename: str, has_code: bool) -> tuple[str, ...]:
+    """Format the warnings about a workflow file. If it has code, omit the warnings that advise sending code."""
+    faults = compiled.warnings
+    unsupported = compiled.lacking
+    if has_code:
+        faults = tuple(fault for fault in faults if not fault.hint.endswith(ADD_CODE_HINT))
+        unsupported = tuple(warning for warning in unsupported if warning not in RESOLVED_BY_CODE)
+    return tuple(render(fault, None, filename) for fault in faults) + unsupported
+
+
+async def _build_command(
+    access: Access,
+    submission: Submission,
+    compiled: CompiledFile,
+    project: str,
+    params: dict[str, Any],
+    base_dir: str,
+    digests: dict[str, str],
+) -> Submit:
+    """Build the command that starts a workflow. A large workflow's graph is built here, off the event loop."""
+    payload_digest = _payload_digest(submission, compiled.source_digest, project)
+    prebuilt = None
+    if compiled.row and not submission.dry_run:
+        prebuilt = await anyio.to_thread.run_sync(PrebuiltWorkflow, compiled.spec, compiled.row)
+    return Submit(
+        by=access.principal.name,
+        project=project,
+        key=submission.key,
+        payload_digest=payload_digest,
+        spec=compiled.spec,
+        spec_digest=compiled.spec_digest,
+        params=params,
+        priority=submission.priority,
+        base_dir=base_dir,
+        code=submission.code,
+        code_commit=submission.code_commit,
+        no_cache=submission.no_cache,
+        file_digests=digests,
+        given=tuple(sorted({*submission.params, *submission.params_text})),
+        labels=submission.labels,
+        draft=prebuilt,
+    )
+
+
 def _with_spec(compiled: CompiledFile, spec: Spec) -> CompiledFile:
     row = msgspec.msgpack.encode(spec)
     changes = {"spec": spec, "spec_digest": sha256(row).hexdigest(), "row": compiled.row and row}
@@ -369,5 +422,6 @@ def _payload_digest(submission: Submission, source_digest: str, project: str) ->
         submission.params_text,
         submission.labels,
     ]
-    payload += ["no_cache"] if submission.no_cache else []  # omitted when false, to match older digests
+    if submission.no_cache:  # omitted when false, to match older digests
+        payload.append("no_cache")
     return sha256(msgspec.json.encode(payload, order="sorted")).hexdigest()

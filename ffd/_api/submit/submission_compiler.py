@@ -94,13 +94,16 @@ class SubmissionCompiler:
         async with self._compile_slot(is_huge, team):
             compiled = self._cache_get(submission, digest)  # another request may have compiled it by now
             if compiled is None:
-                worker_output = await _compile_in_subprocess(submission) if is_huge else None
+                worker_output = None
+                if is_huge:
+                    worker_output = await _compile_in_subprocess(submission)
                 compiled = await _compile_in_thread(submission, digest, self._capabilities, worker_output)
                 self._cache_put(submission, compiled)
         return compiled
 
     @asynccontextmanager
     async def _compile_slot(self, is_huge: bool, team: str) -> AsyncIterator[None]:
+        """Wait for a turn to compile. Each team compiles one ordinary and one very large file at a time."""
         lock = self._team_locks.get((is_huge, team))
         if lock is None:
             lock = self._team_locks[is_huge, team] = anyio.Lock()
@@ -125,7 +128,8 @@ class SubmissionCompiler:
             self._compiled[key] = compiled
             self._cached_bytes += compiled.kept_bytes
             while self._cached_bytes > self._limits.compile_cache_bytes:
-                self._cached_bytes -= self._compiled.popitem(last=False)[1].kept_bytes
+                _, evicted = self._compiled.popitem(last=False)
+                self._cached_bytes -= evicted.kept_bytes
         return compiled
 
 
@@ -188,7 +192,9 @@ async def _compile_in_thread(
         if has_ended:
             raise Unavailable("the request ended before its workflow file was compiled")
 
-    work = partial(_compile, submission, source_digest, capabilities, worker_output, True, checkpoint)
+    work = partial(
+        _compile, submission, source_digest, capabilities, worker_output, keeps_row=True, checkpoint=checkpoint
+    )
     try:
         return await anyio.to_thread.run_sync(work, abandon_on_cancel=True)
     finally:
@@ -220,11 +226,16 @@ def _compile(
             documents=submission.documents,
             checkpoint=checkpoint,
         )
-        spec, faults, warnings, by_params = compiled.spec, compiled.faults, compiled.warnings, compiled.by_params
+        spec = compiled.spec
+        faults, warnings = compiled.faults, compiled.warnings
+        by_params = compiled.by_params
         row = msgspec.msgpack.encode(spec)
     else:
         result = msgspec.msgpack.decode(worker_output, type=compile_worker.Answer)
-        spec, faults, warnings, by_params = result.spec(), result.faults, result.warnings, result.by_params
+        spec = result.spec()
+        faults = result.faults
+        warnings = result.warnings
+        by_params = result.by_params
         row = result.row
     if spec is None:
         raise DocumentRefusal(faults, submission.filename)
@@ -237,9 +248,11 @@ def _compile(
     tasks = all_role_tasks(spec.tasks + spec.finally_tasks)
     inherits_env = any(task.env.get(_INHERIT_ENV) == "1" for task in tasks)
     if inherits_env and not capabilities.inherits_env:
-        templated, inherits_env = without_inherit_env(templated), False
+        templated = without_inherit_env(templated)
+        inherits_env = False
     if templated is not spec:
-        spec, row = templated, msgspec.msgpack.encode(templated)
+        spec = templated
+        row = msgspec.msgpack.encode(templated)
     if len(row) > STORED_BYTES:
         message = (
             f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"
@@ -247,21 +260,21 @@ def _compile(
         raise DocumentRefusal((Fault(message, hint="split the workflow", code="limit"),), submission.filename)
     kept_bytes = max(source_bytes(submission), len(row))  # sub-workflows can make the spec far larger than its source
     return CompiledFile(
-        spec,
-        sha256(row).hexdigest(),
-        source_digest,
-        kept_bytes,
-        warnings,
-        lacking,
-        by_params,
-        tenant_policy.requested_resources(spec),
-        cache_file_paths(spec),
-        shared_files_warnings(spec),
-        needed_files,
-        any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
-        staging_needs(spec, capabilities),
-        tuple(dict.fromkeys(name for task in (*spec.tasks, *spec.finally_tasks) for name in task.approve)),
-        row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
-        inherits_env,
-        job_scripts(tasks),
+        spec=spec,
+        spec_digest=sha256(row).hexdigest(),
+        source_digest=source_digest,
+        kept_bytes=kept_bytes,
+        warnings=warnings,
+        lacking=lacking,
+        by_params=by_params,
+        asked=tenant_policy.requested_resources(spec),
+        cache_files=cache_file_paths(spec),
+        shared_dir_warnings=shared_files_warnings(spec),
+        local_files=needed_files,
+        has_python=any(task.resolves_python for task in (*spec.tasks, *spec.finally_tasks)),
+        staging=staging_needs(spec, capabilities),
+        approvers=tuple(dict.fromkeys(name for task in (*spec.tasks, *spec.finally_tasks) for name in task.approve)),
+        row=row if keeps_row or len(row) > SMALL_SPEC_BYTES else b"",
+        inherits_env=inherits_env,
+        scripts=job_scripts(tasks),
     )

@@ -92,9 +92,11 @@ def may_have_code(source: Source) -> bool:
 
 
 def report_snapshot(snapshot: Snapshot, is_uploaded: bool = True, is_quiet: bool = False) -> None:
-    is_known = is_uploaded and not snapshot.sent_bytes
     if not is_quiet:
-        terminal.say(snapshot.describe() + ("; already uploaded" if is_known else ""))
+        text = snapshot.describe()
+        if is_uploaded and not snapshot.sent_bytes:
+            text += "; already uploaded"
+        terminal.say(text)
     for warning in snapshot.warnings:
         terminal.say(f"warning: {warning}")
 
@@ -181,14 +183,19 @@ def submit(
     elif key and len(files) > 1:
         raise click.UsageError("--idempotency-key can only be used with a single FILE")
     typed, texts = collect_params(pairs, params_file)
-    sources = [workflow.source] if workflow else [read_source(path, code_dir) for path in files]
+    if workflow:
+        sources = [workflow.source]
+    else:
+        sources = [read_source(path, code_dir) for path in files]
     requests = [WorkflowSubmission(each, typed, texts, priority, key, dry_run, no_cache, code_dir) for each in sources]
 
     async def work(client: Client) -> int:
         results, code = await _send_all(client, session, requests, form)
         if job and results and progress != "quiet":
             await note_unused_gpus(client, job)
-        follow_code = await _follow_all(client, session, results, progress) if wait and not dry_run else exit_codes.OK
+        follow_code = exit_codes.OK
+        if wait and not dry_run:
+            follow_code = await _follow_all(client, session, results, progress)
         if workflow and results and results[0].handle and progress not in ("json", "quiet"):
             if wait and follow_code != exit_codes.INTERRUPTED:
                 await print_results(client, workflow, str(results[0].workflow), results[0].handle)
@@ -206,7 +213,8 @@ async def _send_all(
 
     Return the results of the accepted submissions and the exit code of the first error, or 0.
     """
-    results, code = [], exit_codes.OK
+    results = []
+    code = exit_codes.OK
     for request in requests:
         try:
             result = await request.send(client, session)

@@ -15,7 +15,11 @@ TASKS_PER_WORK_UNIT = 10  # rebuilding this many tasks of a graph costs one unit
 
 
 def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) -> None:
-    """Evaluate the lists of the joins in `deferred.lists`. An invalid list fails its join and adds nothing."""
+    """Add a copy of a sub-workflow for each element of a `foreach` list that is computed at run time.
+
+    `deferred.lists` names the joins, which are the tasks that stand for these sub-workflows. An invalid list fails
+    its join and adds nothing.
+    """
     state = work.state
     room = state.team_items.room(team_of(live.row.project), state.limits.live_tasks_count)
     evaluator = ListEvaluator(live, used_directories(live), room)

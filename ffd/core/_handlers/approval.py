@@ -67,7 +67,8 @@ def late_approval_error(live: LiveWorkflow, command: Approve, now_ms: int) -> Re
 
 def _ago(ms: int) -> str:
     ms = max(ms, 1_000)
-    return f"{duration_text(ms - ms % (60_000 if ms >= 3_600_000 else 1_000))} ago"
+    precision_ms = 60_000 if ms >= 3_600_000 else 1_000
+    return f"{duration_text(ms - ms % precision_ms)} ago"
 
 
 def check_weakened_gates(live: LiveWorkflow, gates: Sequence[str], command: Retry) -> None:
@@ -89,16 +90,19 @@ def standing_rejections(live: LiveWorkflow, rerun: Sequence[str], command: Retry
 
     An approver can lift a rejection with an updated workflow file, for example to skip the task.
     """
-    return tuple(
-        name
-        for name in rerun
-        if is_rejected(live.tasks[name].row)
-        and not (command.mended and may_approve(live.dag.tasks[name].approve, command))
-    )
+    standing = []
+    for name in rerun:
+        if not is_rejected(live.tasks[name].row):
+            continue
+        if command.mended and may_approve(live.dag.tasks[name].approve, command):
+            continue
+        standing.append(name)
+    return tuple(standing)
 
 
 def _refuse_by_state(live: LiveWorkflow, task: LiveTask, command: Approve) -> Refusal | None:
-    row, ref = task.row, f"{live.handle}/{command.task}"
+    row = task.row
+    ref = f"{live.handle}/{command.task}"
     if row.approval is not None:
         if not command.reject:
             return None

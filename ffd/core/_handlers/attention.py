@@ -17,11 +17,13 @@ PAUSED_BY = "metrics.pause_on_nan"
 
 
 def _begin(work: StepContext, attempt: AttemptId, item: Item, attention: _Attention) -> None:
+    """Flag an item as needing attention, unless it already has a warning of this kind."""
     if item._attention_of(attention.kind) is None:
         work.emit(ev.AttentionNeeded(attempt, attention))
 
 
 def _end(work: StepContext, attempt: AttemptId, item: Item, kind: str) -> None:
+    """Clear the item's warning of this kind, if it has one."""
     if item._attention_of(kind) is not None:
         work.emit(ev.AttentionCleared(attempt, kind))
 
@@ -60,12 +62,13 @@ def _pause(work: StepContext, live: LiveWorkflow, attempt: AttemptId, attention:
 
 
 def step_seen(work: StepContext, report: reports._StepSeen) -> None:
-    """Record where an attempt began, and compare that with where the previous one did."""
+    """Record an attempt's first training step, and warn if it repeats steps that the previous attempt saved."""
     current = work.state.current(report.attempt)
     if current is None:
         return
     _, _, item, attempt = current
-    number, known = report.attempt.attempt, item.first_step
+    number = report.attempt.attempt
+    known = item.first_step
     if item.state == "stopping" or not is_new_first_step(item, report.step):
         return
     if known is not None and known.attempt == number:
@@ -87,7 +90,7 @@ def step_seen(work: StepContext, report: reports._StepSeen) -> None:
 
 
 def is_new_first_step(item: Item, step: int) -> bool:
-    """Return whether `step` adds to what is stored about the item's current attempt."""
+    """Return whether `step` should be recorded as the first training step of the item's current attempt."""
     known = item.first_step
     if known is None or known.attempt != item.number:
         return True
@@ -98,7 +101,8 @@ def is_new_first_step(item: Item, step: int) -> bool:
 
 def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms: int) -> None:
     """Warn if `timeout.step` has passed without any step. The start-up time of an earlier attempt is added to it."""
-    known, allowed_ms = item.first_step, step_ms
+    known = item.first_step
+    allowed_ms = step_ms
     if known is not None:
         if known.attempt == attempt.attempt:
             return
@@ -109,9 +113,13 @@ def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms:
 
 
 def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptId, item: Item, cause: Cause) -> None:
-    """Check for a stall before a retry. A crash loop may never be between attempts when the daemon looks."""
+    """Warn if an item that is about to be retried is making no progress.
+
+    The daemon's periodic check can miss a crash loop, because the pauses between its attempts are short.
+    """
     if cause.kind not in REQUEUED_CAUSES:
-        if (warning := failure_warning(live.row, item, work.now_ms)) is not None:
+        warning = failure_warning(live.row, item, work.now_ms)
+        if warning is not None:
             _begin(work, attempt, item, warning)
     elif cause.message.endswith(NOTHING_SAVED_SUFFIX) and item.checkpoint is None:
         _begin(work, attempt, item, NOTHING_SAVED)
@@ -122,4 +130,5 @@ def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptI
 def progress_seen(work: StepContext, event: ev.ProgressSeen) -> None:
     found = work.state.find(event.attempt)
     assert found is not None
-    _end(work, event.attempt, found[2], "no_progress")
+    _, _, item = found
+    _end(work, event.attempt, item, "no_progress")

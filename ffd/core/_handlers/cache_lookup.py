@@ -49,7 +49,8 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
     """
     name, numbers = left.cache_lookups.popleft()
     task = live.tasks[name]
-    misses, checks = [], []
+    misses = []
+    checks = []
     for position, number in enumerate(numbers):
         if work.budget <= 0:
             left.cache_lookups.appendleft((name, numbers[position:]))
@@ -74,14 +75,18 @@ def look_up(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> None:
 
 def artifacts_checked(work: StepContext, report: ArtifactsChecked) -> None:
     """Reuse the cached results whose artifacts are intact, and queue the other items."""
-    live, name = work.state.workflows.get(report.workflow), report.task
+    live = work.state.workflows.get(report.workflow)
+    name = report.task
     if live is None or live.row.round != report.round:
         return
     misses = []
     for number, is_intact in report.items:
         result = live.artifact_checks.pop((name, number), None)
-        if result is None or (item := live.tasks[name].items[number]).state != "ready":
-            continue  # the report is a duplicate, or the item was cancelled in the meantime
+        if result is None:
+            continue  # the report is a duplicate
+        item = live.tasks[name].items[number]
+        if item.state != "ready":
+            continue  # the item was cancelled in the meantime
         if is_intact and not live.is_aborted(name):
             work.emit(ev.ItemEnded(AttemptId(live.row.id, name, number, item.number), "succeeded", None, result))
         else:
@@ -96,7 +101,8 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
     A result is unusable if it has expired, if it does not fit the declared outputs, or if one of its artifacts
     was modified or deleted.
     """
-    spec, results = task.vertex.spec, work.state.result_cache
+    spec = task.vertex.spec
+    results = work.state.result_cache
     if not len(results) or spec.cache is None:
         return None
     fingerprint = task_fingerprint(live, task)
@@ -105,11 +111,11 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
         entry = _find(work, live, fingerprint.legacy, spec.name, number)
         if entry is not None and fingerprint.identity != "expressions" and entry[0].origin.item != number:
             return None  # several items shared this key, and another one stored the result
-    if entry is not None and not _fits_locations(spec, entry[0], live.row.project):
-        return None
-    if entry is None or not _fits_outputs(spec, entry[0]):
+    if entry is None:
         return None
     result, size_bytes = entry
+    if not _fits_locations(spec, result, live.row.project) or not _fits_outputs(spec, result):
+        return None
     if 0 < spec.cache.ttl_ms < work.now_ms - result.origin.ended_at_ms:
         return None
     work.budget -= size_bytes // BYTES_PER_WORK_UNIT
@@ -121,22 +127,29 @@ def _find(
 ) -> tuple[Result, int] | None:
     """Look up an item's result, which has a longer key if its program read its inputs through the SDK."""
     results = work.state.result_cache
-    key = item_cache_key(live, fingerprint, name, number, work.contents.setdefault((live.row.id, name), {}))
+    shared_files = work.contents.setdefault((live.row.id, name), {})
+    key = item_cache_key(live, fingerprint, name, number, shared_files)
     return results.find(key) or results.find(with_inputs(live, fingerprint, name, number, key))
 
 
 def _fits_outputs(spec: Task, result: Result) -> bool:
     """Return whether a result has the outputs that the task declares now. A custom `cache.key` does not cover them."""
-    outputs, warnings = result.outputs, result.warnings
-    return all(
-        name in outputs and type(outputs[name]) in ((dict,) if spec.is_artifact(name) else OUTPUT_TYPES[kind])
-        for name, kind in spec.outputs.items()
-    ) and (bool(warnings) or outputs.keys() <= spec.outputs.keys())  # an undeclared output comes with a warning
+    outputs = result.outputs
+    for name, kind in spec.outputs.items():
+        if name not in outputs:
+            return False
+        allowed_types: tuple[type, ...] = (dict,) if spec.is_artifact(name) else OUTPUT_TYPES[kind]
+        if type(outputs[name]) not in allowed_types:
+            return False
+    # An undeclared output comes with a warning.
+    return bool(result.warnings) or outputs.keys() <= spec.outputs.keys()
 
 
 def _fits_locations(spec: Task, result: Result, project: str) -> bool:
     """Return whether a result's artifacts are where the task keeps them now: at a path, in the blob store or in S3."""
-    for name, value in result.outputs.items() if spec.env else ():
+    if not spec.env:  # Artifacts are declared in `env`.
+        return True
+    for name, value in result.outputs.items():
         uri = str(value.get("uri")) if isinstance(value, dict) else ""
         if spec.is_stored_artifact(name):
             fits = uri.rpartition("/")[0] == f"{STORED_SCHEME}{project}"
@@ -156,7 +169,9 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     a result that its key does not describe, because `cache.files` were edited, the item resumed from a checkpoint of
     other work, or an older code snapshot contributed to it. See `is_reusable` for the artifacts that prevent it.
     """
-    spec, item, limits = task.vertex.spec, task.items[attempt.item], work.state.limits
+    spec = task.vertex.spec
+    item = task.items[attempt.item]
+    limits = work.state.limits
     outputs = item.outputs or {}
     if any(name not in outputs for name in spec.outputs):
         return
@@ -165,14 +180,16 @@ def store_result(work: StepContext, live: LiveWorkflow, task: LiveTask, attempt:
     if EDITED_FILES_WARNING in (item.warnings or ()) or task.row.has_outdated_checkpoints or task.row.has_older_code:
         return
     fingerprint = task_fingerprint(live, task)
-    key = item_cache_key(
-        live, fingerprint, spec.name, attempt.item, work.contents.setdefault((live.row.id, spec.name), {})
-    )
+    shared_files = work.contents.setdefault((live.row.id, spec.name), {})
+    key = item_cache_key(live, fingerprint, spec.name, attempt.item, shared_files)
     if item.has_inputs:
         key = with_inputs(live, fingerprint, spec.name, attempt.item, key)
     origin = Origin(attempt.workflow, live.handle, attempt.task, attempt.item, attempt.attempt, work.now_ms)
-    project, team = live.row.project, team_of(live.row.project)
-    expires_at_ms = work.now_ms + spec.cache.ttl_ms if spec.cache and spec.cache.ttl_ms else 0
+    project = live.row.project
+    team = team_of(live.row.project)
+    expires_at_ms = 0
+    if spec.cache and spec.cache.ttl_ms:
+        expires_at_ms = work.now_ms + spec.cache.ttl_ms
     size_bytes = len(msgspec.msgpack.encode((0, Result(origin, outputs, item.warnings), team, project, expires_at_ms)))
     if key and size_bytes <= limits.results_bytes:
         evicted = work.state.result_cache.keys_to_evict(size_bytes, limits, team)

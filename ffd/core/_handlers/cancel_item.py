@@ -28,22 +28,27 @@ def cancel_item(work: StepContext, command: CancelItem) -> None:
     if refusal is not None:
         work.answer(refusal)
         return
-    task, number = live.tasks[command.task], max(command.item, 0)
+    task = live.tasks[command.task]
+    number = max(command.item, 0)
     item = task.items[number]
     attempt = AttemptId(live.row.id, command.task, number, item.number)
     cause = Cause("item-cancelled", f"cancelled by {command.by or 'an unnamed user'}")
     if item.state in ("ready", "backoff"):
         work.emit(ItemEnded(attempt, "failed", cause))
-    elif item.live is not None and not (item.live.stop_cause and item.live.stop_cause.kind in FINAL_CAUSES):
-        grace_ms = item.live.stop_grace_ms if item.live.stop_cause else work.stop_grace_ms(task.vertex.spec)
-        work.emit(AttemptStopping(attempt, cause, grace_ms))
+    elif item.live is not None:
+        stop_cause = item.live.stop_cause
+        if stop_cause is None:
+            work.emit(AttemptStopping(attempt, cause, work.stop_grace_ms(task.vertex.spec)))
+        elif stop_cause.kind not in FINAL_CAUSES:
+            work.emit(AttemptStopping(attempt, cause, item.live.stop_grace_ms))
     respond_done(work, command, live)
 
 
 def _refuse(live: LiveWorkflow, command: CancelItem) -> Refusal | None:
     if command.task not in live.tasks:
         return no_task(live.handle, command.task, live.dag.names)
-    task, ref = live.tasks[command.task], f"{live.handle}/{command.task}"
+    task = live.tasks[command.task]
+    ref = f"{live.handle}/{command.task}"
     if task.vertex.spec.is_workflow:
         hint = f"cancel one of its tasks, which `ffd get {live.handle}` lists"
         return Refusal(f"{ref} is a sub-workflow", field="task", hint=hint)
@@ -59,7 +64,9 @@ def _refuse(live: LiveWorkflow, command: CancelItem) -> Refusal | None:
         return Refusal(f"{ref} has already ended", code="conflict")
     if command.item >= len(task.items):
         return Refusal(f"{ref} has no item {command.item}", code="not_found", field="item")
-    item, ref = task.items[max(command.item, 0)], ref if command.item < 0 else f"{ref}[{command.item}]"
+    item = task.items[max(command.item, 0)]
+    if command.item >= 0:
+        ref += f"[{command.item}]"
     if task.awaits_retry(item):
         return Refusal(f"{ref} is being requeued by a retry", code="conflict", hint="try again in a moment")
     if item.state in TERMINAL and not (item.cause and item.cause.kind == "item-cancelled"):

@@ -26,8 +26,9 @@ _RUNTIME_VARIABLE: Final = re.compile(rf"\$\{{?({'|'.join(SAME_EVERYWHERE)})\b")
 
 
 def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ...]:
-    """Return the inputs of `reader`, with `claimed_as` set where it is needed."""
-    paths, claimed = {artifact.path for artifact in reader.inputs}, dict[str, str]()
+    """Return a launch request's inputs, noting in `claimed_as` each path that its producer wrote with a variable."""
+    paths = {artifact.path for artifact in reader.inputs}
+    claimed: dict[str, str] = {}
     for name in dict.fromkeys(artifact.task for artifact in reader.inputs):
         producer = live.tasks.get(name)
         if producer is None or not _uses_runtime_variable(producer.vertex.spec):
@@ -37,23 +38,33 @@ def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ..
                 with suppress(ExprError):
                     if artifact.path in paths:
                         claimed[artifact.path] = artifact_path(_writer(live, producer, number, reader), artifact.name)
-    return tuple(
-        replace(artifact, claimed_as=claimed[artifact.path])
-        if _RUNTIME_VARIABLE.search(claimed.get(artifact.path, ""))
-        else artifact
-        for artifact in reader.inputs
-    )
+    inputs = []
+    for artifact in reader.inputs:
+        claimed_as = claimed.get(artifact.path, "")
+        if _RUNTIME_VARIABLE.search(claimed_as):
+            inputs.append(replace(artifact, claimed_as=claimed_as))
+        else:
+            inputs.append(artifact)
+    return tuple(inputs)
 
 
 def _uses_runtime_variable(task: Task) -> bool:
-    locations = [text for name, text in task.env.items() if name.startswith(ARTIFACT)]
-    pieces = [piece for text in locations for piece in ((text,) if isinstance(text, str) else text.parts[::2])]
-    return any(_RUNTIME_VARIABLE.search(piece) for piece in pieces)
+    """Return whether the path of one of the task's artifacts contains a variable that the runtime expands."""
+    literals: list[str] = []
+    for name, text in task.env.items():
+        if not name.startswith(ARTIFACT):
+            continue
+        if isinstance(text, str):
+            literals.append(text)
+        else:
+            literals.extend(text.parts[::2])
+    return any(_RUNTIME_VARIABLE.search(literal) for literal in literals)
 
 
 def _writer(live: LiveWorkflow, producer: LiveTask, number: int, reader: Launch) -> Launch:
     """Return a launch request with those fields of the producer's item that determine the paths of its artifacts."""
-    task, has_expressions = producer.vertex_of(number).spec, producer.vertex.has_expressions
+    task = producer.vertex_of(number).spec
+    has_expressions = producer.vertex.has_expressions
     _, _, env, _, workdir, checkpoint_path = render_task_or_role(
         live, replace(task, files={}), has_expressions, number, {}
     )

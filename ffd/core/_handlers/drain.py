@@ -23,19 +23,22 @@ from ffd.core.reports import TimerFired
 
 def drain_timer_fired(work: StepContext, report: TimerFired) -> None:
     """Begin the scheduled drains that are due. Nodes with the same plan are drained together, in one pass."""
-    node, marks = report.timer.attempt.task, work.state.health.marks
+    node = report.timer.attempt.task
+    marks = work.state.health.marks
     plan = work.state.health.mark(node).planned_drain
     if plan is not None and plan.at_ms <= work.now_ms:
-        drain_now(work, tuple(sorted(name for name, mark in marks.items() if mark.planned_drain == plan)), plan)
+        names = sorted(name for name, mark in marks.items() if mark.planned_drain == plan)
+        drain_now(work, tuple(names), plan)
     else:
         set_node_timer(work, node)
 
 
 def drain_now(work: StepContext, names: tuple[str, ...], command: Drain | PlannedDrain) -> None:
+    """Cordon the nodes, and preempt the attempts that run on them."""
     for name in names:
         mark = work.state.health.mark(name)
         if not mark.draining or mark.planned_drain or (mark.by, mark.why) != (command.by, command.why):
-            work.emit(ev.NodeCordoned(name, command.by, command.why, True))
+            work.emit(ev.NodeCordoned(name, command.by, command.why, draining=True))
     by = f" by {command.by}" if command.by else ""
     why = f": {command.why}" if command.why else ""
     for victim in victims(work.state, names):

@@ -70,8 +70,12 @@ def _shortens(live: LiveWorkflow, command: SetTtl) -> bool:
 
 
 def _load_target(work: StepContext, command: SetTtl | Remove) -> LiveWorkflow | None:
-    """Return the command's workflow, loading it if it has finished. Otherwise respond, and return None."""
-    state, workflow = work.state, command.workflow
+    """Return the command's workflow, loading it if it has finished.
+
+    If the command is a duplicate or the workflow is unavailable, respond to the client and return None.
+    """
+    state = work.state
+    workflow = command.workflow
     if answered_before(work, command, workflow):
         return None
     if workflow in state.workflows:

@@ -27,9 +27,8 @@ from ffd.core._workflow.retry_rules import will_retry, window_left_ms
 from ffd.core.model import Attempt, AttemptId, Cause, _FailureArtifact
 from ffd.core.spec import STORED_SCHEME
 
-MAX_RANKS_COUNT: Final = (
-    64  # the ranks whose copies are recorded; `ffd._runner.artifacts.failure_store` has the same limit
-)
+# The number of ranks whose copies are recorded. `ffd._runner.artifacts.failure_store` has the same limit.
+MAX_RANKS_COUNT: Final = 64
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 
 
@@ -41,7 +40,9 @@ def program_failed(work: StepContext, report: reports._ProgramFailed) -> None:
         return
     _, task, item, attempt = current
     if item.state == "running" and task.vertex.spec.stored_on_failure and report.rank not in attempt.exited:
-        code, signal, node = report.exit_code, report.signal, attempt.places[report.rank].node
+        code = report.exit_code
+        signal = report.signal
+        node = attempt.places[report.rank].node
         cause = Cause("error", exit_status_text(code, signal), report.rank, code, signal, node=node)
         cause = with_role_name(task.vertex_of(report.attempt.item).spec.gang, cause)
         work.emit(ev.AttemptStopping(report.attempt, cause, work.stop_grace_ms(task.vertex.spec)))
@@ -63,14 +64,17 @@ def would_retry(state: State, attempt: AttemptId) -> bool:
 
 
 def completed_cause(attempt: Attempt, cause: Cause | None) -> Cause | None:
-    """Return the attempt's cause if `cause` is the exit of the replica that `program_failed` has blamed, else None.
+    """Complete the failure that `program_failed` recorded with `cause`, the later exit of the same replica.
 
-    The exit says more, such as that memory ran out. With another status, it only describes the end of the upload.
+    An exit with the same status replaces the failure, because it can add details, such as that memory ran out. An exit
+    with another status describes the artifact upload, so only its log is used. Return None for any other replica.
     """
     known = attempt.stop_cause
     if known is None or cause is None or known.kind != "error" or known.rank != cause.rank:
         return None
-    return cause if _shell_status(cause) == _shell_status(known) else replace(known, tail=cause.tail)
+    if _shell_status(cause) == _shell_status(known):
+        return cause
+    return replace(known, tail=cause.tail)
 
 
 def _shell_status(cause: Cause) -> int:
@@ -83,7 +87,7 @@ def artifacts_stored(work: StepContext, report: reports._FailureArtifactsStored)
 
 
 def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: Mapping[str, Any]) -> None:
-    """Record those of `values` that have `store_on_failure` and are blobs of the project. Ignore repeated ones."""
+    """Record the `store_on_failure` artifacts that a replica uploaded. Ignore duplicates and other projects' blobs."""
     current = work.state.current(attempt)
     if current is None:
         return
@@ -97,7 +101,9 @@ def record_artifacts(work: StepContext, attempt: AttemptId, rank: int, values: M
         value = values.get(name)
         if name in known or not isinstance(value, dict):
             continue
-        uri, size, sha256 = str(value.get("uri")), value.get("size"), str(value.get("sha256"))
+        uri = str(value.get("uri"))
+        size = value.get("size")
+        sha256 = str(value.get("sha256"))
         is_blob = uri.startswith(prefix) and _DIGEST.fullmatch(uri[len(prefix) :]) and _DIGEST.fullmatch(sha256)
         if is_blob and type(size) is int and 0 <= size < 1 << 63:
             added.append(_FailureArtifact(name, attempt.attempt, rank, uri, size, sha256))

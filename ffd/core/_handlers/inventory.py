@@ -19,7 +19,8 @@ def inventory_reported(work: StepContext, report: reports.InventoryReported) -> 
     that the event log can be trimmed without losing track of any node. For a small cluster, the full list is always
     recorded.
     """
-    state, nodes = work.state, report.nodes
+    state = work.state
+    nodes = report.nodes
     if nodes == state.nodes:
         return
     changed, removed = _difference(state.nodes, nodes)
@@ -37,10 +38,16 @@ def _difference(before: tuple[Node, ...], now: tuple[Node, ...]) -> tuple[tuple[
     of the lists are skipped.
     """
     shorter = min(len(before), len(now))
-    first = next((index for index, (old, new) in enumerate(zip(before, now, strict=False)) if old is not new), shorter)
-    backwards = zip(reversed(before), reversed(now), strict=False)
-    last = next((index for index, (old, new) in enumerate(backwards) if old is not new), shorter)
-    last = min(last, shorter - first)
-    known = {node.name: node for node in before[first : len(before) - last]}
-    pairs = [(known.pop(node.name, None), node) for node in now[first : len(now) - last]]
-    return tuple([node for old, node in pairs if old is not node and old != node]), tuple(known)
+    first = 0  # the length of the common prefix
+    while first < shorter and before[first] is now[first]:
+        first += 1
+    last = 0  # the length of the common suffix
+    while last < shorter - first and before[-1 - last] is now[-1 - last]:
+        last += 1
+    unmatched = {node.name: node for node in before[first : len(before) - last]}
+    changed = []
+    for node in now[first : len(now) - last]:
+        old = unmatched.pop(node.name, None)
+        if old is not node and old != node:
+            changed.append(node)
+    return tuple(changed), tuple(unmatched)

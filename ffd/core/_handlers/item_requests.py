@@ -38,7 +38,8 @@ def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> 
     spec = live.dag.tasks[name]
     is_cached = spec.cache is not None and not live.row.no_cache
     if spec.request_fields:
-        count = _compute_requests(work, live, name, numbers[: work.budget] if is_cached else numbers)
+        batch = numbers[: work.budget] if is_cached else numbers
+        count = _compute_requests(work, live, name, batch)
         if count < len(numbers):
             left.cache_lookups[0] = (name, numbers[count:])
             left.cache_lookups.appendleft((name, numbers[:count]))
@@ -48,25 +49,39 @@ def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> 
         look_up(work, live, left)
     else:
         items = live.tasks[name].items
-        work.state.enter_queue(live, name, [n for n in left.cache_lookups.popleft()[1] if items[n].state == "ready"])
+        _, batch = left.cache_lookups.popleft()
+        work.state.enter_queue(live, name, [number for number in batch if items[number].state == "ready"])
 
 
 def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> int:
-    """Store the requests of as many of these items as the step's budget allows, and return how many that is."""
-    task, spec = live.tasks[name], live.dag.tasks[name]
-    sources = [part for text in spec.request_fields.values() if isinstance(text, Template) for part in text.expressions]
-    names = {variable for source in sources for variable in references(source)}
-    stride, used_axes = 1, []  # (stride, length) of each matrix key that is used; the last key varies fastest
+    """Compute the resource requests of these items until the step's budget ends. Return the number of items handled.
+
+    Items share one evaluation if they agree in every variable that the request's expressions use.
+    """
+    task = live.tasks[name]
+    spec = live.dag.tasks[name]
+    names: set[str] = set()  # the variables that the expressions use
+    for text in spec.request_fields.values():
+        if isinstance(text, Template):
+            for source in text.expressions:
+                names.update(references(source))
+    stride = 1
+    used_axes = []  # (stride, length) of each matrix key that is used; the last key varies fastest
     for axis in reversed(spec.matrix):
-        used_axes += [(stride, len(spec.matrix[axis]))] if f"matrix.{axis}" in names else []
+        if f"matrix.{axis}" in names:
+            used_axes.append((stride, len(spec.matrix[axis])))
         stride *= len(spec.matrix[axis])
-    foreach, requests = foreach_values(live, spec) if "item" in names else None, list(task.row.requests)
+    foreach = foreach_values(live, spec) if "item" in names else None
+
+    requests = list(task.row.requests)
     known: dict[tuple[int, int, bytes], int | str] = {}  # an item's variables -> its request number or an error
     changed: dict[int, int] = {}
     count = 0
     while count < len(numbers) and (work.budget > 0 or not count):
-        number, count = numbers[count], count + 1
-        work.budget -= count % ITEMS_PER_WORK_UNIT == 0
+        number = numbers[count]
+        count += 1
+        if count % ITEMS_PER_WORK_UNIT == 0:
+            work.budget -= 1
         item = task.items[number]
         if item.state != "ready" or live.is_aborted(name):
             continue
@@ -74,19 +89,21 @@ def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers:
         for step, length in used_axes:
             position += number // step % length * step
         # As JSON, 1 and true differ, although Python considers them equal.
-        key = (item.oom_count, position, msgspec.json.encode(foreach[number // stride]) if foreach else b"")
-        if (result := known.get(key)) is None:
+        element = msgspec.json.encode(foreach[number // stride]) if foreach else b""
+        key = (item.oom_count, position, element)
+        result = known.get(key)
+        if result is None:
             work.budget -= 1
             result = known[key] = _request_number(live, name, number, requests)
         if isinstance(result, str):
             work.budget -= 1
-            work.emit(
-                ev.ItemEnded(AttemptId(live.row.id, name, number, item.number), "failed", Cause("expression", result))
-            )
+            attempt = AttemptId(live.row.id, name, number, item.number)
+            work.emit(ev.ItemEnded(attempt, "failed", Cause("expression", result)))
         elif result != task.request_number(number):
             changed[number] = result
     if changed:
-        first, added = min(changed), tuple(requests[len(task.row.requests) :])
+        first = min(changed)
+        added = tuple(requests[len(task.row.requests) :])
         chosen = bytes([changed.get(number, 0) for number in range(first, max(changed) + 1)])
         work.emit(ev.RequestsComputed(live.row.id, name, added, first, chosen))
     update_feasibility(work, live, name)

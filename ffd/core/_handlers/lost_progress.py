@@ -27,10 +27,18 @@ def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> Non
 
 
 def with_lost_progress(warnings: dict[str, str], item: Item, attempt: Attempt, outcome: str) -> dict[str, str] | None:
-    """Return the warnings of an attempt that has ended, given those about its outputs."""
-    kept = {name: text for name, text in warnings.items() if name != LOST_PROGRESS} | nvlink_warning(attempt)
-    if item.attention and outcome == "succeeded" and (nan := item._attention_of("nan")) is not None:
-        kept[f"{NEEDS_ATTENTION}: nan"] = nan.text  # This copy follows the result into the cache.
-    own = None if outcome in ("succeeded", "cancelled") or item.checkpoint is not None else attempt.warnings
-    text = (own or {}).get(LOST_PROGRESS) or (item.warnings or {}).get(LOST_PROGRESS)
-    return {**kept, LOST_PROGRESS: text} if text else kept or None
+    """Return all warnings for an ended attempt: the output `warnings`, plus any about NVLink, NaN or lost progress."""
+    kept = {name: text for name, text in warnings.items() if name != LOST_PROGRESS}
+    kept.update(nvlink_warning(attempt))
+    if item.attention and outcome == "succeeded":
+        nan = item._attention_of("nan")
+        if nan is not None:
+            kept[f"{NEEDS_ATTENTION}: nan"] = nan.text  # This copy follows the result into the cache.
+    lost: str | None = None
+    if outcome not in ("succeeded", "cancelled") and item.checkpoint is None and attempt.warnings:
+        lost = attempt.warnings.get(LOST_PROGRESS)
+    if not lost and item.warnings:  # An earlier attempt may have lost progress.
+        lost = item.warnings.get(LOST_PROGRESS)
+    if lost:
+        kept[LOST_PROGRESS] = lost
+    return kept or None

@@ -30,7 +30,7 @@ def cordon(work: StepContext, command: Cordon) -> None:
     for name in names:
         mark = work.state.health.mark(name)
         if not mark.cordoned or (mark.by, mark.why) != (command.by, command.why):
-            work.emit(ev.NodeCordoned(name, command.by, command.why, False))
+            work.emit(ev.NodeCordoned(name, command.by, command.why, draining=False))
     _done(work, command, names)
 
 
@@ -87,11 +87,8 @@ def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[s
     If the command is invalid or a duplicate, respond to the client and return an empty tuple.
     """
     if len(why) > MAX_REASON_CHARS:
-        work.answer(
-            Refusal(
-                f"the reason has {len(why)} characters, but the limit is {MAX_REASON_CHARS}", code="limit", field="why"
-            )
-        )
+        message = f"the reason has {len(why)} characters, but the limit is {MAX_REASON_CHARS}"
+        work.answer(Refusal(message, code="limit", field="why"))
         return ()
     names = select(work.state, command.nodes, command.labels)
     scope = key_scope(command)
@@ -116,10 +113,10 @@ def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
 
 def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
     nodes = frozenset(names)
-    stopping = sum(
-        running.stop_cause is not None and any(place.node in nodes for place in running.places)
-        for _, running, _ in work.state.active_attempts()
-    )
+    stopping = 0
+    for _, running, _ in work.state.active_attempts():
+        if running.stop_cause is not None and any(place.node in nodes for place in running.places):
+            stopping += 1
     closed = {
         node_capacity.node.name: condition_text(node_capacity.node)
         for node_capacity in work.state.capacity.unhealthy

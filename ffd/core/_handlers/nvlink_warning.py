@@ -15,10 +15,15 @@ from ffd.core.model import Attempt
 
 def nvlink_unavailable(work: StepContext, report: reports._NvlinkUnavailable) -> None:
     current = work.state.current(report.attempt)
-    if current is not None and not nvlink_warning(current[3]):
+    if current is None:
+        return
+    _, _, _, attempt = current
+    if not nvlink_warning(attempt):
         work.emit(ev.OutputsSet(report.attempt, {}, {NO_NVLINK: f"{NO_NVLINK}: {report.text}"}))
 
 
 def nvlink_warning(attempt: Attempt) -> dict[str, str]:
     """Return the attempt's warning as an entry of `Item.warnings`, or nothing."""
-    return {NO_NVLINK: attempt.warnings[NO_NVLINK]} if attempt.warnings and NO_NVLINK in attempt.warnings else {}
+    if attempt.warnings and NO_NVLINK in attempt.warnings:
+        return {NO_NVLINK: attempt.warnings[NO_NVLINK]}
+    return {}

@@ -16,7 +16,8 @@ from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Cause
 
 def claim_paths(work: StepContext, request: effects.Launch) -> str:
     """Give an attempt its paths, or make it wait for them. Return an error message if it can do neither."""
-    paths, claims = work.state.path_claims, claims_of(request)
+    paths = work.state.path_claims
+    claims = claims_of(request)
     if not paths.conflict(claims):
         paths.hold(request.attempt, claims)
         return ""
@@ -28,12 +29,15 @@ def claim_paths(work: StepContext, request: effects.Launch) -> str:
 
 
 def launch_waiting(work: StepContext) -> None:
-    """Check again each attempt that waits for its paths."""
+    """Launch the waiting attempts whose paths are now free, and stop any that can no longer get their paths."""
     waiting = work.state.path_claims.waiting
     for attempt, request in list(waiting.items()):
         del waiting[attempt]
         current = work.state.current(attempt)
-        if current is None or current[2].state != "launching":
+        if current is None:
+            continue
+        _, _, item, _ = current
+        if item.state != "launching":
             continue
         if message := claim_paths(work, request):
             work.emit(ev.AttemptStopping(attempt, Cause("error", message), 0))
@@ -42,6 +46,7 @@ def launch_waiting(work: StepContext) -> None:
 
 
 def _is_leaving(work: StepContext, attempt: AttemptId) -> bool:
+    """Return whether the attempt has ended or is being cancelled, so that its paths will soon be free."""
     current = work.state.current(attempt)
     if current is None:
         return True  # It has ended in this step, and is about to release its paths.

@@ -17,7 +17,9 @@ from ffd.errors import Refusal
 
 def key_scope(command: Command) -> str:
     """Return the command's idempotency key as "project/CommandName/key", or "" if the command has no key."""
-    return f"{command.project}/{type(command).__name__}/{command.key}" if command.key else ""
+    if not command.key:
+        return ""
+    return f"{command.project}/{type(command).__name__}/{command.key}"
 
 
 def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
@@ -25,7 +27,8 @@ def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
 
     `scope` is the result of `key_scope`, and it must already be recorded in `state`.
     """
-    if state.keys[scope][0] == command.payload_digest:
+    first_digest, _ = state.keys[scope]
+    if first_digest == command.payload_digest:
         return None
     return Refusal(
         "this idempotency key was already used for a different request",
@@ -39,10 +42,12 @@ def refuse_other_round(row: Workflow, if_round: int) -> Refusal | None:
     """Return a conflict error if a command is meant for another round than the workflow's. 0 stands for any round."""
     if if_round in (0, row.round):
         return None
+    if if_round < row.round:
+        message = f"{row.handle} was retried in the meantime, and is now in round {row.round}"
+    else:
+        message = f"{row.handle} is in round {row.round}, not {if_round}"
     return Refusal(
-        f"{row.handle} was retried in the meantime, and is now in round {row.round}"
-        if if_round < row.round
-        else f"{row.handle} is in round {row.round}, not {if_round}",
+        message,
         code="conflict",
         field="if_round",
         hint="nothing was changed, so review the workflow and try again",
@@ -54,7 +59,9 @@ def no_task(handle: str, name: str, known: Sequence[str]) -> Refusal:
 
     The hint suggests a similar name from `known`, the workflow's tasks, or else lists those tasks.
     """
-    listed = ", ".join(known[:10]) + (", ..." if len(known) > 10 else "")
+    listed = ", ".join(known[:10])
+    if len(known) > 10:
+        listed += ", ..."
     hint = did_you_mean(name, known[:1_000]) or f"available tasks: {listed}"
     return Refusal(f"{handle} has no task {name[:80]!r}", code="not_found", field="task", hint=hint)
 
@@ -80,16 +87,17 @@ def refuse_if_full(state: State, task_count: int, project: str = "default") -> R
 
 def refuse_if_too_many_tenants(state: State, *paths: str) -> Refusal | None:
     """Return an error if creating the tenants on these paths would exceed `limits.tenants_count`."""
-    tenancy, bound = state.tenancy, state.limits.tenants_count
+    tenancy = state.tenancy
+    bound = state.limits.tenants_count
     new = tenancy.new_count(*paths)
     if not new or len(tenancy.nodes) + new <= bound:
         return None
     usage = TeamUsage()
     for path in tenancy.paths_in_use():
         usage.add(team_of(path), 1)
-    if tenancy.count_without_idle(*paths) - 1 - usage.total <= usage.room(
-        team_of(paths[0]), bound - 1
-    ):  # 1 is the root
+    # Idle tenants can be dropped to make room. The root tenant belongs to no team, so it is subtracted.
+    needed = tenancy.count_without_idle(*paths) - 1 - usage.total
+    if needed <= usage.room(team_of(paths[0]), bound - 1):
         return None
     return Refusal(
         f"adding this tenant would exceed the tenants_count limit ({usage.total + 1} of {bound} in use)",
@@ -125,7 +133,9 @@ def refuse_by_tenant(state: State, project: str) -> Refusal | None:
             hint=f"use a project from `ffd tenant ls`, or ask an administrator to run `ffd tenant set {project}`",
         )
     block = check_quota(tenant, ONE_WORKFLOW)
-    return refuse_if_too_many_tenants(state, project) if block is None else _over_quota(block)
+    if block is not None:
+        return _over_quota(block)
+    return refuse_if_too_many_tenants(state, project)
 
 
 def _over_quota(block: QuotaBlock) -> Refusal:

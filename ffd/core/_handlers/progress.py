@@ -27,7 +27,8 @@ def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> Non
 
 def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
     """Count a reported checkpoint as progress, unless a new attempt only repeats the one that it was given."""
-    current, now_ms = work.state.current(event.attempt), work.state.now_ms
+    current = work.state.current(event.attempt)
+    now_ms = work.state.now_ms
     assert current is not None
     _, task, _, attempt = current
     is_new = event.value != attempt.restored or 0 < attempt.running_at_ms <= now_ms - PROGRESS_MS
@@ -36,22 +37,28 @@ def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
 
 
 def _record_save(work: StepContext, attempt_id: AttemptId, attempt: Attempt, at_ms: int) -> None:
+    """Record a checkpoint's time. A gang's first save also counts against the nodes on which it failed before."""
     last_at_ms = attempt.saves.last_at_ms if attempt.saves else 0
     if at_ms <= last_at_ms:
         return
     confirms_failures = not last_at_ms and attempt._is_multi_node
     work.emit(ev.ProgressSeen(attempt_id, at_ms, confirms_failures))
-    for node in work.state.failures.nodes_of(item_key(attempt_id)) if confirms_failures else ():
+    if not confirms_failures:
+        return
+    for node in work.state.failures.nodes_of(item_key(attempt_id)):
         review_node(work, node)
         set_node_timer(work, node)
 
 
 def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
     """Record when the program ceased to work, if `timeout.idle` or `timeout.step` is stopping it."""
-    current = work.state.current(event.attempt) if event.cause.kind == "timeout" else None
+    if event.cause.kind != "timeout":
+        return
+    current = work.state.current(event.attempt)
     if current is None:
         return
-    timeouts = current[1].vertex.spec.timeouts
+    _, task, _, _ = current
+    timeouts = task.vertex.spec.timeouts
     for prefix, period_ms in ((IDLE_TIMEOUT, timeouts.idle_ms), (_STALLED, timeouts.step_ms)):
         if event.cause.message.startswith(prefix):
             work.emit(ev.AttemptHung(event.attempt, work.now_ms - period_ms))
@@ -59,12 +66,14 @@ def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
 
 def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: Item, cause: Cause) -> None:
     """Update an item's progress and avoided nodes after its attempt has failed or was stopped."""
-    state, attempt = work.state, work.state.failed_attempts[attempt_id]
+    state = work.state
+    attempt = work.state.failed_attempts[attempt_id]
     avoided = item.avoided
     if attempt._is_multi_node:
         has_progressed = progress_at_ms(item, attempt, state.policy, state.now_ms) > 0
         avoided = avoided_after(avoided or NONE_AVOIDED, attempt, cause, state.now_ms, has_progressed=has_progressed)
-        avoided = None if avoided == NONE_AVOIDED else avoided
+        if avoided == NONE_AVOIDED:
+            avoided = None
     progress = progress_after(task, item, attempt, cause, state.policy, state.now_ms)
     if progress != item.last_progress or avoided != item.avoided:
         work.emit(ev.AttemptAssessed(attempt_id, progress, avoided))

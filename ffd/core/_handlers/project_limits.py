@@ -27,6 +27,8 @@ def rule_warnings(tenant: Tenant, dag: Dag, priority: int) -> Iterator[str]:
     if priority > max_priority(tenant):
         yield f"the priority was lowered from {priority} to the project's maximum of {max_priority(tenant)}"
     limit_ms = max_run_ms(tenant)
-    longer = [name for name, task in dag.tasks.items() if task.timeouts.run_ms > limit_ms] if limit_ms else []
+    if not limit_ms:
+        return
+    longer = [name for name, task in dag.tasks.items() if task.timeouts.run_ms > limit_ms]
     if longer:
         yield f"the project's maximum run time of {duration_text(limit_ms)} overrides the timeout of {some(longer)}"

@@ -43,11 +43,17 @@ def review_hardware(
 
 def review_node(work: StepContext, node: str) -> None:
     """Quarantine the node, or some of its GPUs, if enough failures count against them."""
-    state, policy, mark = work.state, work.state.policy, work.state.health.mark(node)
-    found = _find_culprit(state, node, work.now_ms) if mark.quarantine != "closed" else None
+    state = work.state
+    policy = work.state.policy
+    mark = work.state.health.mark(node)
+    if mark.quarantine == "closed":
+        return
+    found = _find_culprit(state, node, work.now_ms)
     if found is None or _is_working_again(state, node, found):
         return
-    gpus = () if not found.gpus or is_whole_node(state, node, (*found.gpus, *mark.quarantined_gpus)) else found.gpus
+    gpus = found.gpus
+    if gpus and is_whole_node(state, node, (*gpus, *mark.quarantined_gpus)):
+        gpus = ()  # Quarantine the node itself.
     if gpus:
         closed_ms = length_ms(mark, gpus, policy)
     else:
@@ -61,7 +67,8 @@ def review_node(work: StepContext, node: str) -> None:
 
 def _find_culprit(state: State, node: str, now_ms: int) -> Culprit | None:
     """Return the node's hardware that deserves a quarantine. Hardware on probation needs only one failure."""
-    mark, policy = state.health.mark(node), state.policy
+    mark = state.health.mark(node)
+    policy = state.policy
     closed = frozenset(mark.quarantined_gpus)  # membership tests only
     failures = [failure for failure in state.failures.evidence(node, policy, now_ms) if closed.isdisjoint(failure.gpus)]
     if mark.quarantine != "probation":
@@ -76,13 +83,17 @@ def _is_working_again(state: State, node: str, found: Culprit) -> bool:
     After a brief outage of a shared service, retries succeed on other nodes although no node was at fault.
     """
     last = found.failures[-1]
-    return last.kind not in HARDWARE_CAUSES and any(
-        running.running_at_ms > last.at_ms
-        and place.node == node
-        and (not found.gpus or any(gpu in found.gpus for gpu in place.gpus))
-        for _, running, _ in state.active_attempts()
-        for place in running.places
-    )
+    if last.kind in HARDWARE_CAUSES:
+        return False
+    for _, running, _ in state.active_attempts():
+        if running.running_at_ms <= last.at_ms:
+            continue
+        for place in running.places:
+            if place.node != node:
+                continue
+            if not found.gpus or any(gpu in found.gpus for gpu in place.gpus):
+                return True
+    return False
 
 
 def _is_within_gpu_limit(state: State, node: str, gpus: tuple[int, ...]) -> bool:
@@ -109,7 +120,8 @@ def _evidence_text(found: Culprit) -> str:
 
 def set_node_timer(work: StepContext, node: str) -> None:
     """Set the timers for a node's scheduled drain, its GPUs' quarantines, and the time for which retries avoid it."""
-    state, mark = work.state, work.state.health.mark(node)
+    state = work.state
+    mark = work.state.health.mark(node)
     if mark.planned_drain is not None:
         work.effect(effects.SetTimer(drain_timer(node), mark.planned_drain.at_ms))
     deadlines = [_gpu_end_at_ms(work, mark.gpus[gpu].until_at_ms) for gpu in mark.quarantined_gpus]
@@ -121,7 +133,8 @@ def set_node_timer(work: StepContext, node: str) -> None:
 
 
 def node_timer_fired(work: StepContext, report: TimerFired) -> None:
-    state, node = work.state, report.timer.attempt.task
+    state = work.state
+    node = report.timer.attempt.task
     mark = state.health.mark(node)
     due = tuple(gpu for gpu in mark.quarantined_gpus if _gpu_end_at_ms(work, mark.gpus[gpu].until_at_ms) <= work.now_ms)
     if due:
@@ -133,4 +146,6 @@ def node_timer_fired(work: StepContext, report: TimerFired) -> None:
 
 def _gpu_end_at_ms(work: StepContext, until_at_ms: int) -> int:
     """Return when a GPU's quarantine ends. If the clock was set far back, it ends now."""
-    return until_at_ms if until_at_ms <= work.now_ms + longest_ms(work.state.policy) else work.now_ms
+    if until_at_ms > work.now_ms + longest_ms(work.state.policy):
+        return work.now_ms
+    return until_at_ms

@@ -64,7 +64,8 @@ def watch(work: StepContext, live: LiveWorkflow, name: str, numbers: Iterable[in
 
     If the clock was set back, a wait can appear to start in the future. Such a wait is measured from now.
     """
-    task, items = live.dag.tasks[name], live.tasks[name].items
+    task = live.dag.tasks[name]
+    items = live.tasks[name].items
     if not has_queue_timer(task):
         return
     for number in numbers:
@@ -86,13 +87,18 @@ def mark_queued_items(work: StepContext) -> None:
     instances that started immediately need no event.
     """
     state = work.state
-    turns, state.slot_grants = state.slot_grants, []
+    turns = state.slot_grants
+    state.slot_grants = []
     for workflow, name, numbers in turns:
         live = state.workflows.get(workflow)
-        items = live.tasks[name].items if live is not None else ()
+        if live is None:
+            continue
+        items = live.tasks[name].items
         for number in numbers:
-            item = items[number] if number < len(items) else None
-            if live is None or item is None or item.state != "ready" or not live.holds_slot(name, number):
+            if number >= len(items):
+                continue
+            item = items[number]
+            if item.state != "ready" or not live.holds_slot(name, number):
                 continue
             if item.queued_at_ms != work.now_ms:  # skip duplicates
                 work.emit(ev.ItemQueued(AttemptId(workflow, name, number, item.number)))
@@ -116,7 +122,9 @@ def waited_ms(work: StepContext, attempt: AttemptId) -> int:
 def queue_until_ms(task: Task, attempt: Attempt) -> int:
     """Return when `timeout.queue` expires for an admitted attempt, ignoring later suspensions, or 0 if never."""
     queue_ms = task.timeouts.queue_ms
-    return attempt.admitted_at_ms + queue_ms - attempt.queued_ms if queue_ms else 0
+    if not queue_ms:
+        return 0
+    return attempt.admitted_at_ms + queue_ms - attempt.queued_ms
 
 
 def quota_awaited(work: StepContext, report: QuotaAwaited) -> None:
@@ -157,8 +165,10 @@ def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
     capacity = work.state.capacity
     capacity.runtime_quotas = report.quotas
     if (capacity.pools, capacity.spare_nodes) != (report.pools, report.spare_nodes):
-        capacity.pools, capacity.spare_nodes = report.pools, report.spare_nodes
-        capacity.feasibility_cache, capacity.layout_cache = {}, {}
+        capacity.pools = report.pools
+        capacity.spare_nodes = report.spare_nodes
+        capacity.feasibility_cache = {}
+        capacity.layout_cache = {}
         recheck_feasibility(work, report)
 
 
@@ -169,18 +179,22 @@ def batch_pools_reported(work: StepContext, report: _BatchPoolsReported) -> None
         capacity.batch_pools = report.pools
         capacity.version += 1  # The pools decide which nodes a task may use.
         work.state.ready_queue.mark_dirty()
-        capacity.feasibility_cache, capacity.layout_cache = {}, {}
+        capacity.feasibility_cache = {}
+        capacity.layout_cache = {}
         recheck_feasibility(work, report)
 
 
 def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
-    for name in live.dag.names if live.dag.has_bounds else ():
+    if not live.dag.has_bounds:
+        return
+    for name in live.dag.names:
         update_feasibility(work, live, name)
 
 
 def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
-    """Exempt a task, or those of its items that have infeasible requests of their own, from `max_parallel`."""
-    task, vertex = live.tasks[name], live.dag.vertices[name]
+    """Exempt work that can never be scheduled from `max_parallel`. Check each per-item request separately."""
+    task = live.tasks[name]
+    vertex = live.dag.vertices[name]
     if task.row.state != "open" or not live.dag.has_bound(name):
         return
     if vertex.spec.request_fields:

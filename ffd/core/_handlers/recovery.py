@@ -45,8 +45,9 @@ OUTAGE_MS: Final = 3_600_000
 
 
 def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:
-    """Give a hold to a gang that will run again after `delay_ms`, if it deserves one."""
-    state, attempt = work.state, work.state.failed_attempts[attempt_id]
+    """Reserve the nodes of an interrupted gang for its retry in `delay_ms`, if it qualifies for a recovery hold."""
+    state = work.state
+    attempt = work.state.failed_attempts[attempt_id]
     # Any progress of the attempt has already been recorded in the item.
     has_left = has_holds_left(state, item.last_progress, item.recoveries_count, state.now_ms + delay_ms)
     is_deserved = has_left and delay_ms <= MAX_BACKOFF_MS and deserves_hold(item, attempt, cause)
@@ -79,7 +80,9 @@ def has_failed_on_other_model(state: State, attempt_id: AttemptId, attempt: Atte
         known = state.capacity.nodes.get(place.node)  # The allocation may have ended while no daemon was running.
         if known is not None and is_substitute(known.node):
             return True
-    return is_eligible_for_substitutes(live, task, fit) and any(is_other_model(model, fit) for model in attempt.models)
+    if not is_eligible_for_substitutes(live, task, fit):
+        return False
+    return any(is_other_model(model, fit) for model in attempt.models)
 
 
 def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> int:
@@ -101,7 +104,8 @@ def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> in
     if needs_replacement and not can_run_without(state, task, (item.avoided.suspect,)):
         return FOREVER_MS
     left_ms = min(period_end_ms(state, progress) - now_ms, window_left_ms(task, progress, now_ms) or FOREVER_MS)
-    return now_ms + max(min(SUSPECT_WAIT_MS, left_ms // 4), delay_ms + 1_000)
+    wait_ms = min(SUSPECT_WAIT_MS, left_ms // 4)
+    return now_ms + max(wait_ms, delay_ms + 1_000)
 
 
 def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence[str] = ()) -> None:
@@ -109,9 +113,11 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
 
     Call this before stopping the item, suspending its workflow or changing its definition.
     """
-    state, live = work.state, work.state.workflows[attempt_id.workflow]
+    state = work.state
+    live = work.state.workflows[attempt_id.workflow]
     item = live.tasks[attempt_id.task].items[attempt_id.item]
-    request, avoided = item.restarted_from, item.avoided
+    request = item.restarted_from
+    avoided = item.avoided
     stop = item.live.stop_cause if item.live else None
     if request is None and (item.live or item.recovery) and (stop is None or is_held_cause(stop)):
         request = live.spec_of(attempt_id.task, attempt_id.item).resources
@@ -125,21 +131,26 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
 
 def review_recoveries(work: StepContext) -> None:
     """End the holds that have expired or cannot be used, and plan the others again if anything has changed."""
-    state, queue = work.state, work.state.ready_queue
-    for key in list(state.recovering):
-        live = state.workflows[key[0]]
-        name = live.dag.names[key[1]]
-        attempt = AttemptId(key[0], name, key[2], live.tasks[name].items[key[2]].number)
+    state = work.state
+    queue = work.state.ready_queue
+    for workflow, order, number in list(state.recovering):
+        live = state.workflows[workflow]
+        name = live.dag.names[order]
+        attempt = AttemptId(workflow, name, number, live.tasks[name].items[number].number)
         if why := _obstacle(state, attempt) or _expiry(state, attempt):
             work.emit(ev.RecoveryEnded(attempt, why))
     is_due = queue.recovery_check_ms <= state.now_ms
     if is_due or queue.recovery_planned_at != (state.capacity.version, queue.stamp):
         plan_holds(state)
     if is_due:
-        queue.is_dirty, queue.recovery_check_ms = True, state.now_ms + REPLAN_MS
+        queue.is_dirty = True
+        queue.recovery_check_ms = state.now_ms + REPLAN_MS
     deadlines = [hold.until_at_ms for hold in active_holds(state)]
     deadlines += [hold.suspect_until_at_ms for hold in active_holds(state) if hold.suspect_until_at_ms > state.now_ms]
-    queue.recovery_check_ms = min(queue.recovery_check_ms, *deadlines) if deadlines else NEVER
+    if deadlines:
+        queue.recovery_check_ms = min(queue.recovery_check_ms, *deadlines)
+    else:
+        queue.recovery_check_ms = NEVER
 
 
 def update_after(work: StepContext, proposal: Proposal) -> None:
@@ -163,7 +174,8 @@ def _expiry(state: State, attempt: AttemptId) -> str:
 
 def _obstacle(state: State, attempt: AttemptId) -> str:
     """Return why a gang could not use its hold even if it had all its nodes, or ""."""
-    live, name = state.workflows[attempt.workflow], attempt.task
+    live = state.workflows[attempt.workflow]
+    name = attempt.task
     item = live.tasks[name].items[attempt.item]
     if not may_use_hold(live, name, item):
         return "its workflow is not running"
@@ -180,5 +192,9 @@ def _obstacle(state: State, attempt: AttemptId) -> str:
 
 
 def needs_other_gpus(old: Resources, new: Resources) -> bool:
-    is_other_model = bool(new.gpu_types) and not (old.gpu_types and set(old.gpu_types) <= set(new.gpu_types))
-    return is_other_model or amounts(new, 1).get("gpus", 0) > amounts(old, 1).get("gpus", 0)
+    """Return whether `new` requests more GPUs than `old`, or excludes a GPU model that `old` allowed."""
+    if new.gpu_types:
+        allows_old_models = bool(old.gpu_types) and set(old.gpu_types) <= set(new.gpu_types)
+        if not allows_old_models:
+            return True
+    return amounts(new, 1).get("gpus", 0) > amounts(old, 1).get("gpus", 0)

@@ -83,6 +83,7 @@ def replica_set_up(work: StepContext, report: reports.ReplicaSetUp) -> None:
 
 
 def _count_start(work: StepContext, attempt_id: AttemptId, item: Item, attempt: Attempt, rank: int) -> None:
+    """Record a replica's start. The last replica to start marks the whole attempt as running."""
     if item.state != "launching" or rank in attempt.started:
         return
     if len(attempt.places) > 1 and len(_started_ranks(attempt) | {rank}) < len(attempt.places):
@@ -105,10 +106,13 @@ def _correct_place(
     """
     _, task, _, attempt = current
     recorded = attempt.places[rank]
-    if reported is None or (
-        reported.node == recorded.node and (reported.gpus, reported.mig) in (((), ()), (recorded.gpus, recorded.mig))
-    ):
+    if reported is None:
         return
+    if reported.node == recorded.node:
+        if not reported.gpus and not reported.mig:  # The runtime did not say which devices it chose.
+            return
+        if reported.gpus == recorded.gpus and reported.mig == recorded.mig:
+            return
     spec = task.vertex_of(attempt_id.item).spec
     resources = role_task(spec, spec.gang.role_of(rank)).resources
     place = place_on(work.state.capacity.nodes.get(reported.node), reported, resources)
@@ -122,6 +126,7 @@ def _started_ranks(attempt: Attempt) -> frozenset[int]:
 
 
 def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
+    """Read the failure cause, outputs and warnings from a replica's exit report, and record the exit."""
     current = work.state.current(report.attempt)
     if current is None:
         _stale(work, report.attempt)
@@ -133,23 +138,26 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     outputs: dict[str, Any] = {}
     warnings: dict[str, str] = {}
     values: MetricValues = {}
-    spec, limits = task.vertex_of(report.attempt.item).spec, work.state.limits
-    gang, cause = spec.gang, _cause_of(report, attempt, limits.tail_bytes)
+    spec = task.vertex_of(report.attempt.item).spec
+    limits = work.state.limits
+    gang = spec.gang
+    cause = _cause_of(report, attempt, limits.tail_bytes)
     if gang.roles:
-        late = unstarted_cause(spec, attempt, report.rank) if cause is None and report.exit_code < 0 else None
-        spec, tail = role_task(spec, gang.role_of(report.rank)), _truncate_tail(report.tail, limits.tail_bytes)
+        late: Cause | None = None
+        if cause is None and report.exit_code < 0:
+            late = unstarted_cause(spec, attempt, report.rank)
+        spec = role_task(spec, gang.role_of(report.rank))
+        tail = _truncate_tail(report.tail, limits.tail_bytes)
         cause = late or failure_of(gang, attempt, report.rank, cause, report.at_ms, tail)
         cause = with_unready_log(attempt, report.rank, cause, tail)
     may_leak = bool(spec.secrets) and not report.masks_secrets
-    if cause is not None and cause.kind == "error" and spec.resources.gpu_count:
-        line = gpu_error_line(cause.tail, work.state.policy)
-        message = cause.message if may_leak else f"{cause.message}: {line}"
-        cause = replace(cause, kind="gpu-error", message=message) if line else cause
-    if cause is not None and may_leak:
-        cause = replace(cause, tail="")
-    if cause is not None and cause.kind == "error" and not report.message and (error := error_line(cause.tail)):
-        cause = replace(cause, message=f"{cause.message}: {error}")
-    if report.outputs and gang.roles and (ignored := ignored_outputs_warning(gang, report.rank)):
+    if cause is not None:
+        cause = _with_log_details(work, report, spec, cause, may_leak)
+
+    ignored = ""
+    if report.outputs and gang.roles:
+        ignored = ignored_outputs_warning(gang, report.rank)
+    if ignored:
         if report.exit_code == 0:  # Otherwise, Kubernetes may have reported the end of the log as outputs.
             warnings = {"roles.outputs": ignored}
     elif cause is None and report.outputs:
@@ -170,6 +178,27 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     _replica_ended(work, report, current, code, cause, outputs, warnings, report.metrics, values)
 
 
+def _with_log_details(
+    work: StepContext, report: reports.ReplicaExited, spec: Task, cause: Cause, may_leak: bool
+) -> Cause:
+    """Add the error line from a failed replica's log to its cause, and recognize GPU errors.
+
+    `may_leak` means that the log may contain secrets. No text from the log is kept in that case.
+    """
+    if cause.kind == "error" and spec.resources.gpu_count:
+        line = gpu_error_line(cause.tail, work.state.policy)
+        if line:
+            message = cause.message if may_leak else f"{cause.message}: {line}"
+            cause = replace(cause, kind="gpu-error", message=message)
+    if may_leak:
+        cause = replace(cause, tail="")
+    if cause.kind == "error" and not report.message:
+        error = error_line(cause.tail)
+        if error:
+            cause = replace(cause, message=f"{cause.message}: {error}")
+    return cause
+
+
 def _warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
     """Convert output errors to warnings. Keep only the first few, because a task can cause any number of errors."""
     return {name[:WARNING_CHARS]: str(error)[:WARNING_CHARS] for name, error in islice(errors.items(), WARNINGS_COUNT)}
@@ -184,11 +213,13 @@ def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
     if not _is_active_rank(running, report.rank):
         return
     _correct_place(work, report.attempt, current, report.rank, report.place)
-    message, node = report.message[: work.state.limits.tail_bytes], running.places[report.rank].node
+    message = report.message[: work.state.limits.tail_bytes]
+    node = running.places[report.rank].node
     cause: Cause | None = Cause(_kind(report.kind), message, rank=report.rank, node=node)
-    if (gang := task.vertex_of(report.attempt.item).spec.gang).roles:
+    gang = task.vertex_of(report.attempt.item).spec.gang
+    if gang.roles:
         cause = failure_of(gang, running, report.rank, cause, 0, "")
-    _replica_ended(work, report, current, -1, cause, {}, {}, {}, {})
+    _replica_ended(work, report, current, code=-1, cause=cause, outputs={}, warnings={}, metrics={}, values={})
 
 
 def _replica_ended(
@@ -208,18 +239,27 @@ def _replica_ended(
     the last exit ends the attempt. `outputs`, `warnings` and `values` come from the replica's output file.
     """
     _, task, item, attempt = current
-    attempt_id, rank = report.attempt, report.rank
+    attempt_id = report.attempt
+    rank = report.rank
     spec = task.vertex_of(attempt_id.item).spec
-    root = cause if cause is not None and is_root_cause(cause, report.at_ms, attempt) else None
+    root: Cause | None = None
+    if cause is not None and is_root_cause(cause, report.at_ms, attempt):
+        root = cause
     at_ms = report.at_ms
-    if spec.stored_on_failure and (completed := completed_cause(attempt, cause)):
-        root, at_ms = completed, 0  # the program failed before the upload, and so before the other replicas
+    if spec.stored_on_failure:
+        completed = completed_cause(attempt, cause)
+        if completed is not None:
+            root = completed
+            at_ms = 0  # the program failed before the upload, and so before the other replicas
     if len(attempt.places) > 1:
         if outputs or warnings or values:
             work.emit(ev.OutputsSet(attempt_id, outputs, warnings or None, values or None))
-            outputs, warnings = {}, {}
+            outputs = {}
+            warnings = {}
         is_first_failure = cause is not None and attempt.stop_cause is None
-        work.emit(ev.ReplicaEnded(attempt_id, rank, code, root, at_ms if root or is_first_failure else 0))
+        if root is None and not is_first_failure:
+            at_ms = 0
+        work.emit(ev.ReplicaEnded(attempt_id, rank, code, root, at_ms))
         if len(attempt.exited) < len(attempt.places):
             _stop_rest(work, attempt_id, item, attempt, rank, cause, spec)
             if item.state == "launching" and len(_started_ranks(attempt)) == len(attempt.places):
@@ -228,10 +268,13 @@ def _replica_ended(
     outcome, cause = _outcome(root or attempt.stop_cause, cause, len(attempt.places))
     use = report.use if isinstance(report, reports.ReplicaExited) else None
     if outcome == "succeeded":
-        if values := attempt.metric_values or values:
-            given, rejected = {**attempt.outputs, **outputs}, {*warnings, *(attempt.warnings or ())}
+        values = attempt.metric_values or values
+        if values:
+            given = {**attempt.outputs, **outputs}
+            rejected = {*warnings, *(attempt.warnings or ())}
             taken, problems = outputs_from_metrics(spec, values, given, rejected, work.state.limits)
-            outputs, warnings = {**outputs, **taken}, {**warnings, **problems}
+            outputs = {**outputs, **taken}
+            warnings = {**warnings, **problems}
         all_warnings = with_lost_progress(_all_warnings(attempt, spec, outputs, warnings), item, attempt, outcome)
         is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
         work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, all_warnings, is_full_run, metrics, use))
@@ -249,8 +292,12 @@ def _all_warnings(attempt: Attempt, task: Task, outputs: dict[str, Any], warning
     `outputs` and `warnings` come from the last replica's exit report. They are merged with those reported earlier.
     """
     if attempt.warnings:
-        warnings = {**{name: text for name, text in attempt.warnings.items() if name not in outputs}, **warnings}
-    return {**missing_output_warnings(task, {**attempt.outputs, **outputs}), **warnings} if task.outputs else warnings
+        earlier = {name: text for name, text in attempt.warnings.items() if name not in outputs}
+        warnings = {**earlier, **warnings}
+    if not task.outputs:
+        return warnings
+    missing = missing_output_warnings(task, {**attempt.outputs, **outputs})
+    return {**missing, **warnings}
 
 
 def _update_node_health(
@@ -306,7 +353,9 @@ def _outcome(stopped: Cause | None, cause: Cause | None, replicas: int) -> tuple
         return "succeeded", None
     if stopped.kind == "timeout" and cause is not None and replicas == 1:
         stopped = replace(stopped, rank=0, tail=cause.tail, node=cause.node)  # the log tail shows where it hung
-    return ("cancelled" if stopped.kind in CANCELLATION_CAUSES else "failed"), stopped
+    if stopped.kind in CANCELLATION_CAUSES:
+        return "cancelled", stopped
+    return "failed", stopped
 
 
 def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) -> Cause | None:
@@ -315,19 +364,25 @@ def _cause_of(report: reports.ReplicaExited, attempt: Attempt, tail_bytes: int) 
         return None
     if attempt.stop_cause is not None and report.exit_code < 0 and not report.signal and not report.kind:
         return None  # the stop kept the replica from starting
-    tail, node = _truncate_tail(report.tail, tail_bytes), attempt.places[report.rank].node
+    tail = _truncate_tail(report.tail, tail_bytes)
+    node = attempt.places[report.rank].node
     message = report.message[:tail_bytes] or exit_status_text(report.exit_code, report.signal)
     return Cause(_kind(report.kind), message, report.rank, report.exit_code, report.signal, tail, node=node)
 
 
 def _kind(kind: str) -> CauseKind:
-    return cast(CauseKind, kind) if kind in RUNTIME_CAUSES or kind == "output" else "error"
+    """Return the failure kind that a runtime reported, or `error` if runtimes may not report that kind."""
+    if kind in RUNTIME_CAUSES or kind == "output":
+        return cast(CauseKind, kind)
+    return "error"
 
 
 def _truncate_tail(tail: str, limit_bytes: int) -> str:
     """Return at most the last `limit_bytes` bytes of `tail`, without splitting a UTF-8 character."""
     data = tail.encode(errors="replace")
-    return tail if len(data) <= limit_bytes else data[-limit_bytes:].decode(errors="ignore")
+    if len(data) <= limit_bytes:
+        return tail
+    return data[-limit_bytes:].decode(errors="ignore")
 
 
 # ---------------------------------------------------------------------------------------------- SDK reports
@@ -340,13 +395,15 @@ def outputs_reported(work: StepContext, report: reports.OutputsReported) -> None
         _refuse_stale(work)
         return
     live, _, _, attempt = current
-    spec, pairs = live.dag.tasks[report.attempt.task], report.outputs.items()
+    spec = live.dag.tasks[report.attempt.task]
+    pairs = report.outputs.items()
     outputs, errors = read_outputs(spec, pairs, attempt.outputs, work.state.limits, is_text=report.is_text)
     fatal = next((error for error in errors.values() if not error.is_warning), None)
     if fatal is not None:
         work.answer(Refusal(str(fatal), code=fatal.code, field=fatal.field))
         return
-    warnings, known = _warnings(errors), attempt.warnings or {}
+    warnings = _warnings(errors)
+    known = attempt.warnings or {}
     is_new = any(name not in attempt.outputs or attempt.outputs[name] != value for name, value in outputs.items())
     if is_new or any(known.get(name) != text for name, text in warnings.items()):
         work.emit(ev.OutputsSet(report.attempt, outputs, warnings or None))  # a repeated call emits no event
@@ -363,7 +420,8 @@ def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -
     except ValueError as error:
         work.answer(Refusal(f"the checkpoint {error}", field="checkpoint"))
         return
-    if size > (limit := work.state.limits.checkpoint_bytes):
+    limit = work.state.limits.checkpoint_bytes
+    if size > limit:
         message = f"the checkpoint is {size} bytes of JSON, which exceeds limits.checkpoint_bytes ({limit})"
         hint = "write large data to FFD_CHECKPOINT_DIR, and save its path"
         work.answer(Refusal(message, code="limit", field="limits.checkpoint_bytes", hint=hint))

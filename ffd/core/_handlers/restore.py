@@ -27,7 +27,7 @@ RESTORED = Cause("preempted", "the database was restored from a backup")  # this
 
 
 def commits_lost(work: StepContext, report: _CommitsLost) -> None:
-    """Skip the counters, and run again those active attempts whose outcome is unknown."""
+    """Recover from a restored backup: skip IDs that may have been used, and rerun attempts with unknown outcomes."""
     state = work.state
     if report.store_id and state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, state.next_workflow))
@@ -38,9 +38,9 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
     attempt_number = max(report.attempt_number, state.attempt_floor, *[each.attempt for each, _, _ in active], 0)
     work.emit(
         ev.NumbersSkipped(
-            max(next_workflow + MARGIN_COUNT, MIN_WORKFLOW, work.now_ms),
-            _next_block(run_number) + 1,
-            _next_block(attempt_number),
+            next_workflow=max(next_workflow + MARGIN_COUNT, MIN_WORKFLOW, work.now_ms),
+            first_number=_next_block(run_number) + 1,
+            attempt_floor=_next_block(attempt_number),
             survivors=None,
             lost=report.description,
         )

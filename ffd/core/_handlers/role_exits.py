@@ -20,23 +20,32 @@ from ffd.core.spec import Gang
 
 
 def failure_of(gang: Gang, attempt: Attempt, rank: int, cause: Cause | None, at_ms: int, tail: str) -> Cause | None:
-    """Return the failure that a replica's end is for its gang, if any. `cause` is None if it exited with 0."""
-    role, stop = gang.role_of(rank), attempt.stop_cause
+    """Return the gang's failure that results from a replica's exit, or None.
+
+    `cause` is None if the replica exited with 0. That is still a failure if it is a service that the gang needs.
+    """
+    role = gang.role_of(rank)
+    stop = attempt.stop_cause
     if role is None or (role.is_service and stop is not None and stop.kind == "leader-done"):
         return None
-    if cause is None and role.is_service and (stop is None or 0 < at_ms < attempt.failed_at_ms):
+    precedes_stop = stop is None or 0 < at_ms < attempt.failed_at_ms
+    if cause is None and role.is_service and precedes_stop:
         message = "the service exited with code 0 while the task still needed it"
         cause = Cause("error", message, rank, 0, tail=tail, node=attempt.places[rank].node)
-    return cause and with_role_name(gang, cause)
+    if cause is None:
+        return None
+    return with_role_name(gang, cause)
 
 
 def with_role_name(gang: Gang, cause: Cause) -> Cause:
     role = gang.role_of(cause.rank)
-    return cause if role is None else replace(cause, message=f"gang role {role.name}: {cause.message}")
+    if role is None:
+        return cause
+    return replace(cause, message=f"gang role {role.name}: {cause.message}")
 
 
 def has_succeeded(gang: Gang, attempt: Attempt) -> bool:
-    """Return whether every replica that runs a program to its end has exited. The attempt has had no failure."""
+    """Return whether all gang roles other than services have finished. Call this only if no replica has failed."""
     for role in gang.roles:
         ranks = gang.ranks_of(role.name)
         deciding = ranks[:1] if role.launcher in LED_LAUNCHERS else ranks
@@ -47,7 +56,8 @@ def has_succeeded(gang: Gang, attempt: Attempt) -> bool:
 
 def ignored_outputs_warning(gang: Gang, rank: int) -> str:
     """Return why the outputs of a replica do not count, or "" if they do."""
-    role, lead = gang.role_of(rank), gang.role_of(gang.lead_rank)
+    role = gang.role_of(rank)
+    lead = gang.role_of(gang.lead_rank)
     if role is None or lead is None or role is lead:
         return ""
     return f"the outputs of the gang role {role.name} were ignored, because only {lead.name} can set outputs"

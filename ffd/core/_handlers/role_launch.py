@@ -12,20 +12,22 @@ from ffd.core.spec import Task
 
 
 def join_launches(task: Task, parts: Sequence[Launch]) -> Launch:
-    """Return the request for `task`. `parts` has one request for each result of `role_tasks`."""
-    gang, lead, roles = task.gang, lead_index(task.gang), []
+    """Combine the launch requests of a task's gang roles into one. `parts` is in the order of `role_tasks`."""
+    gang = task.gang
+    lead = lead_index(task.gang)
+    roles = []
     for index, (role, part) in enumerate(zip(gang.roles, parts, strict=True)):
         program = task.role_programs[role.name]
         roles.append(
             _RoleLaunch(
-                role.name,
-                gang.ranks_of(role.name).start,
-                role.replicas,
-                role.is_service,
-                index == lead,
-                program.ports,
-                program.ready,
-                program.restart_count,
+                name=role.name,
+                first_rank=gang.ranks_of(role.name).start,
+                replicas=role.replicas,
+                is_service=role.is_service,
+                is_lead=index == lead,
+                ports=program.ports,
+                ready=program.ready,
+                restart_count=program.restart_count,
                 **{field: getattr(part, field) for field in _ROLE_FIELDS},
             )
         )

@@ -27,14 +27,15 @@ def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
     not retried as an infrastructure failure, unless a replica without a probe is late too.
     """
     known = {*attempt.started, *attempt.exited}
-    late = [
-        (role.name, index, rank, task.role_programs[role.name].ready)
-        for role in task.gang.roles
-        for index, rank in enumerate(task.gang.ranks_of(role.name))
-        if rank not in known
-    ]
-    name, index, rank, probe = min(late, key=lambda each: each[-1] is not None)
-    replica = f"replica {index} of gang role {name}" + (f" (and {len(late) - 1} more)" if len(late) > 1 else "")
+    late = []
+    for role in task.gang.roles:
+        for index, rank in enumerate(task.gang.ranks_of(role.name)):
+            if rank not in known:
+                late.append((role.name, index, rank, task.role_programs[role.name].ready))
+    name, index, rank, probe = min(late, key=lambda each: each[-1] is not None)  # Prefer a replica without a probe.
+    replica = f"replica {index} of gang role {name}"
+    if len(late) > 1:
+        replica += f" (and {len(late) - 1} more)"
     within = _within_text(task, attempt)
     if probe is None:
         return Cause("launch", f"{replica} did not start {within}")
@@ -49,7 +50,9 @@ def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str
     stop = attempt.stop_cause
     if stop is None or stop.kind != "timeout" or stop.rank != rank or attempt.running_at_ms:
         return cause
-    return replace(stop, tail=tail) if cause is None or cause.kind == "error" else cause
+    if cause is None or cause.kind == "error":
+        return replace(stop, tail=tail)
+    return cause
 
 
 def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
@@ -57,7 +60,8 @@ def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
 
     Only the stop reveals that nothing was probed, for example because the node was still pulling the service's image.
     """
-    role, stop = task.gang.role_of(rank), attempt.stop_cause
+    role = task.gang.role_of(rank)
+    stop = attempt.stop_cause
     if role is None or stop is None or stop.kind != "timeout" or attempt.running_at_ms:
         return None
     replica = f"replica {rank - task.gang.ranks_of(role.name).start} of gang role {role.name}"

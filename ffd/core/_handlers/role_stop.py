@@ -18,22 +18,29 @@ def spared_ranks(task: Task, attempt: Attempt) -> tuple[int, ...]:
     """Return the ranks of the services that must keep running although their attempt is stopping."""
     if not _stops_services_last(task, attempt):
         return ()
-    gang = task.gang
-    clients = [rank for role in gang.roles if not role.is_service for rank in gang.ranks_of(role.name)]
+    services: list[int] = []
+    clients: list[int] = []
+    for role in task.gang.roles:
+        if role.is_service:
+            services.extend(task.gang.ranks_of(role.name))
+        else:
+            clients.extend(task.gang.ranks_of(role.name))
     if all(rank in attempt.exited for rank in clients):
         return ()
-    return tuple(rank for role in gang.roles if role.is_service for rank in gang.ranks_of(role.name))
+    return tuple(services)
 
 
 def stop_spared_services(
     work: StepContext, attempt_id: AttemptId, task: Task, item: Item, attempt: Attempt, exited_rank: int
 ) -> None:
     """Stop the services of a stopping attempt if `exited_rank` was the last replica that could need them."""
-    role, cause = task.gang.role_of(exited_rank), attempt.stop_cause
+    role = task.gang.role_of(exited_rank)
+    cause = attempt.stop_cause
     if role is None or role.is_service or cause is None:
         return
     if _stops_services_last(task, attempt) and not spared_ranks(task, attempt):
-        grace_ms = max(0, attempt.stop_grace_ms - max(0, work.now_ms - item.since_at_ms))
+        elapsed_ms = max(0, work.now_ms - item.since_at_ms)
+        grace_ms = max(0, attempt.stop_grace_ms - elapsed_ms)
         project = work.state.workflows[attempt_id.workflow].row.project
         work.effect(effects.Stop(attempt_id, len(attempt.places), grace_ms, cause.kind, project))
 

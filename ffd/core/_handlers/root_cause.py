@@ -42,7 +42,8 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
     if known.rank < 0 or known.kind not in PRECEDENCE:
         is_unstarted = known.kind == "timeout" and cause.kind == "launch" and not attempt.running_at_ms
         return is_unstarted or (known.kind in SYMPTOMS and cause.kind in INTERRUPTIONS)
-    position, known_position = _position(cause), _position(known)
+    position = _position(cause)
+    known_position = _position(known)
     if position != known_position:
         return position < known_position
     if known.message.endswith(NOTHING_SAVED_SUFFIX) != cause.message.endswith(NOTHING_SAVED_SUFFIX):
@@ -59,6 +60,8 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
 
 
 def _position(cause: Cause) -> int:
+    """Return the cause's index in `PRECEDENCE`. A cause with a lower index is more likely the root cause."""
+    if cause.kind not in ("error", "output"):
+        return PRECEDENCE.index(cause.kind)
     has_status = cause.exit_code >= 0 or cause.signal > 0
-    kind = "error" if cause.kind == "output" else cause.kind
-    return PRECEDENCE.index(UNSTARTED if kind == "error" and not has_status else kind)
+    return PRECEDENCE.index("error" if has_status else UNSTARTED)

@@ -23,10 +23,13 @@ OUTDATED_FIELD = "unload_count"  # marks the refusal after which the daemon read
 
 
 def next_number(state: State, command: Submit) -> int | Refusal:
+    """Return a new workflow's run number, or a refusal if the last number that the daemon read may be outdated."""
     last = state.numbers.get(f"{command.project}/{command.spec.name}")
     if last is None and command.unload_count != state.unload_count:
         return Refusal("the workflow's last run number must be read again", code="conflict", field=OUTDATED_FIELD)
-    return max((command.last_number if last is None else last) + 1, state.first_number)
+    if last is None:
+        last = command.last_number
+    return max(last + 1, state.first_number)
 
 
 def names_found(work: StepContext, report: _NamesFound) -> None:
@@ -34,7 +37,8 @@ def names_found(work: StepContext, report: _NamesFound) -> None:
     if report.unload_count != state.unload_count:
         work.answer(Refusal("the last run numbers must be read again", code="conflict", field=OUTDATED_FIELD))
         return
-    if higher := {label: number for label, number in report.numbers.items() if number > state.numbers.get(label, 0)}:
+    higher = {label: number for label, number in report.numbers.items() if number > state.numbers.get(label, 0)}
+    if higher:
         work.emit(RunNumbersFound(higher))
     work.answer(None)
 
@@ -49,6 +53,7 @@ def unload_names(work: StepContext, report: _TooManyNames) -> None:
     kept = {label.rpartition("/")[0]: label for label in sorted(oldest, key=lambda label: numbers[label])}
     for label in kept.values():
         numbers[label] = numbers.pop(label)  # the order is not stored; this gives other names the next turn
-    if labels := tuple(label for label in oldest if kept[label.rpartition("/")[0]] != label):
+    labels = tuple(label for label in oldest if kept[label.rpartition("/")[0]] != label)
+    if labels:
         work.emit(NamesUnloaded(labels, work.state.unload_count + 1))
     work.answer(None)

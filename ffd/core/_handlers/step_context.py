@@ -49,6 +49,7 @@ class StepContext:
         self.budget = state.limits.portion_count  # remaining work budget, in tasks and items; the excess is deferred
 
     def emit(self, event: AnyEvent) -> None:
+        """Apply an event to the state now, and queue it for its handlers and for the event log."""
         self.state.apply(event, self._at_ms)
         self.events.append(event)
 

@@ -35,7 +35,8 @@ WARNINGS_COUNT = 20  # maximum number of distinct resource requests checked for 
 
 def submit(work: StepContext, command: Submit) -> None:
     """Create a workflow and respond with `Accepted`, or respond with a `Refusal` and change nothing."""
-    state, spec = work.state, command.spec
+    state = work.state
+    spec = command.spec
     scope = key_scope(command)
     if scope in state.keys:
         work.answer(_duplicate_response(state, command, scope))
@@ -58,23 +59,23 @@ def submit(work: StepContext, command: Submit) -> None:
     priority = min(requested, max_priority(tenant))
     work.emit(
         WorkflowAccepted(
-            workflow,
-            spec.name,
-            number,
-            command.project,
-            command.spec_digest,
-            command.params,
-            priority,
-            command.by,
-            command.base_dir,
-            {**spec.labels, **command.labels},
-            command.no_cache,
-            command.file_digests,
-            command.given,
-            user_tenant(state.tenancy, command.project, command.by),
-            command.code,
-            command.code_commit,
-            command.scheduled_at,
+            workflow=workflow,
+            name=spec.name,
+            number=number,
+            project=command.project,
+            spec=command.spec_digest,
+            params=command.params,
+            priority=priority,
+            by=command.by,
+            base_dir=command.base_dir,
+            labels={**spec.labels, **command.labels},
+            no_cache=command.no_cache,
+            file_digests=command.file_digests,
+            given=command.given,
+            user_tenant=user_tenant(state.tenancy, command.project, command.by),
+            code=command.code,
+            code_commit=command.code_commit,
+            scheduled_at=command.scheduled_at,
         )
     )
     state.prebuilt = None
@@ -87,7 +88,9 @@ def submit(work: StepContext, command: Submit) -> None:
 
 def check_fit(state: State, command: Submit) -> None:
     """Raise the `Refusal` that `submit` would give for gang roles that can never fit. A repeated key gets none."""
-    if key_scope(command) not in state.keys and (refusal := refuse_roles(state, command.spec)):
+    if key_scope(command) in state.keys:
+        return
+    if refusal := refuse_roles(state, command.spec):
         raise refusal
 
 
@@ -97,22 +100,28 @@ def _warnings(state: State, dag: Dag, project: str) -> tuple[str, ...]:
     Tasks with the same resource request share one warning. At most `WARNINGS_COUNT` distinct resource requests are
     checked.
     """
-    tenant, warnings = state.tenancy.tenant(project), []
+    tenant = state.tenancy.tenant(project)
+    warnings = []
     for ask, gang, tasks in islice(dag.requests(), WARNINGS_COUNT):
         if gang.replicas == 1 and ask == NOTHING and not tenant.has_quota:
             continue
         block = permanent_quota_block(state.tenancy, tenant, gang_ask(ask, gang), gang.min_replicas or gang.replicas)
-        reason = block.text() if block else infeasible_reason(state, tasks[0]) if state.nodes else ""
+        reason = ""
+        if block:
+            reason = block.text()
+        elif state.nodes:
+            reason = infeasible_reason(state, tasks[0])
         if reason:
             names = some([task.name for task in tasks])
-            warnings.append(f"task{'s' if len(tasks) > 1 else ''} {names} will never run here: {reason}")
+            noun = "tasks" if len(tasks) > 1 else "task"
+            warnings.append(f"{noun} {names} will never run here: {reason}")
         elif _needs_filled_gpus(state, tasks[0]):
             warnings.append(f"task {tasks[0].name} needs GPUs that other programs fill, so it may run out of memory")
     return tuple(warnings)
 
 
 def _needs_filled_gpus(state: State, task: Task) -> bool:
-    """Return whether a task needs more GPUs than are left without those that other programs fill."""
+    """Return whether the task can only run by using GPUs whose memory programs outside ffd have filled."""
     if not state.capacity.filled:
         return False
     gang = task.gang

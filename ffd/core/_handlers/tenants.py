@@ -44,7 +44,8 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
     if refusal is not None:
         work.answer(refusal)
         return
-    path, tenant = command.tenant, work.state.tenancy.nodes.get(command.tenant)
+    path = command.tenant
+    tenant = work.state.tenancy.nodes.get(command.tenant)
     row = tenant.row if tenant else UNDECLARED
     weight_millis = row.weight_millis if command.weight_millis is None else command.weight_millis
     enabled = row.enabled if command.enabled is None else command.enabled
@@ -53,7 +54,10 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
         work.emit(TenantChanged(path, weight_millis, enabled, command.by))
     if command.parent is not None and _parent(work, path) != command.parent:
         work.emit(TenantMoved(path, command.parent, command.by))
-    rules = {name: getattr(row if getattr(command, name) is None else command, name) for name in TENANT_RULES}
+    rules = {}
+    for name in TENANT_RULES:
+        requested = getattr(command, name)
+        rules[name] = getattr(row, name) if requested is None else requested
     if any(getattr(row, name) != value for name, value in rules.items()):
         work.emit(TenantRulesChanged(tenant=path, by=command.by, **rules))
     if command.max_priority is not None or command.parent is not None:
@@ -63,19 +67,23 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
 
 
 def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
-    weight, parent = command.weight_millis, command.parent
+    weight = command.weight_millis
+    parent = command.parent
     refusal = refuse_path(command.tenant)
     if refusal is None and parent is not None:
         refusal = refuse_path(parent, "parent") or _refuse_loop(work, command.tenant, parent)
-    if refusal is None and weight is not None and not 1 <= weight <= WEIGHT_MILLIS_MAX:
-        refusal = Refusal(
-            f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight / 1000:g}", field="weight"
-        )
+    if refusal is not None:
+        return refusal
+    if weight is not None and not 1 <= weight <= WEIGHT_MILLIS_MAX:
+        message = f"weight must be from 0.001 to {WEIGHT_MILLIS_MAX // 1000}, got {weight / 1000:g}"
+        return Refusal(message, field="weight")
     for name, most in (("max_priority", UNDECLARED.max_priority), ("max_run_ms", RUN_MS_MAX)):
         value = getattr(command, name)
-        if refusal is None and value is not None and not 0 <= value <= most:
-            refusal = Refusal(f"{name} must be from 0 to {most}, got {value}", field=name)
-    return refusal or refuse_if_too_many_tenants(work.state, command.tenant, *([] if parent is None else [parent]))
+        if value is not None and not 0 <= value <= most:
+            return Refusal(f"{name} must be from 0 to {most}, got {value}", field=name)
+    if parent is None:
+        return refuse_if_too_many_tenants(work.state, command.tenant)
+    return refuse_if_too_many_tenants(work.state, command.tenant, parent)
 
 
 def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
@@ -88,22 +96,26 @@ def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
 
 def _parent(work: StepContext, path: str) -> str | None:
     node = work.state.tenancy.nodes.get(path)
-    return node.parent.path if node is not None and node.parent is not None else None
+    if node is None or node.parent is None:
+        return None
+    return node.parent.path
 
 
 def set_quota(work: StepContext, command: SetQuota) -> None:
     if _answered_before(work, command):
         return
-    state, path = work.state, command.tenant
+    state = work.state
+    path = command.tenant
     refusal = refuse_path(path) or refuse_if_too_many_tenants(state, path)
+    if refusal is not None:
+        work.answer(refusal)
+        return
     node = state.tenancy.nodes.get(path)
     before = node.row.quotas if node else {}
     try:
-        after = quotas_after(before, command) if refusal is None else before
+        after = quotas_after(before, command)
     except Refusal as error:
-        refusal = error
-    if refusal is not None:
-        work.answer(refusal)
+        work.answer(error)
         return
     for resource in sorted({**before, **after}):
         if before.get(resource) != after.get(resource):

@@ -39,7 +39,8 @@ def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
     live, _, item = current
     if item.state != "ready" or item.number != attempt.attempt:
         return
-    queue_ms, since_ms = live.dag.tasks[attempt.task].timeouts.queue_ms, live.waits_since_ms(attempt.task, attempt.item)
+    queue_ms = live.dag.tasks[attempt.task].timeouts.queue_ms
+    since_ms = live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + queue_ms):
         cause = Cause("queue-timeout", f"not scheduled within {duration_text(queue_ms)}")
         work.emit(ev.ItemEnded(attempt, "failed", cause))
@@ -65,7 +66,8 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
     live, _, item = current
     if item.state != "ready" or item.number != attempt.attempt:
         return
-    wait_ms, since_ms = live.dag.tasks[attempt.task].gang.wait_ms, live.waits_since_ms(attempt.task, attempt.item)
+    wait_ms = live.dag.tasks[attempt.task].gang.wait_ms
+    since_ms = live.waits_since_ms(attempt.task, attempt.item)
     if since_ms is not None and _is_due(work, report.timer, since_ms + wait_ms):
         work.state.allow_smaller_gang(live, attempt.task, attempt.item)
 
@@ -77,7 +79,9 @@ def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
     live, task, item, running = current
     if item.state == "running":
         timeout_ms = run_timeout_ms(task.vertex.spec, running)
-        whose = "" if timeout_ms == task.vertex.spec.timeouts.run_ms else ", the project's maximum run time"
+        whose = ""
+        if timeout_ms != task.vertex.spec.timeouts.run_ms:
+            whose = ", the project's maximum run time"
         cause = Cause("timeout", f"ran longer than {duration_text(timeout_ms)}{whose}")
         _time_out(work, report.timer.attempt, live, cause)
 
@@ -115,10 +119,12 @@ def _step_timer(work: StepContext, report: reports.TimerFired) -> None:
         return
     live, task, item, _ = current
     step_ms = task.vertex.spec.timeouts.step_ms
-    if item.state == "running" and step_ms and not report.active_at_ms:
+    if item.state != "running" or not step_ms:
+        return
+    if not report.active_at_ms:
         check_first_step(work, report.timer.attempt, item, step_ms)
     due_at_ms = (report.active_at_ms or work.now_ms) + step_ms
-    if item.state == "running" and step_ms and _is_due(work, report.timer, due_at_ms):
+    if _is_due(work, report.timer, due_at_ms):
         _time_out(work, report.timer.attempt, live, Cause("timeout", f"{_STALLED} for {duration_text(step_ms)}"))
 
 
@@ -131,10 +137,11 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
     if live is None or live.row.finalizing or (live.row.verdict and not live.failure_handlers):
         return
     if _is_due(work, report.timer, live.row.started_at_ms + live.dag.spec.timeout_ms):
-        before = f", after {live.row.cause.task} had failed" if live.row.cause else ""
-        text = f"the workflow ran longer than {duration_text(live.dag.spec.timeout_ms)}{before}"
+        text = f"the workflow ran longer than {duration_text(live.dag.spec.timeout_ms)}"
+        if live.row.cause:
+            text += f", after {live.row.cause.task} had failed"
         cause = Cause("workflow-timeout", text)
-        work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, cause, ""))
+        work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=cause, by=""))
 
 
 def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:

@@ -39,7 +39,8 @@ class EndTimeIndex:
                 self.invalidate_all()
 
     def invalidate_all(self) -> None:
-        self.entries, self.outdated = [], None
+        self.entries = []
+        self.outdated = None
 
 
 class Allocations:
@@ -77,7 +78,8 @@ class Allocations:
         self._gpus_by_tenant: dict[str, dict[AttemptId, AllocationEntry]] = {}
         self._min_priority: dict[str, int] = {}  # tenant -> lower bound on the priorities of its attempts
         self._count = 0
-        self.ends, self.gpu_ends = EndTimeIndex(), EndTimeIndex()
+        self.ends = EndTimeIndex()
+        self.gpu_ends = EndTimeIndex()
         self.with_gpus: set[AttemptId] = set()  # for membership tests only; iteration order is not deterministic
         self.stopping: dict[AttemptId, None] = {}
         self.version = 0
@@ -103,7 +105,8 @@ class Allocations:
         That method relies on a cached lower bound on the priorities of each tenant's active attempts. This method
         lowers the bound if necessary. Call it whenever the workflow starts an attempt or changes priority.
         """
-        path, priority = live.tenant.path, live.row.priority
+        path = live.tenant.path
+        priority = live.row.priority
         if path in self._by_tenant:
             self._min_priority[path] = min(priority, self._min_priority.get(path, priority))
 
@@ -120,7 +123,8 @@ class Allocations:
     def changed(self, attempt: AttemptId) -> None:
         """Invalidate the scheduler's caches after an attempt has changed placement or become preemptible."""
         self.version += 1
-        self.gpu_version += attempt in self.with_gpus
+        if attempt in self.with_gpus:
+            self.gpu_version += 1
 
     def remove(self, attempt: AttemptId) -> None:
         """Remove an attempt. Raise `KeyError` if it has no allocation, which indicates a bug."""
@@ -151,7 +155,8 @@ class Allocations:
 
         `ends` is `self.ends` or `self.gpu_ends`. Each returned pair is (allocation sequence number, attempt ID).
         """
-        outdated, ends.outdated = ends.outdated, {}
+        outdated = ends.outdated
+        ends.outdated = {}
         if outdated is None:
             by_tenant = self._gpus_by_tenant if ends is self.gpu_ends else self._by_tenant
             outdated = {attempt: None for held in by_tenant.values() for attempt in held}
@@ -163,7 +168,8 @@ class Allocations:
 
         It does not restore the allocations themselves, so the caller must remove any attempts that it adds.
         """
-        count, saved = self._count, [(ends, list(ends.entries), ends.outdated) for ends in (self.ends, self.gpu_ends)]
+        count = self._count
+        saved = [(ends, list(ends.entries), ends.outdated) for ends in (self.ends, self.gpu_ends)]
         for ends, _, outdated in saved:
             ends.outdated = None if outdated is None else dict(outdated)
         try:
@@ -171,7 +177,8 @@ class Allocations:
         finally:
             self._count = count
             for ends, entries, outdated in saved:
-                ends.entries, ends.outdated = entries, outdated
+                ends.entries = entries
+                ends.outdated = outdated
 
     def clear(self) -> None:
         for index in (
@@ -202,7 +209,8 @@ class Allocations:
 
     def of(self, tenant: str, *, with_gpus: bool = False) -> Iterable[AllocationEntry]:
         """Return a tenant's allocations, oldest first. With `with_gpus`, return only those that include GPUs."""
-        return (self._gpus_by_tenant if with_gpus else self._by_tenant).get(tenant, {}).values()
+        by_tenant = self._gpus_by_tenant if with_gpus else self._by_tenant
+        return by_tenant.get(tenant, {}).values()
 
 
 def _drop(index: dict[str, dict[AttemptId, AllocationEntry]], tenant: str, attempt: AttemptId) -> None:

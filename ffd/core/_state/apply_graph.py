@@ -26,7 +26,8 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
     Tasks that exist in both graphs keep their state. The highest attempt number of each removed task is saved.
     If the task is added again later, its attempt numbers continue from there, so attempt IDs stay unique.
     """
-    row, old = live.row, live.tasks
+    row = live.row
+    old = live.tasks
     removed = dict(row.gone)
     change = 0
     for name, task in old.items():
@@ -51,5 +52,7 @@ def replace_graph(state: PersistentState, live: LiveWorkflow, dag: Dag, since_ro
     state._count_live_items(row, change)
     row.gone = removed
     row.expansions = dag.computed.expansions
-    live.dag, live.tasks, live.critical_paths = dag, tasks, []
+    live.dag = dag
+    live.tasks = tasks
+    live.critical_paths = []
     state._clear_lookup_cache()

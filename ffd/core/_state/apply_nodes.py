@@ -19,11 +19,15 @@ class NodeState(PersistentState):
     """The part of `State` that applies node events."""
 
     def _nodes_changed(self, e: ev.NodesChanged, at_ms: int) -> None:
-        before = {node.name: node for node in self.nodes}
+        unmatched = {node.name: node for node in self.nodes}
         self._set_nodes(e.nodes)
-        changed = [node for node in e.nodes if before.pop(node.name, None) != node or not self.has_node_rows]
+        changed = []
+        for node in e.nodes:
+            old = unmatched.pop(node.name, None)
+            if old != node or not self.has_node_rows:
+                changed.append(node)
         self.has_node_rows = True
-        self._put_nodes(changed, before, 0)
+        self._put_nodes(changed, removed=unmatched, updated_count=0)
 
     def _nodes_updated(self, e: ev.NodesUpdated, at_ms: int) -> None:
         self._update_nodes(e.nodes, e.removed)

@@ -12,7 +12,8 @@ from ffd.core.model import REMOVED, AttemptId, Item, _Skip
 
 
 def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) -> None:
-    state.next_workflow, state.first_number = e.next_workflow, e.first_number
+    state.next_workflow = e.next_workflow
+    state.first_number = e.first_number
     state._dirty_meta["next_workflow"] = encode(state.next_workflow)
     if e.first_number:
         state._dirty_meta["first_number"] = encode(e.first_number)
@@ -22,9 +23,11 @@ def numbers_skipped(state: PersistentState, e: ev.NumbersSkipped, at_ms: int) ->
 
 
 def skips_of(state: PersistentState, workflow: int, task: LiveTask) -> tuple[_Skip, ...]:
-    """Return the task's skips, including that of the latest restore if the workflow is older."""
+    """Return the gaps that restores from backups have left in the task's attempt numbers, including the latest."""
     floor = state.attempt_floor if workflow < state.restored_below else 0
-    survivors = None if state.restore_keeps_checkpoints else state.survivors.get((workflow, task.vertex.spec.name), ())
+    survivors: tuple[int, ...] | None = None
+    if not state.restore_keeps_checkpoints:
+        survivors = state.survivors.get((workflow, task.vertex.spec.name), ())
     return with_skip(task, floor, survivors)
 
 
@@ -33,7 +36,8 @@ def leave_lost_checkpoints(state: PersistentState, workflow: int, task: LiveTask
 
     A lost attempt may have used the directory that would be next, with other inputs or parameters.
     """
-    row, is_restored = task.row, state.restore_keeps_checkpoints and workflow < state.restored_below
+    row = task.row
+    is_restored = state.restore_keeps_checkpoints and workflow < state.restored_below
     if is_restored and row.forgotten_count >= row.attempts_before:
         row.forgotten_count = max(row.forgotten_count, state.attempt_floor)
 
@@ -47,7 +51,8 @@ def attempts_skipped(state: PersistentState, attempt: AttemptId, task: LiveTask,
     if checkpoint is None or not listed or attempt.item in listed[-1]:
         return
     path = checkpoint.path
-    if not (isinstance(path, str) and (path.startswith("/") or "://" in path)):
+    is_absolute = isinstance(path, str) and (path.startswith("/") or "://" in path)
+    if not is_absolute:
         item.checkpoint = None  # it describes files in the directory that a restore in format 7 has left
 
 

@@ -29,33 +29,42 @@ def outputs_set(state: PersistentState, e: ev.OutputsSet, at_ms: int) -> None:
 def checkpoint_saved(state: PersistentState, e: ev.CheckpointSaved, at_ms: int) -> None:
     item = _changed_item(state, e.attempt)
     assert item.live is not None
-    item.live.saved_at_ms, item.checkpoint = at_ms, e.value
+    item.live.saved_at_ms = at_ms
+    item.checkpoint = e.value
 
 
 def failure_artifacts_stored(state: PersistentState, e: ev.FailureArtifactsStored, at_ms: int) -> None:
     item = _changed_item(state, e.attempt)
     artifacts = (*item.failure_artifacts, *e.artifacts)
     for added in e.artifacts:
-        oldest = sorted({each.attempt for each in artifacts if each.name == added.name})[-KEPT_ATTEMPTS_COUNT:][0]
+        attempts = sorted({each.attempt for each in artifacts if each.name == added.name})
+        oldest = min(attempts[-KEPT_ATTEMPTS_COUNT:])
         artifacts = tuple([each for each in artifacts if each.name != added.name or each.attempt >= oldest])
     item.failure_artifacts = artifacts
 
 
 def progress_made(state: PersistentState, e: ev.ProgressMade, at_ms: int) -> None:
     item = _changed_item(state, e.attempt)
-    item.user_failures_at_progress, item.infra_failures_at_progress = item.user_failures, item.infra_failures
+    item.user_failures_at_progress = item.user_failures
+    item.infra_failures_at_progress = item.infra_failures
     item.recoveries_count = 0
 
 
 def progress_seen(state: PersistentState, e: ev.ProgressSeen, at_ms: int) -> None:
+    """Update an attempt's checkpoint times: the first, the last, and the longest interval between two."""
     item = _changed_item(state, e.attempt)
-    live, first = item.live, item.first_step
+    live = item.live
+    first = item.first_step
     assert live is not None
     if first is not None and first.attempt == item.number and item.state == "running":
         item.first_step = replace(first, is_saved=e.saved_at_ms > live.running_at_ms + first.after_ms)
     old = live.saves or NO_SAVES
     interval_ms = e.saved_at_ms - (old.last_at_ms or live.running_at_ms or live.admitted_at_ms)
-    live.saves = _Saves(old.first_at_ms or e.saved_at_ms, e.saved_at_ms, max(1, old.interval_ms, interval_ms))
+    live.saves = _Saves(
+        first_at_ms=old.first_at_ms or e.saved_at_ms,
+        last_at_ms=e.saved_at_ms,
+        interval_ms=max(1, old.interval_ms, interval_ms),
+    )
     if e.confirms_failures:
         state._dirty_meta.update(state.failures.confirm(item_key(e.attempt), live.places, at_ms, renews=False))
 
@@ -68,7 +77,8 @@ def attempt_hung(state: PersistentState, e: ev.AttemptHung, at_ms: int) -> None:
 
 def attempt_assessed(state: PersistentState, e: ev.AttemptAssessed, at_ms: int) -> None:
     item = _changed_item(state, e.attempt)
-    item.last_progress, item.avoided = e.last_progress, e.avoided
+    item.last_progress = e.last_progress
+    item.avoided = e.avoided
 
 
 def attention_needed(state: PersistentState, e: ev.AttentionNeeded, at_ms: int) -> None:
@@ -92,7 +102,8 @@ def first_step_seen(state: PersistentState, e: ev.FirstStepSeen, at_ms: int) -> 
 def restart_prepared(state: PersistentState, e: ev.RestartPrepared, at_ms: int) -> None:
     state.workflows[e.attempt.workflow].tasks[e.attempt.task].mutable_item(e.attempt.item)
     item = _changed_item(state, e.attempt)
-    item.restarted_from, item.avoided = e.restarted_from, e.avoided
+    item.restarted_from = e.restarted_from
+    item.avoided = e.avoided
     state.ready_queue.unblock()
     state.ready_queue.mark_dirty()
 
@@ -100,20 +111,23 @@ def restart_prepared(state: PersistentState, e: ev.RestartPrepared, at_ms: int) 
 def recovery_started(state: PersistentState, e: ev.RecoveryStarted, at_ms: int) -> None:
     item = set_recovery(state, e.attempt, e.recovery)
     item.recoveries_count += 1
-    if (progress := item.last_progress) is not None:
+    progress = item.last_progress
+    if progress is not None:
         held_at_ms = progress.held_at_ms or e.recovery.since_at_ms
         item.last_progress = replace(progress, held_at_ms=held_at_ms, holds_count=progress.holds_count + 1)
 
 
 def recovery_ended(state: PersistentState, e: ev.RecoveryEnded, at_ms: int) -> None:
-    if set_recovery(state, e.attempt, None).state == "ready":
+    item = set_recovery(state, e.attempt, None)
+    if item.state == "ready":
         state._change_lane(state.workflows[e.attempt.workflow], e.attempt.task, e.attempt.item)
 
 
 def set_recovery(state: PersistentState, attempt: AttemptId, recovery: Recovery | None) -> Item:
     """Give an item a recovery hold, or end its hold if `recovery` is None. Return the item."""
     item = _changed_item(state, attempt)
-    key = attempt.workflow, state.workflows[attempt.workflow].dag.vertices[attempt.task].order, attempt.item
+    order = state.workflows[attempt.workflow].dag.vertices[attempt.task].order
+    key = (attempt.workflow, order, attempt.item)
     item.recovery = recovery
     if recovery is None:
         del state.recovering[key]
@@ -124,6 +138,7 @@ def set_recovery(state: PersistentState, attempt: AttemptId, recovery: Recovery 
 
 
 def _changed_item(state: PersistentState, attempt: AttemptId) -> Item:
+    """Return the attempt's item, and mark its row to be written."""
     item = state.workflows[attempt.workflow].tasks[attempt.task].items[attempt.item]
     state._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
     return item

@@ -27,8 +27,10 @@ def task_restarted(state: PersistentState, e: ev.TaskRestarted, at_ms: int) -> N
 
 
 def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) -> None:
+    """Switch a running workflow to the updated definition that came with the restart of a task."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
-    row, restarted = live.row, live.tasks[e.task]
+    row = live.row
+    restarted = live.tasks[e.task]
     for number, item in enumerate(restarted.items):
         if item.live is not None:
             spec = live.spec_of(e.task, number)
@@ -37,12 +39,16 @@ def workflow_updated(state: PersistentState, e: ev.WorkflowUpdated, at_ms: int) 
             item.queued_at_ms = -1
             state._dirty_items[(row.id, e.task, number)] = item
         state._require_full_gang(live, e.task, number)
-    row.mended, row.params, row.given, row.file_digests = e.spec, e.params, e.given, e.file_digests
+    row.mended = e.spec
+    row.params = e.params
+    row.given = e.given
+    row.file_digests = e.file_digests
     row.retried_by = e.by
     _set_code(row, e.code, e.code_commit)
     row.expansions = e.expansions
     live.dag = run_dag(dag_of(e.spec), e.expansions, live.dag.names)
-    live.critical_paths, live.upstream_artifacts = [], {}
+    live.critical_paths = []
+    live.upstream_artifacts = {}
     for name, task in live.tasks.items():
         task.vertex = live.dag.vertices[name]
     set_flag(state, live, "was_updated", (e.task,))
@@ -57,7 +63,8 @@ def _queue_again(state: PersistentState, live: LiveWorkflow) -> None:
     for lane in live.lanes:
         state.ready_queue.discard(live.row.id, lane)
     live.lanes = {}
-    if (deferred := state.deferred_work.get(live.row.id)) is not None:
+    deferred = state.deferred_work.get(live.row.id)
+    if deferred is not None:
         deferred.queue.clear()
         deferred.cache_lookups.clear()
     state.ready_queue.mark_dirty()
@@ -68,7 +75,9 @@ def _set_code(row: Workflow, code: str, commit: str) -> None:
     """Give a workflow the snapshot `code`, if there is one. A digest in the row keeps its blob from being deleted."""
     if code:
         earlier = [each for each in (*row.earlier_code, row.code) if each != code]
-        row.code, row.code_commit, row.earlier_code = code, commit, tuple(earlier[-EARLIER_SNAPSHOTS_COUNT:])
+        row.code = code
+        row.code_commit = commit
+        row.earlier_code = tuple(earlier[-EARLIER_SNAPSHOTS_COUNT:])
 
 
 def set_flag(state: PersistentState, live: LiveWorkflow, flag: str, names: tuple[str, ...]) -> None:
@@ -83,4 +92,7 @@ def set_flag(state: PersistentState, live: LiveWorkflow, flag: str, names: tuple
 
 def run_time_left_ms(attempt: Attempt, now_ms: int) -> int:
     """Return the time until an attempt reaches its project's maximum run time (at least 1), or 0 without a limit."""
-    return max(1, attempt.max_run_ms - max(0, now_ms - attempt.admitted_at_ms)) if attempt.max_run_ms else 0
+    if not attempt.max_run_ms:
+        return 0
+    elapsed_ms = max(0, now_ms - attempt.admitted_at_ms)
+    return max(1, attempt.max_run_ms - elapsed_ms)

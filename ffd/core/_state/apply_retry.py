@@ -22,19 +22,32 @@ from ffd.core.model import (
 
 
 def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int) -> None:
+    """Start a manual retry: clear the workflow's result, reset the tasks that run again, and queue their items."""
     live = state._dirty_workflows[e.workflow] = state.workflows[e.workflow]
     live.row.state = advance(WORKFLOW, live.row.state, "WorkflowReopened", live.row.handle)
     state.tenancy.charge(live.tenant, ONE_WORKFLOW)
     row = live.row
-    row.round, row.verdict, row.skip_finally, row.finalizing, row.suspensions = e.round, "", False, False, ()
-    row.cause, row.summary, row.started_at_ms, row.ended_at_ms = e.cause, None, at_ms, 0
+    row.round = e.round
+    row.verdict = ""
+    row.skip_finally = False
+    row.finalizing = False
+    row.suspensions = ()
+    row.cause = e.cause
+    row.summary = None
+    row.started_at_ms = at_ms
+    row.ended_at_ms = 0
     row.removed_at_ms = 0
-    row.file_digests, row.given, row.retried_by = e.file_digests, e.given, e.by
+    row.file_digests = e.file_digests
+    row.given = e.given
+    row.retried_by = e.by
     if e.code:
-        row.code, row.code_commit, row.base_dir = e.code, e.code_commit, ""
+        row.code = e.code
+        row.code_commit = e.code_commit
+        row.base_dir = ""
     since_round = row.round if e.notes_round else 0
     if e.mended:
-        row.mended, row.params = e.mended, e.params
+        row.mended = e.mended
+        row.params = e.params
         _replace_spec(state, live, run_dag(dag_of(e.mended), e.expansions), since_round)
     elif len(e.expansions) != len(row.expansions):
         _replace_spec(state, live, run_dag(Dag(live.dag.definition), e.expansions), since_round)
@@ -51,7 +64,8 @@ def workflow_reopened(state: PersistentState, e: ev.WorkflowReopened, at_ms: int
         apply_restart.set_flag(state, live, flag, names)
     for name in e.asks:
         _reset_for_approval(state, live, name)
-    for name in dict.fromkeys((*(name for name, _ in e.items), *e.later)):
+    reopened = [name for name, _ in e.items]
+    for name in dict.fromkeys((*reopened, *e.later)):
         _reopen_task(state, live, name, at_ms)
     for name in e.later:
         defer_item_retries(state, live, name)
@@ -116,7 +130,8 @@ def _reset_for_approval(state: PersistentState, live: LiveWorkflow, name: str) -
     """Reset a manually retried task to `waiting` so that it asks for approval again. Keep its results."""
     row = live.tasks[name].row
     row.state = advance(TASK, row.state, "WorkflowReopened.waiting", f"{live.row.handle}/{name}")
-    row.ended_at_ms, row.cause = 0, None
+    row.ended_at_ms = 0
+    row.cause = None
     state._dirty_tasks[(live.row.id, name)] = row
 
 
@@ -124,7 +139,9 @@ def defer_item_retries(state: PersistentState, live: LiveWorkflow, name: str) ->
     """Mark a task's failed and cancelled instances (items) for a rerun. They are requeued later, in batches."""
     task = live.tasks[name]
     task.row.again_round = live.row.round
-    task.left, task.failed, task.cancelled = task.failed + task.cancelled, 0, 0
+    task.left = task.failed + task.cancelled
+    task.failed = 0
+    task.cancelled = 0
     state.deferred_work_for(live).retries.append((name, 0))
 
 
@@ -132,9 +149,12 @@ def _reopen_task(state: PersistentState, live: LiveWorkflow, name: str, at_ms: i
     """Make a finished task active again for a manual retry. Its successful instances (items) are kept."""
     task = live.tasks[name]
     row = task.row
-    row.asked_at_ms, row.approval = -1, None
+    row.asked_at_ms = -1
+    row.approval = None
     row.state = advance(TASK, row.state, "WorkflowReopened.open", f"{live.row.handle}/{name}")
-    row.opened_at_ms, row.ended_at_ms, row.cause = at_ms, 0, None
+    row.opened_at_ms = at_ms
+    row.ended_at_ms = 0
+    row.cause = None
     state._dirty_tasks[(live.row.id, name)] = row
 
 

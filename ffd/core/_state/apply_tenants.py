@@ -49,17 +49,19 @@ class TenantState(NodeState):
         """Update a tenant's configuration, and make the scheduler reconsider pending tasks that it may unblock."""
         disabled = [name for name, node in self.tenancy.nodes.items() if not node.is_open]
         row = replace(self.tenancy.tenant(path).row, **changed)
-        may_change_limit = "max_run_ms" in changed or "parent" in changed
-        limits = {live.tenant: max_run_ms(live.tenant) for live in self.workflows.values()} if may_change_limit else {}
+        limits = {}
+        if "max_run_ms" in changed or "parent" in changed:
+            limits = {live.tenant: max_run_ms(live.tenant) for live in self.workflows.values()}
         self.tenancy.declare({path: row})
         self._dirty_meta[f"tenant/{path}"] = _encode(row)
         if "parent" in changed:
             self.ready_queue.rebuild()
         enabled = {name for name in disabled if self.tenancy.nodes[name].is_open}  # for membership tests only
-        for live in self.workflows.values() if enabled or limits else ():
-            # A disabled tenant has no queue entries, and a task's lane depends on its maximum run time.
-            if live.tenant.path in enabled or (limits and limits[live.tenant] != max_run_ms(live.tenant)):
-                self._requeue(live)
+        if enabled or limits:
+            for live in self.workflows.values():
+                # A disabled tenant has no queue entries, and a task's lane depends on its maximum run time.
+                if live.tenant.path in enabled or (limits and limits[live.tenant] != max_run_ms(live.tenant)):
+                    self._requeue(live)
         self.ready_queue.recheck_preemption()
         self.ready_queue.unblock()
         self.ready_queue.mark_dirty()

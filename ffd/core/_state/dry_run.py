@@ -50,13 +50,20 @@ class DryRun:
             state.ready_queue.trial(),
         ):
             self._stack.enter_context(trial)
-        capacity, mix, nodes, reservations = state.capacity, state.capacity.mix, state.nodes, dict(state.reservations)
+        capacity = state.capacity
+        mix = state.capacity.mix
+        nodes = state.nodes
+        reservations = dict(state.reservations)
         capacity.mix = mix.frozen()
         recovering = dict(state.recovering)
 
         def undo() -> None:
-            state.capacity, state.nodes, state.reservations, state.lane_overrides = capacity, nodes, reservations, {}
-            capacity.mix, state.recovering = mix, recovering
+            state.capacity = capacity
+            state.nodes = nodes
+            state.reservations = reservations
+            state.lane_overrides = {}
+            capacity.mix = mix
+            state.recovering = recovering
 
         self._undo.append(undo)
         return self
@@ -77,12 +84,11 @@ class DryRun:
         found = state.find(attempt)
         assert found is not None
         live, _, item = found
-        queue_key, row_key = (
-            (attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item),
-            (attempt.workflow, attempt.task, attempt.item),
-        )
+        queue_key = (attempt.workflow, live.dag.vertices[attempt.task].order, attempt.item)
+        row_key = (attempt.workflow, attempt.task, attempt.item)
         saved = {field: getattr(item, field) for field in item.__struct_fields__}
-        is_small, is_dirty = queue_key in state.ready_queue.small, row_key in state._dirty_items
+        is_small = queue_key in state.ready_queue.small
+        is_dirty = row_key in state._dirty_items
 
         def undo() -> None:
             for field, value in saved.items():
@@ -103,7 +109,8 @@ class DryRun:
         `numbers` holds the item indices in ascending order. `is_small` lets an elastic gang start with fewer replicas.
         Return the sub-queue (lane) that now holds the items.
         """
-        state, order = self.state, live.dag.vertices[task.name].order
+        state = self.state
+        order = live.dag.vertices[task.name].order
         owner = state.lane_owner(live, task.name, numbers[0]) if numbers else None
         lane = state.lane_for(live, task, is_small, owner, joins=True)
         for number in numbers:
@@ -116,7 +123,8 @@ class DryRun:
 
     def set_priority(self, live: LiveWorkflow, priority: int) -> None:
         """Change a workflow's priority for the duration of the dry run, and requeue its pending items accordingly."""
-        state, saved = self.state, live.row.priority
+        state = self.state
+        saved = live.row.priority
 
         def undo() -> None:
             live.row.priority = saved

@@ -133,10 +133,12 @@ class IndexedState(EligibilitySource):
         task = live.tasks.get(attempt.task) if live is not None else None
         if live is None or task is None:
             return None
-        number, items = attempt.item, task.items
+        number = attempt.item
+        items = task.items
         if not 0 <= number < len(items):
             return None
-        self._last_lookup_id, self._last_lookup = attempt, (live, task, task.mutable_item(number))
+        self._last_lookup_id = attempt
+        self._last_lookup = (live, task, task.mutable_item(number))
         return self._last_lookup
 
     def _clear_lookup_cache(self) -> None:
@@ -174,7 +176,8 @@ class IndexedState(EligibilitySource):
         live = self.workflows.get(entry[ENTRY_WORKFLOW])
         if live is None or live.row.state != "running" or not live.tenant.is_open:
             return False
-        order, number = entry[ENTRY_TASK], entry[ENTRY_ITEM]
+        order = entry[ENTRY_TASK]
+        number = entry[ENTRY_ITEM]
         name = live.dag.names[order]
         items = live.tasks[name].items
         if number >= len(items) or items[number].state != "ready" or live.is_aborted(name):
@@ -205,6 +208,7 @@ class IndexedState(EligibilitySource):
         return queue.is_dirty or queue.seen_version != self.capacity.version or self._is_overdue()
 
     def runs_from(self, workflow: int) -> int:
+        """Return the index of the workflow's first task that may be scheduled, or `NOWHERE` if none may."""
         live = self.workflows.get(workflow)
         if live is None or live.row.state != "running" or not live.tenant.is_open:
             return NOWHERE
@@ -213,8 +217,9 @@ class IndexedState(EligibilitySource):
     @property
     def max_reservations(self) -> int:
         """The current number of reservation slots in each set (see `_scheduler.reservation_slots`)."""
-        project_limit = self.policy.project_reservations_count if len(self.ready_queue.projects) <= 1 else 0
-        return max(self.policy.reservations_count, project_limit) if self.policy.reservations_count else 0
+        if self.policy.reservations_count and len(self.ready_queue.projects) <= 1:
+            return max(self.policy.reservations_count, self.policy.project_reservations_count)
+        return self.policy.reservations_count
 
     def _is_overdue(self) -> bool:
         """Return whether a pending gang has missed its estimated start time.
@@ -244,7 +249,8 @@ class IndexedState(EligibilitySource):
     def _add_workflow(
         self, row: Workflow, tasks: dict[str, LiveTask] | None = None, dag: Dag | None = None
     ) -> LiveWorkflow:
-        tenancy, path = self.tenancy, row.user_tenant or row.project
+        tenancy = self.tenancy
+        path = row.user_tenant or row.project
         if path not in tenancy.nodes and len(tenancy.nodes) + tenancy.new_count(path) > self.limits.tenants_count:
             tenancy.drop_idle()
             self.ready_queue.rebuild()  # the queue must not refer to the dropped tenants
@@ -270,7 +276,8 @@ class IndexedState(EligibilitySource):
 
     def _count_ended_task(self, live: LiveWorkflow, task: LiveTask, by: int = 1) -> None:
         """Count a task as ended, both in its workflow and in the tasks that depend on it. `by=-1` undoes that."""
-        vertex, end = task.vertex, task.outcome
+        vertex = task.vertex
+        end = task.outcome
         if vertex.is_final:
             live.finally_left -= by
         else:
@@ -300,9 +307,12 @@ class IndexedState(EligibilitySource):
 
     def _key_slot_to_evict(self, adding_team: str) -> int:
         """Return the row of the oldest key of the team that has the most, counting the key that is being added."""
-        return min(
-            (-len(keys) - (team == adding_team), next(iter(keys.values()))) for team, keys in self.team_keys.items()
-        )[1][1]
+        candidates = []
+        for team, keys in self.team_keys.items():
+            count = len(keys) + 1 if team == adding_team else len(keys)
+            candidates.append((-count, next(iter(keys.values()))))
+        _, (_sequence, slot) = min(candidates)
+        return slot
 
     def _add_idempotency_key(
         self, sequence: int, scope: str, payload_digest: str, workflow: int, slot: int = -1
@@ -345,7 +355,8 @@ class IndexedState(EligibilitySource):
         self._reapply_allocations(changed)
 
     def _update_nodes(self, nodes: tuple[Node, ...], removed: tuple[str, ...]) -> None:
-        version, known = self.capacity.inventory_version, self.capacity.nodes
+        version = self.capacity.inventory_version
+        known = self.capacity.nodes
         old_nodes = [known[name].node for name in (*removed, *(node.name for node in nodes)) if name in known]
         changed = self.capacity.update(nodes, removed)
         self.nodes = tuple([entry.node for entry in self.capacity.order])
@@ -356,7 +367,9 @@ class IndexedState(EligibilitySource):
     def _reapply_allocations(self, changed: frozenset[str]) -> None:
         """Mark the resources of active attempts as in use on the `changed` nodes, whose capacity was just reset."""
         self.ready_queue.recheck_preemption()
-        for attempt_id, attempt, live in self.active_attempts() if changed else ():
+        if not changed:
+            return
+        for attempt_id, attempt, live in self.active_attempts():
             self.capacity.allocate(*on_nodes(self.resources_of(attempt_id, live), attempt.places, changed))
 
     def _sync_node_health(self, node: str) -> None:
@@ -450,9 +463,10 @@ class IndexedState(EligibilitySource):
         """Return the estimated duration of the longest chain of dependent tasks that starts at task index `order`."""
         if not live.critical_paths:
             estimates = self.duration_estimates.queue_means(live.series)
-            live.critical_paths = (
-                live.dag.estimated_critical_paths(estimates) if estimates else live.dag.critical_paths()
-            )
+            if estimates:
+                live.critical_paths = live.dag.estimated_critical_paths(estimates)
+            else:
+                live.critical_paths = live.dag.critical_paths()
         return live.critical_paths[order]
 
     def _queue(self, live: LiveWorkflow, name: str, numbers: Sequence[int]) -> None:
@@ -477,10 +491,10 @@ class IndexedState(EligibilitySource):
         if live.artifact_checks:
             ready = [number for number in ready if (name, number) not in live.artifact_checks]
         deferred = self.deferred_work.get(live.row.id)
-        awaiting_lookup = (
-            deferred.awaiting_cache_lookup(name) if deferred is not None and deferred.cache_lookups else ()
-        )
-        return [number for number in ready if number not in awaiting_lookup] if awaiting_lookup else ready
+        if deferred is None or not deferred.cache_lookups:
+            return ready
+        awaiting_lookup = deferred.awaiting_cache_lookup(name)
+        return [number for number in ready if number not in awaiting_lookup]
 
     def _push_batch(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
         """Enqueue the task instances in `placed`, which holds (task name, item indices) pairs.
@@ -517,7 +531,8 @@ class IndexedState(EligibilitySource):
         ready.
         """
         name, numbers = self.deferred_work[live.row.id].queue.popleft()
-        items, count = live.tasks[name].items, self.limits.portion_count
+        items = live.tasks[name].items
+        count = self.limits.portion_count
         self._push(live, [(name, [number for number in numbers[:count] if items[number].state == "ready"])])
         if len(numbers) > count:
             self.deferred_work[live.row.id].queue.appendleft((name, numbers[count:]))
@@ -534,9 +549,10 @@ class IndexedState(EligibilitySource):
         Instances that need a `timeout.queue` or `gang.wait` timer are also recorded in `slot_grants`. Their timers
         start at the end of the current step of the state machine.
         """
-        for name, numbers in placed if live.dag.has_bounds else ():
-            if live.is_bounded(name) and has_queue_timer(live.dag.tasks[name]):
-                self.slot_grants.append((live.row.id, name, numbers))
+        if live.dag.has_bounds:
+            for name, numbers in placed:
+                if live.is_bounded(name) and has_queue_timer(live.dag.tasks[name]):
+                    self.slot_grants.append((live.row.id, name, numbers))
         self._push_batch(live, placed)
 
     def set_infeasible(self, live: LiveWorkflow, name: str, *, is_infeasible: bool) -> None:
@@ -569,9 +585,13 @@ class IndexedState(EligibilitySource):
         self.set_infeasible(live, name, is_infeasible=False)
 
     def _push(self, live: LiveWorkflow, placed: SchedulableItems) -> None:
-        for name, numbers in live.split_by_request(placed) if live.dag.has_item_requests else placed:
+        """Put ready items into their lanes. Recovering gangs and gangs that accept fewer replicas wait separately."""
+        if live.dag.has_item_requests:
+            placed = live.split_by_request(placed)
+        for name, numbers in placed:
             vertex = live.tasks[name].vertex_of(numbers[0] if numbers else 0)
-            gang, items = vertex.spec.gang, live.tasks[name].items
+            gang = vertex.spec.gang
+            items = live.tasks[name].items
             if gang.min_replicas and not gang.wait_ms:
                 self.ready_queue.small.update((live.row.id, vertex.order, number) for number in numbers)
             if any(items[number].recovery is not None for number in numbers):
@@ -591,7 +611,8 @@ class IndexedState(EligibilitySource):
         if numbers:
             task = live.tasks[name]
             order = task.vertex.order
-            rank, tail_ms = self.rank(live, name), self.critical_path_ms(live, order)
+            rank = self.rank(live, name)
+            tail_ms = self.critical_path_ms(live, order)
             admissions = self.ready_queue.admitted.get(lane.project, 0)
             items = task.items
             self._enter_lane(
@@ -603,9 +624,8 @@ class IndexedState(EligibilitySource):
     def _enter_lane(self, live: LiveWorkflow, lane: Lane, entries: list[Entry]) -> None:
         self.ready_queue.push(lane, entries, self)
         if lane not in live.lanes:
-            if (
-                len(live.lanes) >= LANE_PRUNE_THRESHOLD and len(live.lanes).bit_count() == 1
-            ):  # prune at each power of two
+            count = len(live.lanes)
+            if count >= LANE_PRUNE_THRESHOLD and count.bit_count() == 1:  # prune at each power of two
                 live.lanes = {other: None for other in live.lanes if other.count}
             live.lanes[lane] = None
 
@@ -617,11 +637,14 @@ class IndexedState(EligibilitySource):
         """
         affected: dict[tuple[int, int], LiveWorkflow] = {}
         for workflow, live in self.series[source.series].items():
-            live_task, orders = live.tasks.get(task), list[int]()
-            if live_task is not None and live_task.left > (live is source):
+            live_task = live.tasks.get(task)
+            orders: list[int] = []
+            ending_count = 1 if live is source else 0  # the item that changed the estimate still counts as left
+            if live_task is not None and live_task.left > ending_count:
                 orders.append(live_task.vertex.order)
             if live.count_estimate_change():
-                old_tails, live.critical_paths = live.critical_paths, []
+                old_tails = live.critical_paths
+                live.critical_paths = []
                 orders += [
                     order for order, tail_ms in enumerate(old_tails) if tail_ms != self.critical_path_ms(live, order)
                 ]
@@ -633,7 +656,8 @@ class IndexedState(EligibilitySource):
                 name = live.dag.names[order]
                 sort_key = self.rank(live, name), workflow, -self.critical_path_ms(live, order)
                 updated: list[Entry] = [(*sort_key, *entry[3:]) for entry in entries]
-                spec, shape = live.dag.tasks[name], lane.kind.shape
+                spec = live.dag.tasks[name]
+                shape = lane.kind.shape
                 if spec.request_fields:
                     spec = live.dag.vertices[name].variant(Request(shape.task_resources, shape.gang)).spec
                 self._enter_lane(live, self.lane_for(live, spec, shape.is_small, shape.owner, joins=True), updated)
@@ -674,9 +698,9 @@ class IndexedState(EligibilitySource):
         """Enqueue a ready item in the lane to which it now belongs, unless it has not entered the queue yet."""
         self.ready_queue.mark_dirty()
         deferred = self.deferred_work.get(live.row.id)
-        is_queued = (name, number) not in live.artifact_checks and (
-            deferred is None or deferred.is_queued(name, number)
-        )
+        if (name, number) in live.artifact_checks:
+            return
+        is_queued = deferred is None or deferred.is_queued(name, number)
         if live.holds_slot(name, number) and is_queued:
             self._push(live, [(name, [number])])
 
@@ -711,4 +735,5 @@ def _without_repeats(models: tuple[str, ...], ask: Resources) -> tuple[str, ...]
         requests = by_rank(ask, len(models))
         used = tuple([model for rank, model in enumerate(models) if requests[rank].gpu_count])
         models = tuple([model if requests[rank].gpu_count else "" for rank, model in enumerate(models)])
-    return used[:1] if used.count(used[0]) == len(used) else models
+    is_one_model = used.count(used[0]) == len(used)
+    return used[:1] if is_one_model else models

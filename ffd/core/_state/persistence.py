@@ -71,10 +71,14 @@ class PersistentState(IndexedState):
 
         Callers without a store, such as simulations, use this instead of `take_rows` to avoid encoding the rows.
         """
-        self._dirty_workflows, self._dirty_tasks, self._dirty_items = {}, {}, {}
-        self._dirty_specs, self._dirty_meta = {}, {}
+        self._dirty_workflows = {}
+        self._dirty_tasks = {}
+        self._dirty_items = {}
+        self._dirty_specs = {}
+        self._dirty_meta = {}
         self.usage.drop_rows()
-        self.slot_grants, self.failed_attempts = [], {}
+        self.slot_grants = []
+        self.failed_attempts = {}
         self.deferred_frees.free()
         return Rows(), []
 
@@ -106,9 +110,8 @@ class PersistentState(IndexedState):
         keys = [(_decode_key(blob), name) for name, blob in rows.meta.items() if name.startswith("key/")]
         for (sequence, scope, payload_digest, workflow), name in sorted(keys):
             state._add_idempotency_key(sequence, scope, payload_digest, workflow, int(name.removeprefix("key/")))
-        for estimate in sorted(
-            _decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")
-        ):
+        estimates = [_decode_estimate(blob) for name, blob in rows.meta.items() if name.startswith("learnt/")]
+        for estimate in sorted(estimates):
             state.duration_estimates.load(estimate)
         for name in sorted(name for name in rows.meta if name.startswith("run-time/")):
             state.duration_estimates.load_run_time(*_decode_run_time(rows.meta[name]))
@@ -148,7 +151,8 @@ class PersistentState(IndexedState):
             if isinstance(decoded, int):
                 self.updated_count = decoded
             else:
-                self.nodes, self.has_node_rows = decoded, False
+                self.nodes = decoded
+                self.has_node_rows = False
         elif kind == "node":
             self.health.set(rest, _decode_mark(blob))
             self._sync_node_health(rest)
@@ -158,7 +162,8 @@ class PersistentState(IndexedState):
             self.failures.load(rest, blob)
 
     def set_restore(self, restored_below: int, attempt_floor: int, survivors: tuple[AttemptId, ...] | None) -> None:
-        self.restored_below, self.attempt_floor = restored_below, attempt_floor
+        self.restored_below = restored_below
+        self.attempt_floor = attempt_floor
         self.restore_keeps_checkpoints = survivors is None
         items: dict[tuple[int, str], list[int]] = {}
         for attempt in survivors or ():
@@ -194,7 +199,8 @@ class PersistentState(IndexedState):
         for (workflow, name, number), blob in rows.items():
             if name not in self.workflows[workflow].tasks:
                 continue
-            task, item = self.workflows[workflow].tasks[name], _decode_item(blob)
+            task = self.workflows[workflow].tasks[name]
+            item = _decode_item(blob)
             is_obsolete = item.number < task.row.attempts_before or item.round < task.row.since_round
             if number < len(task.items) and not is_obsolete:
                 task.set_item(number, item)
@@ -205,7 +211,8 @@ class PersistentState(IndexedState):
         `loaded` is the temporary state into which the workflow was read from the store (see `core._state.reload`).
         """
         other = loaded.workflows.pop(workflow)
-        row, tasks = other.row, other.tasks
+        row = other.row
+        tasks = other.tasks
         dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
         if row.mended or other.dag.computed.templates:
             dag = other.dag
@@ -245,9 +252,9 @@ class PersistentState(IndexedState):
         self._recount_dependencies(live)
         for name, task in live.tasks.items():
             self.count_items(live, name, task)
-        ready = {
-            name: [n for n, item in enumerate(task.items) if item.state == "ready"] for name, task in live.tasks.items()
-        }
+        ready: dict[str, list[int]] = {}
+        for name, task in live.tasks.items():
+            ready[name] = [number for number, item in enumerate(task.items) if item.state == "ready"]
         if live.dag.has_bounds:
             live.restore_copy_slots()
             ready = {name: self._restore_slots(live, name, numbers) for name, numbers in ready.items()}
@@ -262,7 +269,8 @@ class PersistentState(IndexedState):
         self._count_dependencies(live)
 
     def _count_dependencies(self, live: LiveWorkflow) -> None:
-        live.main_left, live.finally_left = len(live.dag.main_names), len(live.dag.finally_names)
+        live.main_left = len(live.dag.main_names)
+        live.finally_left = len(live.dag.finally_names)
         for task in live.tasks.values():
             task.unfinished_needs = task.unmet = len(task.vertex.spec.needs)
         for task in live.tasks.values():
@@ -270,7 +278,10 @@ class PersistentState(IndexedState):
                 self._count_ended_task(live, task)
 
     def count_items(self, live: LiveWorkflow, name: str, task: LiveTask) -> None:
-        task.left, task.failed, task.cancelled = len(task.items), 0, 0
+        """Recompute a loaded task's item counts, and give its active attempts their `max_parallel` slots."""
+        task.left = len(task.items)
+        task.failed = 0
+        task.cancelled = 0
         for number, item in enumerate(task.items):
             if item.state in TERMINAL:
                 if not task.awaits_retry(item):
@@ -346,14 +357,14 @@ def listing(live: LiveWorkflow) -> Listing:
     if row.removed_at_ms:  # It expires after its last event, so that retention waits until the sinks have that too.
         keep_ms = max(0, row.removed_at_ms - row.ended_at_ms) + 1
     return Listing(
-        row.id,
-        row.project,
-        row.name,
-        row.number,
-        row.state,
-        row.by,
-        not ended,
-        row.accepted_at_ms,
-        row.ended_at_ms,
-        keep_ms if ended else 0,
+        workflow=row.id,
+        project=row.project,
+        name=row.name,
+        number=row.number,
+        state=row.state,
+        by=row.by,
+        live=not ended,
+        accepted_at_ms=row.accepted_at_ms,
+        ended_at_ms=row.ended_at_ms,
+        keep_ms=keep_ms if ended else 0,
     )

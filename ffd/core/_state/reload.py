@@ -37,7 +37,8 @@ def load_ended(rows: Rows, limits: Limits) -> State:
             state.dags[digest] = Dag(_decode_spec_incrementally(blob))
     state.adopt_tasks(rows)
     while rows.items:
-        state.adopt_items(dict(rows.items.popitem() for _ in range(min(BATCH_SIZE, len(rows.items)))))
+        count = min(BATCH_SIZE, len(rows.items))
+        state.adopt_items(dict(rows.items.popitem() for _ in range(count)))
     for live in state.workflows.values():
         for name, task in live.tasks.items():
             state.count_items(live, name, task)
@@ -47,12 +48,11 @@ def load_ended(rows: Rows, limits: Limits) -> State:
 def _decode_spec_incrementally(blob: bytes) -> Spec:
     """Decode a spec one task at a time. The result is the same as decoding it in one call."""
     fields = msgspec.msgpack.decode(blob, type=dict[str, msgspec.Raw])
-    tasks, finally_tasks = (
-        tuple(
-            [_decode_task(task) for task in msgspec.msgpack.decode(fields.pop(name, b"\x90"), type=list[msgspec.Raw])]
-        )
-        for name in ("tasks", "finally_tasks")
-    )
+    sections: list[tuple[Task, ...]] = []
+    for name in ("tasks", "finally_tasks"):
+        encoded = msgspec.msgpack.decode(fields.pop(name, b"\x90"), type=list[msgspec.Raw])  # 0x90 is an empty array
+        sections.append(tuple([_decode_task(task) for task in encoded]))
+    tasks, finally_tasks = sections
     rest = msgspec.msgpack.decode(msgspec.msgpack.encode({**fields, "tasks": ()}), type=Spec)
     return replace(rest, tasks=tasks, finally_tasks=finally_tasks)
 
