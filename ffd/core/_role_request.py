@@ -143,3 +143,17 @@ def by_node(ask: Resources, places: Sequence[Place]) -> dict[str, tuple[tuple[Pl
         node: (tuple([places[rank] for rank in own]), joined([requests[rank] for rank in own]) if requests else ask)
         for node, own in ranks.items()
     }
+
+
+def compact_models(models: tuple[str, ...], ask: Resources) -> tuple[str, ...]:
+    """Shorten a list of GPU models by rank to one entry if all replicas with GPUs use the same model.
+
+    Otherwise return one entry per rank, with "" for the replicas that have no GPUs.
+    """
+    used = models
+    if type(ask) is RoleRequest:
+        requests = by_rank(ask, len(models))
+        used = tuple([model for rank, model in enumerate(models) if requests[rank].gpu_count])
+        models = tuple([model if requests[rank].gpu_count else "" for rank, model in enumerate(models)])
+    is_one_model = used.count(used[0]) == len(used)
+    return used[:1] if is_one_model else models

@@ -123,7 +123,7 @@ class Submitter:
             if compiled.cache_files:
                 digests = await access.engine.file_digests(base_dir, compiled.cache_files)
         elif not has_code:
-            warnings = warnings + compiled.local_files.warnings
+            warnings += compiled.local_files.warnings
             modules = compiled.local_files.modules
             if compiled.cache_files and self._capabilities.has_files:
                 warnings += (NO_BASE_DIR_WARNING,)
@@ -209,7 +209,7 @@ class Submitter:
     ) -> tuple[str, ...]:
         """Check the tasks' job scripts. The daemon reads files on its machine only for its own user."""
         scripts = compiled.scripts
-        warnings = compiled.scripts.inline
+        warnings = scripts.inline
         if not scripts.paths:
             return warnings
         if code not in ("", PENDING_CODE):

@@ -67,7 +67,7 @@ def note_hang(work: StepContext, event: ev.AttemptStopping) -> None:
 def assess_attempt(work: StepContext, attempt_id: AttemptId, task: Task, item: Item, cause: Cause) -> None:
     """Update an item's progress and avoided nodes after its attempt has failed or was stopped."""
     state = work.state
-    attempt = work.state.failed_attempts[attempt_id]
+    attempt = state.failed_attempts[attempt_id]
     avoided = item.avoided
     if attempt._is_multi_node:
         has_progressed = progress_at_ms(item, attempt, state.policy, state.now_ms) > 0

@@ -44,8 +44,8 @@ def review_hardware(
 def review_node(work: StepContext, node: str) -> None:
     """Quarantine the node, or some of its GPUs, if enough failures count against them."""
     state = work.state
-    policy = work.state.policy
-    mark = work.state.health.mark(node)
+    policy = state.policy
+    mark = state.health.mark(node)
     if mark.quarantine == "closed":
         return
     found = _find_culprit(state, node, work.now_ms)
@@ -121,7 +121,7 @@ def _evidence_text(found: Culprit) -> str:
 def set_node_timer(work: StepContext, node: str) -> None:
     """Set the timers for a node's scheduled drain, its GPUs' quarantines, and the time for which retries avoid it."""
     state = work.state
-    mark = work.state.health.mark(node)
+    mark = state.health.mark(node)
     if mark.planned_drain is not None:
         work.effect(effects.SetTimer(drain_timer(node), mark.planned_drain.at_ms))
     deadlines = [_gpu_end_at_ms(work, mark.gpus[gpu].until_at_ms) for gpu in mark.quarantined_gpus]

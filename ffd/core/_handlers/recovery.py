@@ -47,7 +47,7 @@ OUTAGE_MS: Final = 3_600_000
 def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: Cause, delay_ms: int) -> None:
     """Reserve the nodes of an interrupted gang for its retry in `delay_ms`, if it qualifies for a recovery hold."""
     state = work.state
-    attempt = work.state.failed_attempts[attempt_id]
+    attempt = state.failed_attempts[attempt_id]
     # Any progress of the attempt has already been recorded in the item.
     has_left = has_holds_left(state, item.last_progress, item.recoveries_count, state.now_ms + delay_ms)
     is_deserved = has_left and delay_ms <= MAX_BACKOFF_MS and deserves_hold(item, attempt, cause)
@@ -114,7 +114,7 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
     Call this before stopping the item, suspending its workflow or changing its definition.
     """
     state = work.state
-    live = work.state.workflows[attempt_id.workflow]
+    live = state.workflows[attempt_id.workflow]
     item = live.tasks[attempt_id.task].items[attempt_id.item]
     request = item.restarted_from
     avoided = item.avoided
@@ -132,7 +132,7 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
 def review_recoveries(work: StepContext) -> None:
     """End the holds that have expired or cannot be used, and plan the others again if anything has changed."""
     state = work.state
-    queue = work.state.ready_queue
+    queue = state.ready_queue
     for workflow, order, number in list(state.recovering):
         live = state.workflows[workflow]
         name = live.dag.names[order]

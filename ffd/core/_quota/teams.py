@@ -18,6 +18,7 @@ For example, with a limit of 60 live tasks:
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 OVERDRAFT_FACTOR: Final = 2
@@ -26,6 +27,22 @@ OVERDRAFT_FACTOR: Final = 2
 def team_of(path: str) -> str:
     """Return the team of a project, or of any path that starts with a project."""
     return path.partition("/")[0]
+
+
+def key_slot_to_evict(team_keys: Mapping[str, Mapping[str, tuple[int, int]]], adding_team: str) -> int:
+    """Choose the idempotency key to evict, and return its row. It is the oldest key of the team with the most keys.
+
+    `team_keys` holds the (sequence number, row) of each team's keys, oldest first.
+    """
+    candidates = []
+    for team, keys in team_keys.items():
+        count = len(keys)
+        if team == adding_team:
+            count += 1
+        sequence, slot = next(iter(keys.values()))
+        candidates.append((-count, sequence, slot))
+    _, _, slot = min(candidates)
+    return slot
 
 
 class TeamUsage:

@@ -33,10 +33,10 @@ from ffd.core._queue.groups import (
 )
 from ffd.core._queue.ready_queue import ReadyQueue
 from ffd.core._quota.accounting import UsageLedger
-from ffd.core._quota.teams import TeamUsage, team_of
+from ffd.core._quota.teams import TeamUsage, key_slot_to_evict, team_of
 from ffd.core._quota.tenant_rules import capped_duration_ms, max_run_ms
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW, TenantTree
-from ffd.core._role_request import RoleRequest, by_rank, on_nodes, resources_of_rank
+from ffd.core._role_request import compact_models, on_nodes, resources_of_rank
 from ffd.core._state.allocations import Allocations
 from ffd.core._workflow.computed_copies import run_dag
 from ffd.core._workflow.dag import Dag, dag_of, has_queue_timer
@@ -137,8 +137,8 @@ class IndexedState(EligibilitySource):
         items = task.items
         if not 0 <= number < len(items):
             return None
-        self._last_lookup_id = attempt
         self._last_lookup = (live, task, task.mutable_item(number))
+        self._last_lookup_id = attempt
         return self._last_lookup
 
     def _clear_lookup_cache(self) -> None:
@@ -299,19 +299,10 @@ class IndexedState(EligibilitySource):
     def key_slot_for(self, scope: str) -> int:
         """Choose the row for a new idempotency key: a free one, or that of the key to evict."""
         if len(self.keys) >= self.limits.idempotency_keys_count:
-            return self._key_slot_to_evict(team_of(scope))
+            return key_slot_to_evict(self.team_keys, team_of(scope))
         slot = len(self.key_ring)
         while slot in self.key_ring:  # a change of the limit can leave gaps
             slot += 1
-        return slot
-
-    def _key_slot_to_evict(self, adding_team: str) -> int:
-        """Return the row of the oldest key of the team that has the most, counting the key that is being added."""
-        candidates = []
-        for team, keys in self.team_keys.items():
-            count = len(keys) + 1 if team == adding_team else len(keys)
-            candidates.append((-count, next(iter(keys.values()))))
-        _, (_sequence, slot) = min(candidates)
         return slot
 
     def _add_idempotency_key(
@@ -326,7 +317,7 @@ class IndexedState(EligibilitySource):
         if slot in self.key_ring:
             self._drop_idempotency_key(slot)
         elif len(self.keys) >= self.limits.idempotency_keys_count:  # the limit was lowered
-            self._drop_idempotency_key(self._key_slot_to_evict(team))
+            self._drop_idempotency_key(key_slot_to_evict(self.team_keys, team))
         self.key_ring[slot] = scope
         self.keys[scope] = (payload_digest, workflow)
         self.team_keys.setdefault(team, OrderedDict())[scope] = (sequence, slot)
@@ -398,7 +389,7 @@ class IndexedState(EligibilitySource):
         if not ask.gpu_count:
             return ()
         models = tuple(self.capacity.nodes[place.node].node.gpu_type for place in places)
-        return _without_repeats(models, ask)
+        return compact_models(models, ask)
 
     def models_after_move(self, attempt: Attempt, rank: int, place: Place, ask: Resources) -> tuple[str, ...]:
         """Return the attempt's GPU models after moving one replica to `place`.
@@ -410,7 +401,7 @@ class IndexedState(EligibilitySource):
             return attempt.models
         models = list(attempt.models if len(attempt.models) > 1 else attempt.models * len(attempt.places))
         models[rank] = target.node.gpu_type
-        return _without_repeats(tuple(models), ask)
+        return compact_models(tuple(models), ask)
 
     # ------------------------------------------------------------------------------------- ready queue and max_parallel
 
@@ -726,14 +717,3 @@ class IndexedState(EligibilitySource):
             if live.is_bounded(name):
                 ready = [number for number in ready if live.holds_slot(name, number)]
             self._push_batch(live, [(name, ready)])
-
-
-def _without_repeats(models: tuple[str, ...], ask: Resources) -> tuple[str, ...]:
-    """Convert the GPU models of the replicas' nodes to the form that `models_of` returns."""
-    used = models
-    if type(ask) is RoleRequest:
-        requests = by_rank(ask, len(models))
-        used = tuple([model for rank, model in enumerate(models) if requests[rank].gpu_count])
-        models = tuple([model if requests[rank].gpu_count else "" for rank, model in enumerate(models)])
-    is_one_model = used.count(used[0]) == len(used)
-    return used[:1] if is_one_model else models
