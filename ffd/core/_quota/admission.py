@@ -68,7 +68,9 @@ class QuotaBlock(msgspec.Struct, frozen=True):
     def text(self) -> str:
         """Describe the blocking quota, e.g. `tenant research uses 60 of its quota of 64 gpus, and the task needs 8`."""
         used, bound, ask = (amount_text(self.resource, n) for n in (self.used, self.bound, self.ask))
-        kept = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)" if self.kept else ""
+        kept = ""
+        if self.kept:
+            kept = f" (another {amount_text(self.resource, self.kept)} reserved for child tenants)"
         owner = f"tenant {self.tenant}" if self.tenant else "the root tenant"
         if self.is_permanent:
             return f"{owner} has a quota of {bound} {self.resource}, and the task needs {ask}"
@@ -87,19 +89,23 @@ def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
 
 
 def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
+    """Return the first quota, from the tenant up to the root, that has no room for the `requested` amount."""
     if resource not in tenant.quota_resources:
         return None
     # Both values describe the child visited before: whether it would borrow, and how much its withheld quota would
     # change if the request were admitted.
-    borrows, change = True, 0
+    borrows = True
+    change = 0
     for node in tenant.chain():
-        used, quota = node.usage.get(resource, 0), node.row.quotas.get(resource)
+        used = node.usage.get(resource, 0)
+        quota = node.row.quotas.get(resource)
         reserve = node.reserve.get(resource, 0) + change
         if quota is None:
             borrows = True
             change = reserve - node.withheld(resource)
             continue
-        bound, withheld = quota.bound, reserve if borrows else 0
+        bound = quota.bound
+        withheld = reserve if borrows else 0
         if bound is not None and used + requested + withheld > bound:
             return QuotaBlock(node.path, resource, used, quota.nominal, bound, requested, withheld, node is not tenant)
         borrows = used + requested > quota.nominal
@@ -125,11 +131,14 @@ def allowed_models(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas
 
 
 def _model_limits(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: int) -> ModelLimits | None:
+    """Return how much of each GPU model a gang with roles may use, or None if no model's quota restricts it."""
     groups = [group for group in groups_of(ask, replicas) if group.ask.gpu_count]
     total = sum([group.ask.held_gpu_millis * len(group.ranks) for group in groups])
     models = dict.fromkeys([model for group in groups for model in tenancy.models_for(group.ask)])
     limits = {model: _quota_left(tenant, MODEL_PREFIX + model, total) for model in models}
-    return None if all(millis == total for millis in limits.values()) else ModelLimits(limits)
+    if all(millis == total for millis in limits.values()):
+        return None
+    return ModelLimits(limits)
 
 
 def _quota_left(tenant: Tenant, resource: str, most: int) -> int:
@@ -180,7 +189,8 @@ def possible_usages(tenancy: TenantTree, ask: Resources, replicas: int, models: 
         return [amounts_on(ask, replicas, (model,)) for model in models or ("",)]
     if isinstance(models, ModelLimits):
         return [_usage_with(ask, replicas, models.millis)]
-    return [_usage_with(ask, replicas, millis) for millis in model_combinations(tenancy, ask, replicas)[0]]
+    combinations, _ = model_combinations(tenancy, ask, replicas)
+    return [_usage_with(ask, replicas, millis) for millis in combinations]
 
 
 def model_block(tenant: Tenant, ask: Resources, replicas: int, model: str) -> QuotaBlock | None:
@@ -195,7 +205,8 @@ def check_gang(tenancy: TenantTree, tenant: Tenant, ask: Resources, replicas: in
     """
     block = check_quota(tenant, amounts(ask, replicas))
     if block is None and type(ask) is RoleRequest and tenant.has_quota:
-        return model_combinations(tenancy, ask, replicas, lambda name, n: _check_resource(tenant, name, n))[1]
+        _, block = model_combinations(tenancy, ask, replicas, lambda name, n: _check_resource(tenant, name, n))
+        return block
     if block is None and allowed_models(tenancy, tenant, ask, replicas) == ():
         blocks = [model_block(tenant, ask, replicas, model) for model in tenancy.models_for(ask)]
         block = next((candidate for candidate in blocks if candidate is not None), None)
@@ -212,12 +223,14 @@ def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, r
         if block is not None:
             return block
     if type(ask) is RoleRequest:
-        return model_combinations(tenancy, ask, replicas, lambda name, n: exceeded_limit(tenant, name, n))[1]
-    blocks = [
-        exceeded_limit(tenant, MODEL_PREFIX + model, requested["gpus"])
-        for model in (tenancy.models_for(ask) if ask.gpu_count else ())
-    ]
-    return next((block for block in blocks if block is not None), None) if all(blocks) else None
+        _, block = model_combinations(tenancy, ask, replicas, lambda name, n: exceeded_limit(tenant, name, n))
+        return block
+    if not ask.gpu_count:
+        return None
+    blocks = [exceeded_limit(tenant, MODEL_PREFIX + model, requested["gpus"]) for model in tenancy.models_for(ask)]
+    if blocks and all(blocks):  # Every GPU model that the gang could use is blocked.
+        return blocks[0]
+    return None
 
 
 def exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
