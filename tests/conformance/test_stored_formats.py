@@ -498,3 +498,13 @@ def test_format_10_rebuilds_the_same_copies_from_stored_lists(tmp_path: Path) ->
             assert sha256(msgspec.json.encode(live.dag.spec)).hexdigest()[:16] == "f32bdca90bed2637"
 
     asyncio.run(job())
+
+
+def test_format_10_stores_read_only_inputs(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, "10-read-only")) as store:
+            assert await check(store) == []
+            live = State.load(await store.read_workflow(1)).workflows[1]
+            assert live.dag.tasks["score"].read_only_inputs == ("model", "parts/0")
+
+    asyncio.run(job())

@@ -67,7 +67,8 @@ class Case(NamedTuple):
             "artifacts": {"out": {"path": self.artifact, "store": True}},
         }
         if self.input:
-            task["inputs"] = {self.input: f"${{{{ tasks.base.artifacts.i{list(INPUTS).index(self.input)}.uri }}}}"}
+            uri = f"${{{{ tasks.base.artifacts.i{list(INPUTS).index(self.input)}.uri }}}}"
+            task["inputs"] = {self.input: {"uri": uri, "read_only": self.has_code}}  # It must be copied either way.
         return task | ({"files": {self.file: "file"}} if self.file else {}) | (GANG if self.gang > 1 else {})
 
 

@@ -129,7 +129,10 @@ class Training:
             "env": {**fields["env"], "TRAINING_MONITOR": self.address, "OPENBLAS_NUM_THREADS": "1"},
             "gang": self.site.nodes_count,
             "resources": NODE,
-            "inputs": {"out/model": "${{ tasks.init.artifacts.model.uri }}"},
+            "inputs": {
+                "out/model": "${{ tasks.init.artifacts.model.uri }}",
+                "reference": {"uri": "${{ tasks.init.artifacts.model.uri }}", "read_only": True},
+            },
             "checkpoint": {"path": "out", "grace": "1m"},
             "retry": {"max": retries, "backoff": "100ms", "max_backoff": "100ms"},
         }
