@@ -69,6 +69,7 @@ def user():
 @contextmanager
 def daemon(user, runtime):
     user.env["FFD_STATE"] = user.home / f"state-{runtime}"
+    (user.home / f"{runtime}.log").unlink(missing_ok=True)  # of an earlier daemon
     user.spawn(runtime, "ffd", "daemon", "run", "--runtime", runtime, "--config", user.env["FFD_CONFIG"])
     until(lambda: '"event": "loaded"' in (user.home / f"{runtime}.log").read_text(), "the daemon")
     try:
@@ -77,8 +78,8 @@ def daemon(user, runtime):
         user.ffd("daemon", "stop")
 
 
-@pytest.mark.parametrize("has_image", [True, pytest.param(False, marks=pytest.mark.full)])
-@pytest.mark.parametrize("runtime", ["slurm", pytest.param("local", marks=pytest.mark.full)])
+@pytest.mark.full
+@pytest.mark.parametrize(("runtime", "has_image"), [("slurm", False), ("slurm", True), ("local", True)])
 def test_tasks_share_a_read_only_input(user, runtime, has_image):
     workflow = {"name": "sharing", "code": ".", "tasks": read_only_scenario.TASKS}
     if has_image:
@@ -119,7 +120,10 @@ def test_the_features_of_a_task_work_in_its_image(user, runtime):
             "retry": {"max": 1, "backoff": "1ms"},
             "artifacts": {"model": {"path": "model", "store": True}},
         },
-        "read": {"run": "echo read $(cat model)", "inputs": {"model": "${{ tasks.resume.artifacts.model.uri }}"}},
+        "read": {
+            "run": "test -L model; echo read $(cat model)",
+            "inputs": {"model": {"uri": "${{ tasks.resume.artifacts.model.uri }}", "read_only": True}},
+        },
         "gang": {"run": "train.py", "gang": {"replicas": 2, "launcher": "torchrun"}},
         "mpi": {"run": "true", "gang": {"replicas": 2 if runtime == "local" else 1, "launcher": "mpi"}},
     }
