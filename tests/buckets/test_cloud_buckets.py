@@ -278,8 +278,8 @@ def test_a_reader_gets_exactly_the_artifact(kind, started, tokens, tmp_path, mon
     tasks = {
         "write": {"run": "mkdir -p d/y; printf 3 >d/x; printf 4 >d/y/z", "artifacts": {"d": {"path": "d", "to": uri}}},
         "read": {
-            "run": 'test "$(cat in/x in/y/z)" = 34; test ! -e in/stale',
-            "inputs": {"in": "${{ tasks.write.artifacts.d.uri }}"},
+            "run": 'test "$(cat in/x in/y/z)" = 34; test ! -e in/stale; test -L in',
+            "inputs": {"in": {"uri": "${{ tasks.write.artifacts.d.uri }}", "read_only": True}},
         },
     }
     daemon = RealDaemon(tmp_path / "state", "--config", "ffd.toml")
