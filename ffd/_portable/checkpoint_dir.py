@@ -28,6 +28,7 @@ from typing import NamedTuple
 from ffd.errors import Refusal
 
 INCOMING, REPLACING, COMPLETE = ".ffd-incoming.", ".ffd-replacing", ".ffd-complete"
+KEPT_SUFFIX, KEPT_PREFIX, KEPT_ELSEWHERE = "-kept", ".ffd-kept-", "elsewhere"  # see `ffd._runner.kept.keeper`
 MAX_DIRECTORIES_COUNT = 10_000  # directories that are searched for a link that the program has moved or copied
 
 

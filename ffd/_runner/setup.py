@@ -58,6 +58,12 @@ class Plan(TypedDict, total=False):
     lead_rank: int  # with gang roles, the first rank of the first role that is not a service
     service: ServicePlan  # set if the replica's gang role is a service
     dns_delay_s: float  # set if a service's host name appears in DNS only about this long after its start
+    each: str  # `checkpoint.each`
+    each_generation: int  # changes when the task starts over
+    each_dir: str  # another path to the checkpoint directory, on the same mount as `kept_dir`
+    kept_dir: str  # the runtime's directory for the links to the checkpoints, if it has one
+    kept_bytes: int  # the limit for their total size
+    read_checkpoint: list[str]  # the path and digest of the checkpoint that is the item's value
 
 
 class StagingError(Exception):

@@ -113,6 +113,12 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     reader = cleanup.enter_context(closing(_metrics_reader(setup))) if "metrics" in plan else None
     leftovers = {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
     progress = ProgressWatch(setup)
+    _verify_checkpoint(setup, "after it was saved")
+    reporter = None
+    if "each" in plan and setup.rank == 0:
+        from ffd._runner.kept.watch import CheckpointReporter
+
+        reporter = CheckpointReporter(setup)
     if "service" not in plan:
         setup.daemon.wait_for_gang("ready")
     cleanup.enter_context(sending_keepalives(setup))
@@ -120,7 +126,11 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
         redirections = reader.redirections if reader else []
         forwards_stop = plan.get("forwards_stop", False)
         run = partial(_run, program, command, env, forwards_stop, artifacts, failure_store, redirections)
+        if reporter is not None:
+            run = partial(reporter.run, run)
         code, was_stopped = _run_service(setup, run) if "service" in plan else run()
+    if not was_stopped:
+        _verify_checkpoint(setup, "while the task ran")
     add_unchanged_copies(setup)
     last_values = reader.finish(has_succeeded=code == 0) if reader else []
     if not (code or was_stopped):
@@ -152,6 +162,14 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
         with failing_as("cannot write $FFD_OUTPUT"):
             append_lines(output, lines)
     return code
+
+
+def _verify_checkpoint(setup: Setup, when: str) -> None:
+    if "read_checkpoint" in setup.plan:
+        from ffd._runner.kept.files import verify
+
+        path, digest = setup.plan["read_checkpoint"]
+        verify(path, digest, when)
 
 
 def _metrics_reader(setup: Setup) -> MetricsReader:

@@ -63,6 +63,7 @@ def describe_task(page: TaskPage, items: list[ItemPage], now_ms: int) -> Facts:
             *time_facts(page.time, is_sum=page.item_count > 1),
             ("Progress", "" if page.fanout or not items else formatting.progress(items[0].progress)),
             *([] if page.fanout or not items else _activity(items[0], f"{page.workflow}/{page.name}", now_ms)),
+            ("Kept checkpoints", terminal.size(page.kept_checkpoints_bytes) if page.kept_checkpoints_bytes else ""),
             ("Items", formatting.counts(page.counts) if page.fanout else ""),
             ("Outputs", pairs(page.outputs)),
             ("Cached from", formatting.reused(page)),

@@ -155,6 +155,8 @@ class WorkflowTracker:
             return self._item(event)
         if event.type in ("task.opened", "task.ended"):
             return self._task(event)
+        if event.type == "task.extended":
+            return self._extend(event)
         if event.type in ("task.unapproved", "task.approved"):
             return self._approval(event)
         if event.type == "attempt.outputs" and (event.data.get("warning") or "").startswith(LOST_PROGRESS):
@@ -263,6 +265,15 @@ class WorkflowTracker:
         self._index_by_state(row, event.at_ms, state)
         cause = row.cause if state == "failed" else _cause(event.data)
         return [Change(state, row, -1, row.attempt, row.reused if state == "succeeded" else "", cause)]
+
+    def _extend(self, event: PublicEvent) -> list[Change]:
+        row = self._row(event.task)
+        added_count = event.data["item_count"] - row.item_count
+        row.item_count += added_count
+        row.counts["ready"] = row.counts.get("ready", 0) + added_count
+        self._add("ready", added_count)
+        self._index_by_state(row, event.at_ms)
+        return [Change("open", row, detail=f"{row.item_count} items")]
 
     def _item(self, event: PublicEvent) -> list[Change]:
         row, item = self._row(event.task), event.item or 0

@@ -140,6 +140,9 @@ EVENT_FORMATTERS: dict[type, Callable[[Any], str]] = {
     ev.PriorityChanged: lambda e: f"priority set to {e.priority}{_by(e.by)}",
     ev.ApprovalAsked: lambda e: f"{e.task} is waiting for approval from {any_of(e.approvers)}",
     ev.TaskApproved: lambda e: f"{e.task} approved{_by(e.by)}{f': {e.reason}' if e.reason else ''}",
+    ev.CheckpointListed: lambda e: f"{e.task} saved {e.checkpoint.name}",
+    ev.CheckpointsReleased: lambda e: f"{e.task} released {len(e.positions)} of its kept checkpoints",
+    ev.ItemsAdded: lambda e: f"{e.task} now has {e.item_count} items",
     ev.TaskOpened: lambda e: f"{e.task} is ready with {e.item_count} item{'' if e.item_count == 1 else 's'}",
     ev.TaskEnded: lambda e: (
         f"{e.task} failed: {e.failed_task} failed" if e.failed_task else _with_cause(f"{e.task} {e.state}", e.cause)

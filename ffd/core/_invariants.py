@@ -22,6 +22,7 @@ from ffd.core._scheduler.cycle import plan
 from ffd.core._scheduler.review import has_unreviewed_changes
 from ffd.core._state.apply import State
 from ffd.core._workflow.dag import is_met
+from ffd.core._workflow.kept_checkpoints import awaits_checkpoints
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.model import ALLOCATED_STATES, TERMINAL, Attempt, AttemptId, Item
 from ffd.core.spec import WHOLE_MILLIS, Task
@@ -208,9 +209,9 @@ def _check_open_task(
             f"S7 {label} counts {task.left} unfinished, {task.failed} failed and {task.cancelled} cancelled items, "
             f"but its item states are {dict(states)}"
         )
-    if not remaining:
+    if not remaining and not awaits_checkpoints(live, task):
         yield f"L2 {label} is still open although all its items have ended"
-    if task.unmet:
+    if task.unmet > bool(task.vertex.producer):
         yield f"S21 {label} is open although {task.unmet} of its dependencies are not satisfied"
     if task.vertex.spec.approve and task.row.approval is None:
         yield f"S28 {label} is open without the required approval"
@@ -259,6 +260,8 @@ def _check_unapproved_task(
 def _check_ended_task(task: LiveTask, label: str) -> Iterator[str]:
     states = Counter(item.state for item in task.items)
     expected = "failed" if states["failed"] else "cancelled" if states["cancelled"] else "succeeded"
+    if task.vertex.producer and task.unmet:
+        expected = "cancelled"
     if any(state not in TERMINAL for state in states):
         yield f"S10 {label} is {task.row.state} but has unfinished items: {dict(states)}"
     elif task.items and task.row.state != expected and not task.lacks_approval:

@@ -2,7 +2,7 @@
 
 Each table maps (state, trigger) to the next state, and a missing key is an illegal transition. A trigger is an event
 name, with a suffix if the event can lead to several states, e.g. `WorkflowReopened.waiting`. Only a manual retry
-(`WorkflowReopened`, `ItemsRequeued`) leaves a terminal state.
+(`WorkflowReopened`, `ItemsRequeued`) or a superseded checkpoint leaves a terminal state.
 
 Only `State.apply` calls `advance`. The diagrams in docs/reference/lifecycles.md are generated from these tables.
 """
@@ -57,6 +57,7 @@ TASK: Final[dict[tuple[str, str], TaskState]] = {
     ("succeeded", "WorkflowReopened.open"): "open",  # it continues from its checkpoints
     ("failed", "ItemsRequeued.open"): "open",
     ("cancelled", "ItemsRequeued.open"): "open",
+    ("succeeded", "ItemsRequeued.open"): "open",  # the task whose checkpoints it reads runs again
     ("skipped", "ItemsRequeued.waiting"): "waiting",
     ("cancelled", "ItemsRequeued.waiting"): "waiting",
     ("failed", "ItemsRequeued.waiting"): "waiting",  # its `when` or `foreach` could not be evaluated
@@ -85,6 +86,12 @@ ITEM: Final[dict[tuple[str, str], ItemState]] = {
     ("backoff", "ItemReady"): "ready",
     ("backoff", "ItemEnded.failed"): "failed",
     ("backoff", "ItemEnded.cancelled"): "cancelled",
+    ("ready", "ItemEnded.skipped"): "skipped",  # its checkpoint was superseded, or is not kept
+    ("ended", "ItemEnded.skipped"): "skipped",
+    ("backoff", "ItemEnded.skipped"): "skipped",
+    ("succeeded", "ItemEnded.skipped"): "skipped",
+    ("failed", "ItemEnded.skipped"): "skipped",
+    ("cancelled", "ItemEnded.skipped"): "skipped",
     ("failed", "WorkflowReopened"): "ready",
     ("cancelled", "WorkflowReopened"): "ready",
     ("failed", "ItemsRequeued"): "ready",

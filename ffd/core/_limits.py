@@ -29,3 +29,4 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     learnt_durations_count: int = 10_000  # tasks with a duration estimate; the oldest estimate is evicted first
     tenants_count: int = 10_000  # tenants that are declared or have unfinished work; each level of a path counts
     checkpoint_bytes: int = 1 << 20  # JSON size of the checkpoint value that a task reports
+    kept_checkpoints_bytes: int = 4 << 40  # the checkpoints that `checkpoint.each` keeps for one task

@@ -33,6 +33,7 @@ from ffd.core._handlers import (
     timers,
 )
 from ffd.core._handlers.cancel_item import cancel_item
+from ffd.core._handlers.checkpoint_readers import checkpoints_scanned
 from ffd.core._handlers.drop_results import drop_results
 from ffd.core._handlers.failure_artifacts import artifacts_stored, program_failed
 from ffd.core._handlers.idle_gpus import gpus_idle
@@ -81,6 +82,7 @@ HANDLE: dict[type, Stage] = {
     reports.ReplicaSetUp: report_handlers.replica_set_up,
     reports._ProgressUnsaved: progress_unsaved,
     reports._CheckpointFound: progress.checkpoint_found,
+    reports._CheckpointsScanned: checkpoints_scanned,
     reports._NvlinkUnavailable: nvlink_unavailable,
     reports._ProgramFailed: program_failed,
     reports._FailureArtifactsStored: artifacts_stored,

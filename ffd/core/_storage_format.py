@@ -42,6 +42,7 @@ Format versions:
    and a checkpoint in the run directory. Rows in format 8 need no migration.
 10. Rows in format 9 need no migration. It adds:
     * Tasks that need their usual GPU model on Slurm, and the backoff that records this.
+    * `checkpoint.each`: the events `CheckpointListed`, `CheckpointsReleased` and `ItemsAdded`, and skipped items.
     * Tasks of the kind `sbatch`.
     * Inputs with `read_only`.
     * Sub-workflows that fan out over a list that a task computes, or that have `max_parallel`. A workflow stores

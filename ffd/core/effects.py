@@ -67,6 +67,9 @@ class Staging(msgspec.Struct, frozen=True, gc=False):
     progress_ms: int = 0  # `scheduling.progress_ms` if the task has `checkpoint`
     optional_checkpoint: tuple[str, ...] = ()  # the names in `stored` that have that field
     read_only_inputs: tuple[str, ...] = ()  # the paths in `inputs` that tasks may share
+    each: str = ""  # `checkpoint.each`
+    kept_bytes: int = 0  # with `each`, `limits.kept_checkpoints_bytes`
+    read_checkpoint: tuple[str, ...] = ()  # the path and digest of the checkpoint that is the item's value
 
     @property
     def is_private(self) -> bool:
@@ -177,6 +180,7 @@ class Launch(Effect, frozen=True, gc=False):
     # The variables from which the task inherits in place of the daemon's, if any. They are added like `secret_values`.
     submitter_env: dict[str, str] = {}
     is_sbatch: bool = False  # `argv` has the arguments of sbatch (`Capabilities.runs_sbatch`)
+    kept_dirs: tuple[str, ...] = ()  # the directories in which upstream tasks keep checkpoints (`checkpoint.each`)
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
         """Return the task's `checkpoint.path`, given the value of its $FFD_RUN_DIR."""

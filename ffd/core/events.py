@@ -31,6 +31,7 @@ from ffd.core.model import (
     _Expansions,
     _FailureArtifact,
     _FirstStep,
+    _KeptCheckpoint,
     _Progress,
 )
 from ffd.core.spec import Request, Resources, Spec
@@ -285,6 +286,32 @@ class TaskOpened(Event, frozen=True, gc=False):
     task: str
     item_count: int
     foreach: list[Any] | None
+
+
+class CheckpointListed(Event, frozen=True, gc=False):
+    """A task with `checkpoint.each` saved a checkpoint, which replaces those at the positions `superseded`."""
+
+    workflow: int
+    task: str
+    checkpoint: _KeptCheckpoint
+    superseded: tuple[int, ...]
+
+
+class CheckpointsReleased(Event, frozen=True, gc=False):
+    """No task needs these kept checkpoints any more."""
+
+    workflow: int
+    task: str
+    positions: tuple[int, ...]
+
+
+class ItemsAdded(Event, frozen=True, gc=False):
+    """An open task got one more `foreach` value, and now has `item_count` items."""
+
+    workflow: int
+    task: str
+    item_count: int
+    value: dict[str, Any]
 
 
 class ItemsRequeued(Event, frozen=True, gc=False):
@@ -559,10 +586,13 @@ class ItemQueued(Event, frozen=True, gc=False):
 
 
 class ItemEnded(Event, frozen=True, gc=False):
-    """A task instance (item) succeeded, failed or was cancelled. Only a manual retry can run it again."""
+    """A task instance (item) succeeded, failed or was cancelled. Only a manual retry can run it again.
+
+    An item is skipped, even after it has ended, if its checkpoint is superseded or not kept. That is final.
+    """
 
     attempt: AttemptId
-    state: Outcome
+    state: Literal["succeeded", "failed", "cancelled", "skipped"]
     cause: Cause | None
     result: Result | None = None  # the cached result, if the item succeeded through a cache hit
 
@@ -790,6 +820,9 @@ AnyEvent = (
     | TtlChanged
     | RemovalRequested
     | TaskOpened
+    | CheckpointListed
+    | CheckpointsReleased
+    | ItemsAdded
     | TaskEnded
     | ItemAdmitted
     | AttemptLaunching

@@ -21,8 +21,9 @@ from ffd.core.spec import Request, Resources
 WorkflowState = Literal["accepted", "running", "suspended", "succeeded", "failed", "cancelled"]
 TaskState = Literal["waiting", "unapproved", "open", "succeeded", "failed", "skipped", "cancelled"]
 ItemState = Literal[
-    "ready", "admitted", "launching", "running", "stopping", "ended", "backoff", "succeeded", "failed", "cancelled"
-]
+    "ready", "admitted", "launching", "running", "stopping", "ended", "backoff", "succeeded", "failed", "cancelled",
+    "skipped",
+]  # fmt: skip
 Outcome = Literal["succeeded", "failed", "cancelled"]
 CauseKind = Literal[
     # Task failures, which count against the task's retry limit.
@@ -53,6 +54,7 @@ ALLOCATED_STATES: frozenset[str] = frozenset({"admitted", "launching", "running"
 # because a fan-out keeps making progress when one of its items is preempted or times out.
 STATE_PRECEDENCE: tuple[ItemState, ...] = (
     "running", "stopping", "launching", "admitted", "ended", "backoff", "ready", "failed", "cancelled", "succeeded",
+    "skipped",
 )  # fmt: skip
 
 
@@ -507,6 +509,20 @@ class _Skip(msgspec.Struct, frozen=True, array_like=True, gc=False):
     survivors: tuple[int, ...] | None  # the items that keep their checkpoint directory; None means all
 
 
+class _KeptCheckpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """A checkpoint that `checkpoint.each` has found (see `_workflow.kept_checkpoints`)."""
+
+    id: str  # differs for each save, also under the same name
+    name: str
+    step: int
+    saved_at_ms: int
+    path: str = ""  # where tasks read it; empty if it was not kept
+    digest: str = ""  # of its files' names, sizes and times
+    size_bytes: int = 0  # 0 if it has no links
+    skip_reason: str = ""  # set if it was superseded or not kept
+    is_released: bool = False  # its links may be deleted
+
+
 class Task(msgspec.Struct, omit_defaults=True, gc=False):
     """The stored state of one task in a workflow. A task is not written to the store until a field changes."""
 
@@ -534,6 +550,7 @@ class Task(msgspec.Struct, omit_defaults=True, gc=False):
     is_continued: bool = False  # a manual retry continued it from its checkpoints, so it bypasses the result cache
     has_needed_attention: bool = False  # spares views a search through the items of all other tasks
     needs_usual_model: bool = False  # an item failed on another GPU model (see `_cluster.substitute_gpus`)
+    checkpoints: tuple[_KeptCheckpoint, ...] = ()  # in the order of their reports
 
 
 class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -195,6 +195,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
         use: The measured use of the latest attempt. None for a fan-out, and if nothing was measured.
         roles: The gang roles, in the order of their ranks. For a fan-out, they have no `nodes` or `use`.
         fewest_replicas: The smallest gang of a fan-out whose items differ in size, or 0. `replicas` is the largest.
+        kept_checkpoints_bytes: The size of the checkpoints that `checkpoint.each` keeps for other tasks.
     """
 
     workflow: str  # handle
@@ -222,6 +223,7 @@ class TaskPage(Page, frozen=True, kw_only=True):
     use: UsePage | None = None
     roles: tuple[GangRolePage, ...] = ()
     fewest_replicas: int = 0
+    kept_checkpoints_bytes: int = 0
 
 
 class AttemptPage(Page, frozen=True, kw_only=True):

@@ -10,7 +10,18 @@ from typing import Any, Literal
 
 import msgspec
 
-from ffd.core.model import AttemptId, Node, NodePool, Place, RuntimeQuota, Timer, _AttemptUse, _Attention, _BatchPool
+from ffd.core.model import (
+    AttemptId,
+    Node,
+    NodePool,
+    Place,
+    RuntimeQuota,
+    Timer,
+    _AttemptUse,
+    _Attention,
+    _BatchPool,
+    _KeptCheckpoint,
+)
 
 
 class Report(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -55,6 +66,14 @@ class _CheckpointFound(Report, frozen=True, gc=False):
 
     attempt: AttemptId
     age_ms: int
+
+
+class _CheckpointsScanned(Report, frozen=True, gc=False):
+    """The task wrapper has `found` a match of `checkpoint.each`, or only asks which checkpoints it may release."""
+
+    attempt: AttemptId
+    found: _KeptCheckpoint | None = None
+    is_rescan: bool = False  # the checkpoint was there before the program started
 
 
 class _NvlinkUnavailable(Report, frozen=True, gc=False):
@@ -312,6 +331,7 @@ AnyReport = (
     | ReplicaSetUp
     | _ProgressUnsaved
     | _CheckpointFound
+    | _CheckpointsScanned
     | _NvlinkUnavailable
     | _ProgramFailed
     | _FailureArtifactsStored

@@ -235,6 +235,8 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     path: Text = ""  # if empty, the runtime chooses a directory
     grace_ms: int = 30_000  # time to save a checkpoint after the attempt is asked to stop
     is_in_run_dir: bool = False  # `path` starts with $FFD_RUN_DIR, which the runtime expands; never set before 0.5.0
+    each: str = ""  # the pattern for the last file of each checkpoint, if other tasks can read the checkpoints
+    keeps_all: bool = False  # a later task may read any of them, so a reader's success does not release one
 
 
 class Volume(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -344,6 +346,11 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     pause_on_nan: bool = False
     result_types: dict[str, str] = {}  # on a join task, the type in expressions of each of `SubworkflowCopy.results`
     read_only_inputs: tuple[str, ...] = ()  # the paths that follow `INPUT` in `env`, of the inputs with `read_only`
+    follows_checkpoints: bool = False  # `foreach` is `tasks.T.checkpoints`, and the task gains items while T runs
+
+    @property
+    def _lists_checkpoints(self) -> bool:
+        return self.checkpoint is not None and bool(self.checkpoint.each)
 
     @property
     def is_fanout(self) -> bool:
@@ -371,6 +378,8 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     def is_staged(self) -> bool:
         """Whether the task's own definition needs the task wrapper. See `core._workflow.staging`."""
         if self.retry.window_ms:  # The wrapper watches the checkpoint directory.
+            return True
+        if self.follows_checkpoints or self._lists_checkpoints:
             return True
         if self.role_programs and any(
             role.is_service or PYTHON_LOCK in self.role_programs[role.name].env for role in self.gang.roles

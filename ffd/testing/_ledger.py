@@ -291,7 +291,7 @@ class Ledger:
             unfinished = [
                 n.task for n in self._tasks(e.workflow)[name].needs if (e.workflow, n.task) not in self._finished
             ]
-            if unfinished:
+            if unfinished and unfinished != [self._producer(e.workflow, name)]:
                 yield f"S21 {name} of workflow {e.workflow} was reopened before its dependencies {unfinished} finished"
 
     def _requeued(self, e: ev.ItemsRequeued) -> Iterator[str]:
@@ -301,7 +301,10 @@ class Ledger:
         reopened = [name for name in (*e.items, *e.waiting) if self._finished.pop((e.workflow, name), "")]
         for name, task in self._tasks(e.workflow).items():
             is_waiting = name in e.waiting or live.tasks[name].row.state == "waiting"
-            if any(need.task in reopened for need in task.needs) and (live.tasks[name].items or not is_waiting):
+            needs = [need.task for need in task.needs]
+            if live.tasks[name].row.state == "open" or name in e.items:
+                needs = [need for need in needs if need != self._producer(e.workflow, name)]
+            if any(need in reopened for need in needs) and (live.tasks[name].items or not is_waiting):
                 yield f"S10 {name} of workflow {e.workflow} has acted on the end of a task that runs again"
         for name in e.waiting:
             self._transitions.pop((e.workflow, name, live.row.round), None)
@@ -318,6 +321,10 @@ class Ledger:
     def _tasks(self, workflow: int) -> dict[str, Task]:
         spec = self._spec(workflow)
         return {task.name: task for task in (*spec.tasks, *spec.finally_tasks)}
+
+    def _producer(self, workflow: int, name: str) -> str:
+        """Return the dependency whose checkpoints the task reads while both run, or ""."""
+        return self._dags[workflow].vertices[name].producer if workflow in self._dags else ""
 
     def _is_finally(self, workflow: int, name: str) -> bool:
         return any(task.name == name for task in self._spec(workflow).finally_tasks)
@@ -340,7 +347,7 @@ class Ledger:
                 f"after workflow {e.workflow} was aborted as {self._aborted[e.workflow]}"
             )
         for need in self._tasks(e.workflow)[e.task].needs:
-            if not self._is_met(e.workflow, need):
+            if not self._is_met(e.workflow, need) and need.task != self._producer(e.workflow, e.task):
                 state = self._finished.get((e.workflow, need.task), "unfinished")
                 yield f"S21 {e.task} of workflow {e.workflow} became runnable although its dependency {need} is {state}"
         if self._is_finally(e.workflow, e.task):

@@ -114,6 +114,7 @@ def test_every_task_field_is_hashed_or_explicitly_excluded() -> None:
         "preemptible",
         "stored_on_failure",
         "optional_checkpoint",
+        "follows_checkpoints",  # Such a task is not cached.
         "pause_on_nan",
         "read_only_inputs",
         "result_types",  # Only joins have it, and they are not cached.

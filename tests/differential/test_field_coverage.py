@@ -32,6 +32,7 @@ EXEMPT = {
         Role.command Role.args Role.call Role.with Role.launcher Role.image Role.python Role.files Role.secrets
     """,
     "needs Slurm, where test_real_sbatch_tasks.py puts it in random workflows": "Task.sbatch",
+    "needs a program that saves over time, as in test_checkpoint_equivalence.py": "Checkpoint.each",
     "has only one value": "Gang.on_failure",
     "is recorded as written, and never read": "Artifact.uri",
     "needs hardware that the simulated nodes lack": "Resources.mig Mig",

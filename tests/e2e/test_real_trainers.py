@@ -40,6 +40,15 @@ OTHER_TASKS = """\
     inputs: {model: "${{ tasks.train.artifacts.model.uri }}"}
     run: test -s model/model.safetensors
 """
+# Waits for the test, and gives the best score to step 10, which the Trainer deletes first.
+EVAL = """
+import json, os, sys, time
+while not os.path.exists(os.environ["ORDERS"] + "/evaluate"):
+    time.sleep(0.1)
+assert os.path.getsize(sys.argv[1] + "/model.safetensors")
+print(-json.load(open(sys.argv[1] + "/trainer_state.json"))["global_step"])
+"""
+EXPORT = "import os, shutil, sys; shutil.copy(sys.argv[1] + '/model.safetensors', os.environ['ORDERS'])"
 
 
 class Run:
@@ -165,6 +174,51 @@ def test_the_trainer_recipe_gets_through_each_incident(daemon: RealDaemon, tmp_p
     run.finish()
     assert run.after(91)["lr"] > run.after(89)["lr"]
     assert [attempt[0]["step"] for attempt in run.steps()] == [0, 10, 20, 30, 40, 50, 60, 70, 81, 90]
+
+
+def test_each_checkpoint_of_the_trainer_gets_one_score(daemon: RealDaemon, tmp_path: Path) -> None:
+    run = trainer_run(daemon, tmp_path)
+    (tasks,) = [body for _, _, body in FENCE.findall(GUIDE.read_text()) if "tasks.train.checkpoints" in body]
+    env = trainer_env() | {"ORDERS": str(run.orders)}
+    run.edit("tasks:\n", f"defaults: {json.dumps({'env': env})}\ntasks:\n{tasks}\n")
+    run.edit("checkpoint: {path: out}", re.findall(r"`(checkpoint: .*each.*?)`", GUIDE.read_text())[0])
+    run.edit("--save_total_limit 5", "--save_total_limit 1")
+    run.edit("window: 6h", "window: 6h, max: 3")
+    run.edit("steps: 90", "steps: 40")
+    (run.project / "eval.py").write_text(EVAL)
+    (run.project / "export.py").write_text(EXPORT)
+
+    def items() -> list[dict[str, Any]]:
+        return json.loads(run.ffd("items llm/eval -o json"))
+
+    def pass_save(order: str, count: int) -> None:
+        """Wait for a checkpoint's item, because this model would reach its next save within a second."""
+        run.reach(order)
+        eventually(lambda: len(items()) == count, timeout_s=WAIT_S)
+        (run.orders / f"{order}.taken").unlink()
+
+    run.order("11.hang", "20.cut", "21.hang", "31.hang")
+    run.ffd("submit llm.yaml")
+    pass_save("11.hang", 1)
+    run.reach("20.cut")
+    run.daemon.kill()
+    anyio.run(run.daemon.start)
+    pass_save("21.hang", 2)
+    run.reach("31.hang")
+    run.order("evaluate")
+    eventually(lambda: [each["state"] for each in items()] == ["succeeded"] * 3, timeout_s=WAIT_S)
+
+    directory = Path(re.findall("checkpoints: (.+)", run.ffd("restart llm/train --pause"))[0])
+    shutil.rmtree(directory / "checkpoint-30")
+    shutil.copytree(items()[0]["values"]["item"]["path"], directory / "checkpoint-10")
+    best = (directory / "checkpoint-10/model.safetensors").read_bytes()
+    run.order("22.hang", "32.hang")
+    run.ffd("resume llm")
+    pass_save("22.hang", 4)
+    pass_save("32.hang", 5)
+    run.finish()
+    assert [each.get("outputs", {}).get("score") for each in items()] == [-10, None, None, -20, -30, -40]
+    assert (run.orders / "model.safetensors").read_bytes() == best
 
 
 def check_automatic_recovery(run: Run) -> None:

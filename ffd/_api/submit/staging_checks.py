@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from ffd._api.engine import Engine
+from ffd._api.submit.capability_warnings import required_claim
 from ffd._api.submit.local_files import local_files
 from ffd.core._document.staging import STORED_URI
 from ffd.core._roles import LED_LAUNCHERS, all_role_tasks
@@ -33,6 +34,7 @@ class StagingNeeds(NamedTuple):
         has_roles: Whether any task has gang roles.
         staged_task: With `is_staged`, the name of the first such task.
         has_sbatch: Whether any task submits a job script.
+        missing_claim: The Kubernetes setting that `checkpoint.each` needs and the daemon lacks, or "".
     """
 
     is_staged: bool
@@ -42,10 +44,13 @@ class StagingNeeds(NamedTuple):
     has_roles: bool = False
     staged_task: str = ""
     has_sbatch: bool = False
+    missing_claim: str = ""
 
 
 def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
-    whole = [task for task in spec.tasks + spec.finally_tasks if task.env or task.role_programs]
+    whole = [
+        task for task in spec.tasks + spec.finally_tasks if task.env or task.role_programs or task._lists_checkpoints
+    ]
     tasks = all_role_tasks(whole)
     uris = {
         uri: f"the input {name.removeprefix(INPUT)} of task {task.name}"
@@ -63,7 +68,10 @@ def staging_needs(spec: Spec, capabilities: Capabilities) -> StagingNeeds:
     staged_task = next((task.name for task in whole if task.is_staged), "")
     has_roles = any(task.role_programs for task in whole)
     has_sbatch = any(task.kind == "sbatch" for task in spec.tasks + spec.finally_tasks)
-    return StagingNeeds(bool(staged_task), uris, warnings, code_warnings, has_roles, staged_task, has_sbatch)
+    has_claim = {"": True, "checkpoint_claim": capabilities.keeps_checkpoints, "run_claim": capabilities.has_run_dir}
+    claims = [required_claim(task) for task in whole if task._lists_checkpoints]
+    missing = next((claim for claim in claims if not has_claim[claim]), "")
+    return StagingNeeds(bool(staged_task), uris, warnings, code_warnings, has_roles, staged_task, has_sbatch, missing)
 
 
 def _path_warning(task: Task, capabilities: Capabilities, has_code: bool) -> str:
@@ -118,6 +126,12 @@ async def check_staging(
             code="unsupported",
             hint="submit to a daemon with the local, kubernetes or slurm runtime, or remove the fields that need the "
             "wrapper (see docs/how-to/artifacts.md)",
+        )
+    if needs.missing_claim:
+        raise Refusal(
+            "`checkpoint.each` needs a checkpoint directory that other pods can read",
+            code="unsupported",
+            hint=f"put `checkpoint.path` on a volume, or ask the operator to set kubernetes.{needs.missing_claim}",
         )
     uris = needs.uris | {uri: f"parameter {name}" for name, value in params.items() for uri in _stored_uris(value)}
     if len(uris) > MAX_NAMED_ARTIFACTS:

@@ -145,6 +145,9 @@ def _workflow_text(page: WorkflowPage, tasks: list[TaskPage], events: list[Event
     uses = [row for task in ordered[:TASKS_SHOWN] for row in use_tables.named_uses(task.name, task)]
     text += use_tables.list_section("TASK", uses)
     text += _section("Goodput of tasks with failed attempts", _goodput_table(tasks))
+    keepers = [task for task in tasks if task.kept_checkpoints_bytes][:TASKS_SHOWN]
+    sizes = [f"  {task.name}: {terminal.size(task.kept_checkpoints_bytes)}\n" for task in keepers]
+    text += _section("Kept checkpoints", "".join(sizes))
     warnings = [f"  {terminal.cell(f'{task.name}: {task.warning}')}\n" for task in tasks if task.warning]
     text += _section("Warnings", "".join(warnings[:TASKS_SHOWN]))
     return text + _section("Last events", "".join(f"  {event_commands.event_line(event)}" for event in events))

@@ -117,7 +117,7 @@ def sort_items(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPag
     is_output = any(by in page.outputs for page in pages)
 
     def key(page: ItemPage) -> Any:
-        has_ended = page.state in ("succeeded", "failed", "cancelled")
+        has_ended = page.state in ("succeeded", "failed", "cancelled", "skipped")
         results = page.outputs if is_output and has_ended else outputs_and_metrics(page)
         if by in results:
             return None if results[by] in NON_FINITE else results[by]

@@ -8,6 +8,7 @@
     "unsaved"     records that a restart loses progress        always
     "leading"     remembers the replica's `parts`              always
     "joining"     answers with those of the rank `leader`      that rank has reported "leading" (`_runner.launchers`)
+    "checkpoints" records a match of `checkpoint.each`         always
     "keepalive"   notes that it can hear the task              always
     other text    shows the text in `ffd why`                  always
 
@@ -30,6 +31,7 @@ import re
 from itertools import takewhile
 
 from ffd._daemon.backend import uploads
+from ffd._daemon.backend.kept_checkpoints import answer_scan
 from ffd._daemon.execution.ephemeral import AttemptLiveness
 from ffd._daemon.execution.long_polls import item_key
 from ffd._daemon.leader_term import LeaderTerm
@@ -63,6 +65,8 @@ async def report_phase(
     if phase == keepalive.PHASE:
         term.executor.activity.note_keepalive(attempt)
         return StagingState(True)
+    if phase == "checkpoints":
+        return await answer_scan(term, attempt, parts)
     if phase == _JOINING:
         return await _await_leader(term, attempt, parts.get("leader", ""), wait_s)
     writers = _lead_ranks(term, attempt, running)

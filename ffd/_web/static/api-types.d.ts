@@ -89,7 +89,7 @@ declare namespace Api {
     nodes?: Array<string>; reason?: string; outputs?: Record<string, any>; opened_at_ms?: number;
     started_at_ms?: number; ended_at_ms?: number; cause?: Cause | null; warning?: string; reused_from?: string;
     reused_count?: number; approval?: ApprovalPage | null; time?: TimePage | null; use?: UsePage | null;
-    roles?: Array<GangRolePage>; fewest_replicas?: number; }
+    roles?: Array<GangRolePage>; fewest_replicas?: number; kept_checkpoints_bytes?: number; }
   interface TenantUse { tenant: string; used_millis?: number; entitled_millis?: number | null;
     quota_millis?: number | null; borrowed_millis?: number; }
   interface TimePage { running_ms?: number; starting_ms?: number; waiting_ms?: number; lost_ms?: number;

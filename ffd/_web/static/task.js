@@ -130,6 +130,7 @@ function details({ run, task, item }, program, trackers) {
       ["Failed attempts", Object.entries(time?.failures ?? {}).map(([cause, count]) => `${count} ${cause}`).join(", ")],
       ["Next retry", item?.state === "backoff" && format.timestamp(item.retry_at_ms)],
       ["Last log line", format.ago(item?.activity?.logged_at_ms)],
+      ["Kept checkpoints", Boolean(task.kept_checkpoints_bytes) && format.size(task.kept_checkpoints_bytes)],
       ["Cached from", page.reused_from],
       ["Warning", page.warning],
     ])),

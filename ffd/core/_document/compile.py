@@ -13,6 +13,7 @@ import msgspec
 from msgspec import UNSET
 
 from ffd.core._document.cache import check_caches
+from ffd.core._document.checkpoint_readers import link_readers
 from ffd.core._document.code import MainCode, check_subworkflow_code, read_code
 from ffd.core._document.cycles import check_cycles
 from ffd.core._document.decoding import read_as, read_document
@@ -207,11 +208,14 @@ class _Compiler:
         check_caches(tasks, ("tasks",), self.faults, has_code=self.main_code is not None)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
         results = ResultReader({} if raw.outputs is UNSET else raw.outputs, self.faults, self.limits)
+        sites = [*reader.texts.sites, *results.sites]
+        tasks = link_readers(tasks, sites, ("tasks",), self.faults)
+        final_tasks = link_readers(final_tasks, sites, self._final_path(raw), self.faults)
         subworkflow_reader = self._subworkflow_reader(raw, finals, params)
         subworkflows: dict[str, Subworkflow] = {}
         if subworkflow_reader is not None:
             errors_before = len(self.faults)
-            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, [*reader.texts.sites, *results.sites])
+            tasks, subworkflows = subworkflow_reader.read_all(tasks, raw.tasks, sites)
             self.by_params |= subworkflow_reader.by_params
             if len(self.faults) > errors_before:
                 return None  # Avoid follow-on errors in expressions that read the sub-workflows' outputs.

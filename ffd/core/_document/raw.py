@@ -113,6 +113,7 @@ class RawTimeout(Raw, frozen=True, gc=False):
 class RawCheckpoint(Raw, frozen=True, gc=False):
     path: str | UnsetType = UNSET
     grace: Duration | UnsetType = UNSET
+    each: str | UnsetType = UNSET
 
 
 class RawCache(Raw, frozen=True, gc=False):

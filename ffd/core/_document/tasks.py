@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from ffd.core._document.artifacts import optional_checkpoint, read_artifacts, stored_on_failure, warn_of_shared_path
 from ffd.core._document.cache import read_cache
+from ffd.core._document.checkpoint_readers import read_pattern
 from ffd.core._document.diagnostics import Diagnostics, Path, quote
 from ffd.core._document.interpolation import Site, TextReader
 from ffd.core._document.item_requests import split_request_fields
@@ -404,15 +405,18 @@ class TaskReader:
                 grace_ms = duration_ms(value.grace)
             except InvalidScalar as error:
                 self.faults.add((*path, "grace"), error.message, hint=error.hint)
+        each = ""
+        if value.each is not UNSET:
+            each = read_pattern(value.each, (*path, "each"), self.faults)
         if value.path is UNSET:
-            return Checkpoint("", grace_ms)
+            return Checkpoint("", grace_ms, each=each)
         location = self.texts.text(name, value.path, (*path, "path"))
         literal = location if isinstance(location, str) else " ".join(location.parts[::2])
         if "$" in _RUN_DIR_PREFIX.sub("", literal):
             message = "`checkpoint.path` expands only a leading $FFD_RUN_DIR, so this `$` is part of the name"
             hint = "write the path out, or use an expression such as ${{ params.dir }}"
             self.faults.add((*path, "path"), message, hint=hint, warning=True)
-        return Checkpoint(location, grace_ms, is_in_run_dir=_RUN_DIR_PREFIX.match(literal) is not None)
+        return Checkpoint(location, grace_ms, is_in_run_dir=_RUN_DIR_PREFIX.match(literal) is not None, each=each)
 
     def _outputs(self, value: dict[str, Any], path: Path, kind: str = "output") -> dict[str, Any]:
         if len(value) > self.limits.outputs_count:

@@ -83,6 +83,7 @@ class Scope(msgspec.Struct, frozen=True):
         is_submitted: False if the expression is evaluated at submit time, when only `params` is available.
         fanouts: The tasks that have `foreach` or `matrix`, by name.
         is_request: Whether the expression is part of a per-item resource request, which may read `run.oom_count`.
+        with_checkpoints: The tasks that have `checkpoint.each`.
     """
 
     params: Mapping[str, str] = {}
@@ -94,6 +95,7 @@ class Scope(msgspec.Struct, frozen=True):
     is_submitted: bool = True
     fanouts: Mapping[str, Task] = {}
     is_request: bool = False
+    with_checkpoints: frozenset[str] = frozenset()
 
     @classmethod
     def of_spec(cls, spec: Spec) -> Scope:
@@ -102,6 +104,7 @@ class Scope(msgspec.Struct, frozen=True):
             params=param_types(spec.params),
             tasks={task.name: output_types(task) for task in (*spec.tasks, *spec.finally_tasks)},
             fanouts={task.name: task for task in (*spec.tasks, *spec.finally_tasks) if task.is_fanout},
+            with_checkpoints=frozenset(t.name for t in (*spec.tasks, *spec.finally_tasks) if t._lists_checkpoints),
         )
 
     def for_task(self, task: Task, *, is_final: bool = False) -> Scope:
@@ -156,6 +159,11 @@ class Scope(msgspec.Struct, frozen=True):
             return "string"
         if attribute == "attempts":
             return "int"
+        if attribute == "checkpoints":
+            if task in self.with_checkpoints:
+                return "list<dyn>"
+            hint = "name the last file of each checkpoint there, as in each: 'checkpoint-*/trainer_state.json'"
+            return Problem(f"task `{task}` has no `checkpoint.each`", hint=hint)
         kind, _, output = attribute.partition(".")
         if kind == "succeeded":
             return self._succeeded_type(task, output)

@@ -17,6 +17,7 @@ from ffd.core._expr import ExprError, Meter
 from ffd.core._handlers.add_copies import add_copies
 from ffd.core._handlers.attention import check_ended_attempt
 from ffd.core._handlers.cache_lookup import store_result
+from ffd.core._handlers.checkpoint_readers import open_early, skip_unavailable
 from ffd.core._handlers.item_requests import prepare_items
 from ffd.core._handlers.progress import assess_attempt
 from ffd.core._handlers.recovery import has_failed_on_other_model, is_free_retry, start_recovery
@@ -26,6 +27,7 @@ from ffd.core._workflow.approval_gates import skipped_rejection
 from ffd.core._workflow.dag import is_met
 from ffd.core._workflow.expr_context import evaluate_when, fan_out
 from ffd.core._workflow.input_artifacts import duplicate_path_error
+from ffd.core._workflow.kept_checkpoints import awaits_checkpoints, checkpoint_of
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.outcomes import BLOCKING_OUTCOMES
 from ffd.core._workflow.progress import progress_after
@@ -161,6 +163,8 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     work.emit(ev.TaskOpened(workflow, name, item_count, foreach))
     if item_count == 0:
         work.emit(ev.TaskEnded(workflow, name, "succeeded", None))
+    elif spec.follows_checkpoints:
+        skip_unavailable(work, live, live.tasks[name], range(len(foreach or ())))
 
 
 def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
@@ -189,12 +193,15 @@ def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
 def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     """Decide whether a task instance is finished or must be retried, after its current attempt has ended."""
     attempt, cause = event.attempt, event.cause
+    located = work.state.find(attempt)
+    assert located is not None
+    live, task, item = located
+    if task.vertex.producer and (reason := checkpoint_of(live, task, attempt.item).skip_reason):
+        work.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
+        return
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
         return
-    located = work.state.find(attempt)
-    assert located is not None
-    live, _, item = located
     spec = live.dag.tasks[attempt.task]
     if live.is_aborted(attempt.task):
         work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
@@ -274,11 +281,19 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
             _fail_fast(work, live, attempt.task)
     elif task.vertex.spec.cache is not None and event.state == "succeeded" and event.result is None:
         store_result(work, live, task, attempt)
-    if task.left == 0 and task.row.state == "open":
-        outcome, cause = _task_result(task)
-        if outcome == "succeeded" and (error := duplicate_path_error(live, task)):
-            outcome, cause = "failed", Cause("output", error)
-        work.emit(ev.TaskEnded(attempt.workflow, attempt.task, outcome, cause))
+    _end_task_if_complete(work, live, task)
+
+
+def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
+    if task.left or task.row.state != "open" or awaits_checkpoints(live, task):
+        return
+    outcome, cause = _task_result(task)
+    if task.unmet:  # Later tasks must not take the checkpoints so far for all of them.
+        producer = task.vertex.producer
+        outcome, cause = "cancelled", Cause("need", f"{producer} did not succeed", task=producer)
+    elif outcome == "succeeded" and (error := duplicate_path_error(live, task)):
+        outcome, cause = "failed", Cause("output", error)
+    work.emit(ev.TaskEnded(live.row.id, task.vertex.spec.name, outcome, cause))
 
 
 def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
@@ -297,10 +312,10 @@ def _task_result(task: LiveTask) -> tuple[Outcome, Cause | None]:
 def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
     """Abort a `fail_fast` workflow after a task fails.
 
-    Do nothing if the task is allowed to fail, or if only `finally` tasks remain.
+    Do nothing if the task is allowed to fail or reads checkpoints, or if only `finally` tasks remain.
     """
     cause = live.tasks[task].row.cause
-    if cause is None or live.row.verdict or not live.main_left:
+    if cause is None or live.row.verdict or not live.main_left or live.tasks[task].vertex.producer:
         return
     if live.dag.spec.fail_fast and not live.dag.is_failure_allowed(task):
         work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, replace(cause, task=task), ""))
@@ -317,6 +332,9 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
     ended, end = event.task, live.tasks[event.task].outcome
     for child, ends in live.tasks[ended].vertex.children:
         task = live.tasks[child]
+        if task.vertex.producer:
+            open_early(work, live, task)
+            _end_task_if_complete(work, live, task)
         if task.vertex.awaits_all_needs:
             if not task.unfinished_needs:
                 _evaluate_task(work, live, child, task.vertex.spec.needs)
@@ -346,6 +364,8 @@ def _evaluate_task(work: StepContext, live: LiveWorkflow, name: str, needs: Sequ
     since the last call. If this step has reached its work limit, the decision is postponed to a later step.
     """
     task = live.tasks[name]
+    if task.vertex.producer:
+        open_early(work, live, task)
     if task.row.state != "waiting" or live.is_aborted(name):
         return
     if live.is_finally(name) and not live.row.finalizing:

@@ -264,7 +264,7 @@ def _first_items(
     later: list[str] = []
     for name, _ in partly:
         task_items = live.tasks[name].items
-        if len(task_items) > budget:
+        if len(task_items) > budget or live.tasks[name].vertex.producer:  # A reader may reopen without such items.
             later.append(name)
         else:
             budget -= len(task_items)

@@ -29,6 +29,7 @@ from ffd.core._workflow.artifact_changes import note_changes, sharing_group, ups
 from ffd.core._workflow.dag import has_queue_timer
 from ffd.core._workflow.expr_context import ExprContext
 from ffd.core._workflow.input_artifacts import input_artifacts, upstream_artifact_names
+from ffd.core._workflow.kept_checkpoints import checkpoint_of, upstream_directories
 from ffd.core._workflow.literal_inputs import literal_inputs
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.path_claims import claims_of, secret_path_error
@@ -222,9 +223,25 @@ def _request_for(
         if request.staging is not None and request.staging.stored:
             run_ms, upload_ms = run_timeout_ms(task, running), work.stop_grace_ms(task) - request.grace_ms
             request = replace(request, staging=replace(request.staging, run_ms=run_ms, upload_ms=upload_ms))
+    if live.dag.has_kept_checkpoints:
+        request = _with_kept_checkpoints(work, live, live_task, request)
     if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):
         request = replace(request, inputs=(*request.inputs, *literal))
     return _with_changed_inputs(live, live_task, request) if request.inputs or request.upstream_artifacts else request
+
+
+def _with_kept_checkpoints(
+    work: StepContext, live: LiveWorkflow, task: LiveTask, request: effects.Launch
+) -> effects.Launch:
+    """Add what a task needs to keep the checkpoints of `checkpoint.each`, or to read them."""
+    staging = request.staging
+    settings = task.vertex.spec.checkpoint
+    if staging is not None and settings is not None and settings.each:
+        staging = replace(staging, each=settings.each, kept_bytes=work.state.limits.kept_checkpoints_bytes)
+    if staging is not None and task.vertex.producer:
+        checkpoint = checkpoint_of(live, task, request.attempt.item)
+        staging = replace(staging, read_checkpoint=(checkpoint.path, checkpoint.digest))
+    return replace(request, staging=staging, kept_dirs=upstream_directories(live, request.attempt.task))
 
 
 def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.Launch) -> effects.Launch:

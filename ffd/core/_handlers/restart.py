@@ -72,11 +72,11 @@ def restart(work: StepContext, command: Restart) -> None:
     row, name = live.row, command.task
     warnings = list(_warnings(work, live, command, items))
     grace_ms = work._program_grace_ms(live.dag.tasks[name])
-    held_until_ms = min(restart_keeps_nodes(work.state, live, attempt) for attempt in items)
+    held_until_ms = min([restart_keeps_nodes(work.state, live, attempt) for attempt in items], default=0)
     if needs_other_gpus(live.dag.tasks[name].resources, updated.resources):
         held_until_ms = 0
         warnings.append(f"the replicas of {name} now need more or other GPUs, so it returns to the queue")
-    elif not held_until_ms:
+    elif items and not held_until_ms:
         warnings.append(f"{name} has no recovery hold left, so it returns to the queue")
     for attempt in items:
         hold_for_restart(work, attempt, command.without)
@@ -171,7 +171,8 @@ def _select_items(live: LiveWorkflow, command: Restart) -> Items:
         if item.live is not None and item.live.stop_cause is not None and item.live.stop_cause.kind in FINAL_CAUSES:
             raise Refusal(f"an attempt of {ref} is finishing", code="conflict", hint="wait until it has ended")
         items[AttemptId(live.row.id, name, number, item.number)] = item
-    if not items:
+    updates_reader = command.spec is not None and bool(task.vertex.producer)  # It may be between two checkpoints.
+    if not items and not updates_reader:
         raise Refusal(f"{ref} has not started yet", code="conflict", hint=f"run `ffd why {task_ref}` to see why")
     return items
 

@@ -19,7 +19,7 @@ from ffd.core._quota.tenant_rules import max_run_ms
 from ffd.core._quota.tenant_tree import ONE_WORKFLOW
 from ffd.core._resources import amounts_on
 from ffd.core._role_request import resources_of_rank
-from ffd.core._state import apply_graph, apply_recovery, apply_requeue, apply_restart, apply_retry
+from ffd.core._state import apply_checkpoints, apply_graph, apply_recovery, apply_requeue, apply_restart, apply_retry
 from ffd.core._state.apply_numbers import (
     attempts_skipped,
     leave_lost_checkpoints,
@@ -418,6 +418,8 @@ class State(TenantState):
 
     def _item_ended(self, e: ev.ItemEnded, at_ms: TimestampMs) -> None:
         attempt, state, cause = e.attempt, e.state, e.cause
+        if state == "skipped":
+            apply_checkpoints.discard_result(self, attempt)
         live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
         item.cause, item.queued_at_ms = cause, -1
         item.failure_artifacts = () if state == "succeeded" else item.failure_artifacts
@@ -480,6 +482,9 @@ APPLY: dict[type, Callable[[State, Any, int], None]] = {
     ev.ApprovalAsked: State._approval_asked,
     ev.TaskApproved: State._task_approved,
     ev.TaskOpened: State._task_opened,
+    ev.CheckpointListed: apply_checkpoints.checkpoint_listed,
+    ev.CheckpointsReleased: apply_checkpoints.checkpoints_released,
+    ev.ItemsAdded: apply_checkpoints.items_added,
     ev.TaskEnded: State._task_ended,
     ev.ItemAdmitted: State._item_admitted,
     ev.AttemptLaunching: State._attempt_launching,

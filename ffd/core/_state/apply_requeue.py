@@ -35,7 +35,7 @@ def items_requeued(state: PersistentState, e: ev.ItemsRequeued, at_ms: int) -> N
         for number in numbers:
             state._count_ended_item(task, task.items[number].state, -1)
             reopen_item(state, live, task, AttemptId(e.workflow, name, number, 0), at_ms, "ItemsRequeued")
-        task.row.cause = _first_failure(task)
+        task.row.cause = first_failure(task)
         state._dirty_tasks[(e.workflow, name)] = task.row
         # An item whose cached result is still being checked continues when that check ends.
         state._queue(live, name, [number for number in numbers if (name, number) not in live.artifact_checks])
@@ -53,14 +53,14 @@ def _undo_end(state: PersistentState, live: LiveWorkflow, name: str, trigger: st
     state._dirty_tasks[(live.row.id, name)] = row
 
 
-def _first_failure(task: LiveTask) -> Cause | None:
-    """Return the cause of the earliest failure among the items that stay failed."""
+def first_failure(task: LiveTask, without: int = -1) -> Cause | None:
+    """Return the cause of the earliest failure among the items that stay failed, except the item `without`."""
     if not task.failed:
         return None
     _, first = min(
         (item.since_at_ms, number)
         for number, item in enumerate(task.items)
-        if item.state == "failed" and not task.awaits_retry(item)
+        if item.state == "failed" and not task.awaits_retry(item) and number != without
     )
     failed = task.items[first]
     assert failed.cause is not None

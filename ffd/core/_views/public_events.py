@@ -205,6 +205,7 @@ FORMS: Mapping[type, Form | None] = {
     ev.TaskApproved: _form(
         "task.approved", "A user approved the task.", "by", reason=lambda event: event.reason or None
     ),
+    ev.ItemsAdded: _form("task.extended", "The task got items for a new checkpoint.", "item_count"),
     ev.TaskOpened: _form("task.opened", "The task's dependencies are met, and its items are ready.", "item_count"),
     ev.TaskEnded: _form(
         "task.ended", "All items of the task have ended, or the task ended without running.",
@@ -227,7 +228,8 @@ FORMS: Mapping[type, Form | None] = {
     ev.FirstStepSeen: None,
     ev.ItemEnded: _form(
         "item.ended",
-        "The item ended in `state`, which only a manual retry can change. On a cache hit, `origin` is set.", "state",
+        "The item ended in `state`, which only a manual retry or a superseded checkpoint can change. "
+        "On a cache hit, `origin` is set.", "state",
         cause=_CAUSE, outputs=lambda event: event.result and event.result.outputs,
         origin=lambda event: event.result and _origin(event.result.origin),
         warning=lambda event: event.result and (warning_text(event.result.warnings) or None),
@@ -317,6 +319,8 @@ FORMS: Mapping[type, Form | None] = {
     ev.ResultsDropped: None,
     ev.InputsRead: None,
     ev.ProgressMade: None,
+    ev.CheckpointListed: None,
+    ev.CheckpointsReleased: None,
     ev.ProgressSeen: None,
     ev.AttemptHung: None,
     ev.AttemptAssessed: None,

@@ -81,7 +81,9 @@ def explain(
             return _explain_workflow(state, live, visibility, now_ms)
         task = name
     live_task = live.tasks[task]
-    if not live_task.items or live_task.lacks_approval or (item < 0 and live_task.row.state == "succeeded"):
+    is_idle_reader = bool(live_task.vertex.producer) and not live_task.left and not live_task.failed
+    is_whole_task = item < 0 and (live_task.row.state == "succeeded" or is_idle_reader)
+    if not live_task.items or live_task.lacks_approval or is_whole_task:
         _refuse_what_if(what_if, f"{live.row.handle}/{task}", live_task.row.state)
         return _explain_task(live, task, live_task, now_ms)
     number = item if item >= 0 else _most_relevant_item(live_task)
@@ -284,12 +286,12 @@ def _explain_task(live: LiveWorkflow, name: str, task: LiveTask, now_ms: int) ->
             hints=(hint,),
             answer=answers.failed_inside_answer(live, name, failed),
         )
-    if task.row.state != "waiting":
+    if task.row.state in TERMINAL:
         headline = _ended(task.row.state, cause)
         if not task.items and not cause:
             is_workflow = live.dag.tasks[name].is_workflow
             headline += ": it is a sub-workflow" if is_workflow else ": its fan-out list is empty"
-        elif len(task.items) > 1 and task.row.state == "succeeded":
+        elif len(task.items) > 1 and task.row.state == "succeeded" and "skipped" not in task.counts():
             headline += f": all {len(task.items)} items"
         origins = [item.origin.ref for item in task.items if item.origin is not None]
         if origins and len(task.items) > 1:

@@ -111,6 +111,8 @@ def task_display_state(task: LiveTask, counts: dict[str, int]) -> str:
 
     The instances of a task in progress can be in different states. `STATE_PRECEDENCE` then decides which is shown.
     """
+    if task.row.state == "open" and not task.left:  # It waits for the next checkpoint.
+        return "waiting"
     return task.row.state if task.row.state != "open" else next(state for state in STATE_PRECEDENCE if state in counts)
 
 
@@ -151,7 +153,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         started_at_ms=_started_at_ms(task),
         ended_at_ms=task.row.ended_at_ms,
         cause=cause,
-        warning=_first_warning(task),
+        warning="; ".join(filter(None, (_first_warning(task), _checkpoint_warning(task)))),
         reused_from=origins[0].ref if origins else "",
         reused_count=len(origins),
         approval=_approval_page(task) if task.row.asked_at_ms >= 0 else None,
@@ -159,6 +161,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         use=last_uses(task, 0).get("") if is_plain else None,
         roles=role_pages(task, 0 if is_plain else None) if spec.gang.roles else (),
         fewest_replicas=min(sizes) if spec.is_fanout and len(sizes) > 1 else 0,
+        kept_checkpoints_bytes=sum([each.size_bytes for each in task.row.checkpoints if not each.is_released]),
     )
 
 
@@ -186,6 +189,20 @@ def _first_warning(task: LiveTask) -> str:
     warned = [item for item in task.items if (item.warnings if has_succeeded else _early_warning(item))]
     more = f" (and {len(warned) - 1} more items)" if len(warned) > 1 else ""
     return (warning_text(warned[0].warnings) if has_succeeded else _early_warning(warned[0])) + more if warned else ""
+
+
+def _checkpoint_warning(task: LiveTask) -> str:
+    """Say which checkpoints of a task with `checkpoint.each` are not kept, or return ""."""
+    if not task.vertex.spec._lists_checkpoints:
+        return ""
+    checkpoints = task.row.checkpoints
+    if not checkpoints and task.row.state == "succeeded":
+        return "no checkpoint with a step in its name matched `checkpoint.each`"
+    if skipped := [each for each in checkpoints if not each.path]:
+        return f"skipped {len(skipped)} of its checkpoints, most recently {skipped[-1].name}: {skipped[-1].skip_reason}"
+    if any(not each.size_bytes for each in checkpoints):
+        return "hard links failed, so the program may delete a checkpoint before it is read; see the task's log"
+    return ""
 
 
 def _early_warning(item: Item) -> str:
@@ -246,6 +263,8 @@ def waits_for(live: LiveWorkflow, name: str) -> str:
     if live.is_finally(name) and not live.row.finalizing:
         return "runs after all main tasks have ended"
     unfinished = [n.task for n in live.dag.tasks[name].needs if live.tasks[n.task].row.state not in TERMINAL]
+    if unfinished == [live.tasks[name].vertex.producer]:
+        return f"waiting for a checkpoint of {unfinished[0]}"
     more = f" and {len(unfinished) - 3} more" if len(unfinished) > 3 else ""
     return f"waiting for {', '.join(unfinished[:3])}{more}" if unfinished else ""
 
@@ -332,6 +351,7 @@ def retry_preview(live: LiveWorkflow, command: Retry) -> RetryPage:
 def _plan_page(live: LiveWorkflow, dag: Dag, plan: RetryPlan) -> RetryPage:
     row, existing = live.row, live.tasks
     names, counts = plan.names(), dict(plan.partly)
+    names = {name: None for name in names if counts.get(name) != 0}  # Such a reader only waits for checkpoints again.
     shown = [name for name in dag.file_order if name in names][:MAX_RETRY_PREVIEW_TASKS]
     pages = [
         RetryTaskPage(

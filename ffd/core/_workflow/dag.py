@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ffd.core._expr import Expect, Program, Scope, compile_expr
+from ffd.core._expr import Expect, Program, Scope, compile_expr, references
 from ffd.core._resources import Amounts, amounts_on
 from ffd.core._role_request import ask_of
 from ffd.core._roles import role_tasks
@@ -46,6 +46,7 @@ class Vertex:
         ask: The request that the scheduler uses for the task's gang (see `_role_request`).
         children: The tasks that depend directly on this task, each with the outcomes that satisfy the dependency. Edges
             never connect main tasks and `finally` tasks.
+        producer: The task whose checkpoints give this task its items while both run, or "".
         is_final: Whether this is a `finally` task.
         is_timed: Whether the task can have a timer while it is queued or running.
         has_expressions: Whether launching the task requires evaluating expressions.
@@ -67,6 +68,7 @@ class Vertex:
         "is_staged",
         "is_timed",
         "order",
+        "producer",
         "spec",
     )
 
@@ -76,6 +78,9 @@ class Vertex:
         self.order = order
         self.children = children
         self.is_final = is_final
+        self.producer = ""
+        if spec.follows_checkpoints and isinstance(spec.foreach, Template):
+            self.producer = references(spec.foreach.parts[1])[0].split(".")[1]
         self.is_timed = is_timed(spec)
         self.is_staged = spec.is_staged
         self.has_expressions = not is_literal(spec)
@@ -161,6 +166,7 @@ class Dag:
         "followers",
         "has_bounds",
         "has_item_requests",
+        "has_kept_checkpoints",
         "limited",
         "main_names",
         "names",
@@ -204,6 +210,7 @@ class Dag:
             task.max_parallel for task in self.tasks.values()
         )
         self.has_item_requests = any(task.request_fields for task in self.tasks.values())
+        self.has_kept_checkpoints = any(task._lists_checkpoints for task in self.tasks.values())
         self._after_failure: dict[str, frozenset[str]] = {}
         self._first_after_failure: dict[str, int] = {}
         self._requests: dict[tuple[Resources, Gang], list[Task]] = {}

@@ -27,6 +27,7 @@ from ffd.core._expr import (
 from ffd.core._expr.text import stringify
 from ffd.core._text import utc_text
 from ffd.core._workflow.fanout import binding, item_count
+from ffd.core._workflow.kept_checkpoints import available, value_of
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.skipped_attempts import attempt_numbers
 from ffd.core._workflow.subworkflow_results import required_results, result_sources, results_read
@@ -191,6 +192,8 @@ class ExprContext(Mapping[str, Any]):
                     (len(attempt_numbers(task, n, 1, each.number)) for n, each in enumerate(task.items)), default=0
                 )
             return max((item.number for item in task.items), default=0)
+        if attribute == "checkpoints":
+            return [value_of(each) for each in available(task)]
         if attribute.startswith("succeeded."):
             return self._succeeded(name, attribute.removeprefix("succeeded."))
         key = attribute.partition(".")[2]
@@ -357,7 +360,7 @@ def output_value(live: LiveWorkflow, name: str, output: str) -> Any:
     task = live.tasks[name]
     if task.row.state != "succeeded":
         raise KeyError(output)
-    values = [(item.outputs or {})[output] for item in task.items]
+    values = [(item.outputs or {})[output] for item in task.items if item.state != "skipped"]
     return values if live.dag.tasks[name].is_fanout else values[0]
 
 
@@ -379,7 +382,8 @@ def _why_unset(task: LiveTask, name: str, output: str) -> str:
         detail = f" ({count} of its {len(task.items)} items succeeded)" if len(task.items) > 1 else ""
         ended = "failed" if task.row.state == "failed" else f"was {task.row.state}"
         return f"{name} {ended}{detail}, and only successful tasks have outputs"
-    index, item = next((index, item) for index, item in enumerate(task.items) if output not in (item.outputs or {}))
+    items = [(index, item) for index, item in enumerate(task.items) if item.state != "skipped"]
+    index, item = next((index, item) for index, item in items if output not in (item.outputs or {}))
     warnings = item.warnings or {}
     prefix = f"{name}[{index}]: " if len(task.items) > 1 else ""
     return prefix + "; ".join(warnings[key] for key in (output, "") if key in warnings)
@@ -456,7 +460,9 @@ def fan_out(live: LiveWorkflow, task: Task, room: Mapping[str, int], meter: Mete
         meter: The counter that tracks the cost of evaluating expressions.
     """
     foreach: list[Any] | None = None
-    if isinstance(task.foreach, Template):
+    if task.follows_checkpoints:
+        foreach = [value_of(each) for each in live.tasks[live.dag.vertices[task.name].producer].row.checkpoints]
+    elif isinstance(task.foreach, Template):
         foreach = ExprContext(live, task, meter=meter).evaluate_source(task.foreach.parts[1], "list")
     literal = task.foreach if isinstance(task.foreach, tuple) else None
     count = item_count(task, foreach if literal is None else literal)

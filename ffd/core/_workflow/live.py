@@ -154,7 +154,7 @@ class LiveTask:
         """
         if not self.items:
             return {self.row.state: 1}
-        if self.left:
+        if self.left or self.vertex.producer:  # Only a reader of checkpoints can have skipped items.
             touched = [item for item in self.items if item is not self.shared]
             counts = dict(Counter(map(STATE, touched)))
             # Items that a batched retry has not reset yet count as ready.

@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from ffd.core._workflow.kept_checkpoints import readers_of
 from ffd.core._workflow.live import RETRYABLE_STATES, LiveTask, LiveWorkflow
 from ffd.core._workflow.retry_plan import RetryPlan, named_tasks, not_finished_error
 from ffd.core.commands import Retry
@@ -62,6 +63,10 @@ def plan_requeue(live: LiveWorkflow, command: Retry) -> RequeuePlan:
         room -= len(numbers)
     if not items:
         raise Refusal(warnings[0], code="conflict", hint=f"retry it once {live.handle} has ended")
+    for name in list(items):
+        for reader in _started_readers(live, name):
+            if live.tasks[reader].row.state in TERMINAL:
+                items.setdefault(reader, ())
     waiting = [name for name in live.dag.names if name in unstarted and live.tasks[name].row.state in TERMINAL]
     return RequeuePlan(items, tuple(waiting), tuple(warnings[:MAX_WARNINGS_COUNT]))
 
@@ -123,10 +128,12 @@ def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
     if live.tasks[name].row.state not in TERMINAL:
         return []
     reached: dict[str, None] = {}
-    stack = [name]
+    readers = _started_readers(live, name)
+    stack = [name, *readers]
     while stack:
-        for child, _ in live.dag.vertices[stack.pop()].children:
-            if child in known or child in reached:
+        parent = stack.pop()
+        for child, _ in live.dag.vertices[parent].children:
+            if child in known or child in reached or (parent == name and child in readers):
                 continue
             reached[child] = None
             if not live.tasks[child].items:
@@ -134,11 +141,16 @@ def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
     return list(reached)
 
 
+def _started_readers(live: LiveWorkflow, name: str) -> list[str]:
+    """Return the tasks that have items for the task's checkpoints. They keep those, and wait for more."""
+    return [reader.vertex.spec.name for reader in readers_of(live, name) if reader.items]
+
+
 def _obstacle(live: LiveWorkflow, name: str, downstream: list[str]) -> str:
     """Return why the task's failed items must wait for the end of the workflow, or ""."""
     if live.dag.tasks[name].approve:
         return "it needs a new approval"
-    for other in (name, *downstream):
+    for other in (name, *_started_readers(live, name), *downstream):
         if joins := live.dag.computed.lists_from.get(other):
             return f"its downstream task {joins[0]} has already computed its list"
     for other in downstream:

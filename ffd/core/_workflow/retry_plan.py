@@ -9,7 +9,7 @@ The first matching case applies:
 
 A task therefore never keeps a result if an upstream task runs again. A partly failed fan-out reruns only its
 unsuccessful items, unless an upstream task runs again. Tasks that are changed by an updated workflow file are treated
-like failed tasks (see `spec_diff`).
+like failed tasks (see `spec_diff`). The exception is a reader of checkpoints whose producer resumes.
 
 `ffd retry REF/TASK` applies the same rules, but only to the failure of that task (see `select_tasks`).
 """
@@ -200,7 +200,23 @@ def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None
             partly.append((name, live.tasks[name].failed + live.tasks[name].cancelled))
         else:
             waiting.append(name)
-    return RetryPlan(tuple(waiting), tuple(partly))
+    plan = RetryPlan(tuple(waiting), tuple(partly))
+    if dag.has_kept_checkpoints:
+        return _with_resumed_readers(live, dag, plan, reset)
+    return plan
+
+
+def _with_resumed_readers(live: LiveWorkflow, dag: Dag, plan: RetryPlan, reset: set[str]) -> RetryPlan:
+    """Let the readers of checkpoints keep their results if they run again only because their producer resumes."""
+    rerun = plan.names()
+    partly = dict(plan.partly)
+    for name in plan.waiting:
+        producer = dag.vertices[name].producer
+        if producer not in partly or name in reset or not live.tasks[name].items:
+            continue
+        if all(need.task == producer or need.task not in rerun for need in dag.tasks[name].needs):
+            partly[name] = live.tasks[name].failed + live.tasks[name].cancelled
+    return RetryPlan(tuple([name for name in plan.waiting if name not in partly]), tuple(partly.items()))
 
 
 def _failed_producers(live: LiveWorkflow, dag: Dag, name: str) -> Iterable[str]:

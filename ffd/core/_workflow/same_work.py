@@ -34,7 +34,8 @@ from ffd.core.spec import SUBWORKFLOW_SEPARATOR, Need, Task, Template, Text, _Ga
 # Each of `role_programs` counts like a task, with its `ports` but without `ready` and `restart_count`.
 PROGRAM_FIELDS: Final = ("name", "kind", "script", "function", "image", "outputs", "volumes", "secrets")
 TEMPLATE_FIELDS: Final = ("bindings", "argv", "with_", "env", "files", "file_names", "workdir")
-GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix")  # decide whether the task runs, and with which items
+# These fields decide whether the task runs, and with which items.
+GRAPH_FIELDS: Final = ("needs", "when", "foreach", "matrix", "follows_checkpoints")
 # These fields affect only how a task is run. The exception is the GPU count of a gang (see `program`).
 EXECUTION_FIELDS: Final = (
     "line", "resources", "retry", "timeouts", "max_parallel", "allow_failure", "template", "approve",

@@ -57,7 +57,7 @@ def _declared_outputs(task: LiveTask) -> dict[str, Any]:
     spec = task.vertex.spec
     if task.row.state != "succeeded" or spec.is_workflow:
         return {}
-    items = [item.outputs or {} for item in task.items]
+    items = [item.outputs or {} for item in task.items if item.state != "skipped"]
     return {
         output: [item[output] for item in items] if spec.is_fanout else items[0][output]
         for output in spec.outputs

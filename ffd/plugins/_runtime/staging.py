@@ -35,6 +35,8 @@ def wrapper_features(launch: Launch) -> str:
         "`python`": staging.python,
         "`inputs`": staging.inputs,
         "`metrics`": staging.metrics,
+        "`checkpoint.each`": staging.each,
+        "a checkpoint as its item": staging.read_checkpoint,
         "stored artifacts": staging.stored,
         "a service": any(role.is_service for role in launch.roles),
         "an interactive shell": staging.shell,
@@ -100,6 +102,10 @@ def wrap(
             plan["service"] = service_plan(launch.role)
     if launch.idle_ms:
         plan["keepalive_s"] = keepalive_interval_ms(launch.idle_ms) / 1000
+    if staging.each:
+        plan.update(each=staging.each, kept_bytes=staging.kept_bytes, each_generation=launch.forgotten_count)
+    if staging.read_checkpoint:
+        plan["read_checkpoint"] = staging.read_checkpoint
     if staging.optional_checkpoint:
         plan["optional_checkpoint"] = staging.optional_checkpoint
     if staging.stored_on_failure:

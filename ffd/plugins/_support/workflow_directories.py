@@ -20,6 +20,8 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 
+from ffd._portable.checkpoint_dir import KEPT_ELSEWHERE, KEPT_PREFIX, KEPT_SUFFIX
+
 USED_BY, USES, EXPIRED = "used-by", "uses", "expired"  # These cannot collide with task files, which contain dots.
 _REPLICA_LOG = re.compile(r"[^.]+\.\d+\.\d+(/\d+)?\.log")
 _TASK_FILES = re.compile(r"run|[^.]+\.\d+\.checkpoint.*")  # $FFD_RUN_DIR and the checkpoint directories
@@ -69,6 +71,7 @@ def remove_task_files(root: str, workflows: Sequence[int]) -> bool:
     for directory in (Path(root, str(workflow)) for workflow in workflows):
         with _lock:
             for name in () if _names(directory / USED_BY) else filter(_TASK_FILES.fullmatch, _names(directory)):
+                _remove_kept_elsewhere(directory, name)
                 shutil.rmtree(directory / name, ignore_errors=True)
                 has_removed = True
     return has_removed
@@ -78,10 +81,21 @@ def _remove_if_unused(directory: Path) -> bool:
     with _lock:
         if _names(directory / USED_BY):
             return False
+        for name in _names(directory):
+            _remove_kept_elsewhere(directory, name)
         shutil.rmtree(directory, ignore_errors=True)
         if directory.exists():  # the runtime may have just archived the record of the last attempt there
             shutil.rmtree(directory, ignore_errors=True)
     return True
+
+
+def _remove_kept_elsewhere(directory: Path, name: str) -> None:
+    """Delete the links that `checkpoint.each` made on another file system, if the entry `name` points to any."""
+    if name.endswith(KEPT_SUFFIX):
+        with contextlib.suppress(OSError):
+            links = (directory / name / KEPT_ELSEWHERE).readlink()
+            if links.name.startswith(KEPT_PREFIX):
+                shutil.rmtree(links, ignore_errors=True)
 
 
 def _names(directory: Path) -> list[str]:

@@ -264,6 +264,8 @@ class Step(Placeholder):
             raise AttributeError(name)
         if name in self._fields.get("outputs", ()) or name in self._fields.get("artifacts", ()):
             return self[name]
+        if name == "checkpoints" and not self._part and "use" not in self._fields:
+            return Value(f"tasks.{self._name}.checkpoints")
         if name == "succeeded" and not self._part:
             return Step(self._name, self._fields, "succeeded.")
         return Value(f"tasks.{self._name}.state") if name == "state" else self[name]
@@ -283,7 +285,7 @@ class Step(Placeholder):
             return Value(f"{prefix}outputs.{name}", kind=ListOf(kind) if is_list else kind)
         if self._part and name in fields.get("matrix", ()):
             return Value(f"{prefix}matrix.{name}", kind=kind_of(fields["matrix"][name]))
-        if self._part and fields.get("with", {}).get(name) == Value("item")._template():
+        if self._part and (name == "item" or fields.get("with", {}).get(name) == Value("item")._template()):
             return Value(f"{prefix}item")
         known = ", ".join([*fields.get("outputs", ()), *fields.get("artifacts", ())])
         hint = f"its outputs are: {known}" if known else "declare outputs with the function's return annotation"

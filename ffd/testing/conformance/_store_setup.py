@@ -30,6 +30,7 @@ from ffd.core.model import (
     _ComputedCopy,
     _FailureArtifact,
     _FirstStep,
+    _KeptCheckpoint,
 )
 from ffd.core.spec import Gang, Request, Resources, Spec, Task
 from ffd.errors import FfdError
@@ -265,4 +266,7 @@ SAMPLES: tuple[ev.AnyEvent, ...] = (
     ev.WorkflowUpdated(7, "train", "me", b"", {"lr": 0.1}, code="a" * 64, weakened_gates=("deploy",)),
     ev.ItemsRequeued(7, "me", {"train": (1, 3)}, ("deploy",)),
     ev.CopiesAdded(7, {"trial": (_ComputedCopy({"item": 5}, {"k": 5.0}, "ab.1", 0),)}, ("trial_0__fit",)),
+    ev.CheckpointListed(7, "train", _KeptCheckpoint("ab", "step-5", 5, 1_000, "/kept/ab/step-5", "cd", 9), (0,)),
+    ev.CheckpointsReleased(7, "train", (0,)),
+    ev.ItemsAdded(7, "eval", 2, {"step": 5, "name": "step-5", "path": "/kept/ab/step-5"}),
 )  # fmt: skip

@@ -63,6 +63,7 @@ class Container:
         launch, address = self._launch, variables.get("FFD_ADDRESS", "")
         socket_dir = os.path.dirname(address.removeprefix("unix:")) if address.startswith("unix:") else ""
         paths = [*paths, cwd, launch.base_dir, socket_dir, launch.checkpoint_path, self._inherited.get("TMPDIR", "")]
+        paths += launch.kept_dirs
         start = [self._program, "--silent", "exec", "--no-eval"]
         start += (f"--bind={path}" for path in mounts([*paths, *(volume.mount for volume in launch.volumes)]))
         if launch.resources.has_gpus and AMD_VARIABLE in variables and VARIABLE not in variables:

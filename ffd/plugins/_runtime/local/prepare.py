@@ -30,7 +30,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from ffd._portable.checkpoint_dir import CheckpointLink, can_link
+from ffd._portable.checkpoint_dir import KEPT_SUFFIX, CheckpointLink, can_link
 from ffd.core.effects import Launch, Staging
 from ffd.core.model import AttemptId
 from ffd.core.spec import _IMAGE_ID, _INHERIT_ENV, SCHEME, WHOLE_MILLIS
@@ -453,6 +453,7 @@ def _stage(
         shared=None,
         records=f"{host.folders.root}/{CHECKSUMS_DIR}",
         checkpoint=checkpoint,
+        kept_dir=launch.staging.each and _checkpoint_dir(host.folders, launch) + KEPT_SUFFIX,
         original_checkpoint=original and f"{host.folders.root}/{original}",
         python_host=local_host(
             host.python, host._envs_dir(), host.envs_bytes, image.identity if image else "", host._environ(launch)

@@ -6,6 +6,7 @@ import re
 import shlex
 from typing import Any
 
+from ffd._portable.checkpoint_dir import KEPT_SUFFIX
 from ffd._runner.sidecar.directory_check import SHELL_CHECK
 from ffd.core.effects import Launch
 from ffd.plugins._runtime.gang_roles import replica_ranks
@@ -14,10 +15,13 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     CHECKPOINTS,
     ENVS,
     HOME,
+    KEPT,
     RUN_DIR,
     WORK_DIR,
+    checkpoint_name,
     escape,
     is_too_long_for_linux,
+    links_on_claim,
     mounts_envs,
     name_of,
     output_bytes,
@@ -148,6 +152,9 @@ def staged_command(
         extra = {**extra, "dns_delay_s": DNS_DELAY_S}
     if mounts_envs(settings, launch):
         extra = {**extra, **sharing_plan(launch, ENVS, settings.inputs_bytes)}
+    if links_on_claim(settings, launch):
+        directory = f"{KEPT}/{checkpoint_name(launch)}"
+        extra = {**extra, "each_dir": directory, "kept_dir": directory + KEPT_SUFFIX}
     has_sidecar = sidecar.is_wanted(settings, launch.resources, credentials)
     wrapper, plan = wrap(
         launch,

@@ -3,6 +3,7 @@
     $FFD_OUTPUT          /ffd/output          the container's termination message
     $HOME, SDK spool     /ffd/home            deleted with the pod
     $FFD_CHECKPOINT_DIR  /ffd/checkpoint      stored in kubernetes.checkpoint_claim, or else deleted with the pod
+    kept checkpoints     /ffd/kept            the run's part of that claim, for `checkpoint.each` and later tasks
     $FFD_TOKEN_FILE      /ffd/identity/token  the task's credential, if kubernetes.pod_tokens is set
     $FFD_RUN_DIR         /ffd/run             stored in kubernetes.run_claim, if that is set
     $FFD_HOSTFILE        /ffd/gang/hosts      in the pods of a gang (see `pod_hosts`)
@@ -32,6 +33,7 @@ NAME_CHARS = 63  # Maximum length of a host name.
 HOME, OUTPUT, CHECKPOINTS = "/ffd/home", "/ffd/output", "/ffd/checkpoint"
 WORK_DIR, ENVS = f"{HOME}/work", "/ffd/envs"
 ORIGINAL_CHECKPOINT = "/ffd/original-checkpoint"  # read-only, in the pod of `ffd shell REF/TASK`
+KEPT = "/ffd/kept"  # Hard links cannot cross mounts, so this has both a checkpoint directory and the links to it.
 RUN_DIR, IDENTITY, SHM = "/ffd/run", "/ffd/identity", "/dev/shm"
 TOKEN = "token"  # The name of the token's file.
 ARTIFACT_BYTES = 100  # Bytes of $FFD_OUTPUT reserved for each artifact's size, checksum and delimiters.
@@ -61,6 +63,18 @@ def checkpoint_path(settings: KubernetesSettings, launch: Launch) -> str:
     may_persist = volume_of(launch, f"/{launch.workdir.strip('/')}/{path}") or (launch.volumes and not launch.workdir)
     may_persist = may_persist and not starts_in_private_dir(launch)
     return path if path.startswith("/") or SCHEME.match(path) or may_persist or not settings.checkpoint_claim else ""
+
+
+def checkpoint_name(launch: Launch) -> str:
+    """Return the name of the managed checkpoint directory in the run's part of the checkpoint claim."""
+    suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
+    return f"{launch.attempt.task}.{launch.attempt.item}.checkpoint{suffix}"
+
+
+def links_on_claim(settings: KubernetesSettings, launch: Launch) -> bool:
+    """Return whether the task has `checkpoint.each`, and saves on the checkpoint claim."""
+    has_each = launch.staging is not None and launch.staging.each
+    return bool(has_each and settings.checkpoint_claim and not checkpoint_path(settings, launch))
 
 
 def persistent_dirs(settings: KubernetesSettings, launch: Launch) -> list[str]:

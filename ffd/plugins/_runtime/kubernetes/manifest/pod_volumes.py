@@ -11,11 +11,14 @@ from ffd.plugins._runtime.kubernetes.manifest.pod_layout import (
     ENVS,
     HOME,
     IDENTITY,
+    KEPT,
     ORIGINAL_CHECKPOINT,
     RUN_DIR,
     SHM,
     TOKEN,
+    checkpoint_name,
     checkpoint_path,
+    links_on_claim,
     mounts_envs,
 )
 from ffd.plugins._runtime.kubernetes.manifest.sdk_volume import SDK_DIR, sdk_map
@@ -58,9 +61,13 @@ def _mounts(settings: KubernetesSettings, launch: Launch) -> Iterator[tuple[str,
     if settings.pod_tokens:
         token = {"serviceAccountToken": {"audience": TASK_AUDIENCE, "expirationSeconds": TOKEN_S, "path": TOKEN}}
         yield "identity", IDENTITY, {"projected": {"sources": [token]}}, {"readOnly": True}
+    makes_links = links_on_claim(settings, launch)
+    reads_links = any(directory.startswith(f"{KEPT}/") for directory in launch.kept_dirs)
+    if settings.checkpoint_claim and (makes_links or reads_links):
+        options = {"subPath": str(attempt.workflow), "readOnly": not makes_links}
+        yield "checkpoints", KEPT, _claim(settings.checkpoint_claim), options
     if launch.keeps_checkpoint and not checkpoint_path(settings, launch):
-        suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
-        directory = f"{attempt.workflow}/{attempt.task}.{attempt.item}.checkpoint{suffix}"
+        directory = f"{attempt.workflow}/{checkpoint_name(launch)}"
         if settings.checkpoint_claim:
             yield "checkpoints", CHECKPOINTS, _claim(settings.checkpoint_claim), {"subPath": directory}
         else:

@@ -1,0 +1,1 @@
+"""Keep, report and verify the checkpoints of a task with `checkpoint.each`."""

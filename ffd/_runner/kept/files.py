@@ -1,0 +1,124 @@
+"""Find complete checkpoints, and link and verify their files."""
+
+from __future__ import annotations
+
+import glob
+import hashlib
+import json
+import os
+import re
+import stat
+from contextlib import suppress
+from typing import NamedTuple
+
+from ffd._runner.setup import StagingError
+
+MAX_PARSED_BYTES = 64 << 20  # A larger JSON marker counts as complete without a check.
+_NAMED_STEP = re.compile(r"step[-_=]?([0-9]+)", re.IGNORECASE)
+_NOT_A_STEP = re.compile(r"[0-9]+\.[0-9]+|-v[0-9]+|\.[A-Za-z]\w{0,3}$")  # a metric, a version, or an extension
+_TEMPORARY = re.compile(r"(^|[-_./])(te?mp|partial)($|[-_./])")
+
+
+class Marker(NamedTuple):
+    """A file that matches `checkpoint.each`."""
+
+    saved_at_ms: int
+    step: int
+    name: str  # the checkpoint's path in the checkpoint directory
+    id: str  # changes when the file is written again
+    path: str
+
+
+class Contents(NamedTuple):
+    """A summary of a checkpoint's files."""
+
+    digest: str  # covers their names, sizes and modification times
+    size_bytes: int
+
+
+def step_of(name: str) -> int | None:
+    """Return the number after `step` in a checkpoint's name, or else its last whole number."""
+    numbers = _NAMED_STEP.findall(name) or re.findall(r"[0-9]+", _NOT_A_STEP.sub(" ", name))
+    if not numbers or int(numbers[-1]) >= 10**18:
+        return None
+    return int(numbers[-1])
+
+
+def find_markers(directory: str, pattern: str) -> list[Marker]:
+    """Return the markers of the checkpoints that have a step, oldest first."""
+    depth = pattern.partition("*")[0].count("/") + 1
+    escaped = "*".join(map(glob.escape, pattern.split("*")))
+    markers = []
+    for path in glob.glob(os.path.join(glob.escape(directory), escaped)):
+        name = "/".join(os.path.relpath(path, directory).split("/")[:depth])
+        step = step_of(os.path.basename(name))
+        is_temporary = _TEMPORARY.search(name) and not _TEMPORARY.search(pattern)
+        if step is None or is_temporary or not name.isprintable():
+            continue
+        with suppress(OSError):  # The program may just have deleted it.
+            status = os.stat(path)
+            if stat.S_ISREG(status.st_mode):
+                identity = _digest([name, status.st_size, status.st_mtime_ns])
+                markers.append(Marker(max(0, status.st_mtime_ns // 10**6), step, name, identity, path))
+    return sorted(markers)
+
+
+def is_truncated(marker: Marker) -> bool:
+    """Return whether the marker is a JSON file that its program did not finish."""
+    if not marker.path.endswith(".json") or os.path.getsize(marker.path) > MAX_PARSED_BYTES:
+        return False
+    with open(marker.path, "rb") as file:
+        try:
+            json.load(file)
+        except (ValueError, RecursionError):
+            return True
+    return False
+
+
+def contents_of(root: str) -> Contents:
+    """Summarize a file, or the regular files in a directory."""
+    files = []
+    pending = [("", os.stat(root))]
+    while pending:
+        path, status = pending.pop()
+        if stat.S_ISREG(status.st_mode):
+            files.append((path, status.st_size, status.st_mtime_ns))
+        elif stat.S_ISDIR(status.st_mode):
+            names = [name for name in os.listdir(root + path) if name != "__pycache__"]  # A reader may import code.
+            pending += [(f"{path}/{name}", os.lstat(f"{root}{path}/{name}")) for name in names]
+    return Contents(_digest(sorted(files)), sum(size for _, size, _ in files))
+
+
+def link_tree(source: str, target: str) -> None:
+    """Recreate a file or a directory with hard links."""
+    source = os.path.realpath(source)
+    os.makedirs(os.path.dirname(target), exist_ok=True)
+    pending = [""]
+    while pending:
+        path = pending.pop()
+        if os.path.islink(source + path):
+            destination = os.path.realpath(source + path)
+            if destination.startswith(f"{source}/"):
+                destination = target + destination.removeprefix(source)
+            os.symlink(destination, target + path)
+        elif os.path.isdir(source + path):
+            os.mkdir(target + path)
+            pending += [f"{path}/{name}" for name in os.listdir(source + path)]
+        else:
+            os.link(source + path, target + path)
+
+
+def verify(path: str, digest: str, when: str) -> None:
+    """Raise `StagingError` if a checkpoint is no longer as it was found."""
+    try:
+        contents = contents_of(path)
+    except OSError as error:
+        hint = "check that it was not deleted, and that this task has the storage of the task that saved it"
+        raise StagingError(f"cannot read the checkpoint {path}: {error.strerror}; {hint}", "input") from None
+    if contents.digest != digest:
+        hint = "no task may write to `item.path`, and `checkpoint.each` must name the file that is written last"
+        raise StagingError(f"the checkpoint {path} changed {when}; {hint}", "input")
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:16]

@@ -1,0 +1,155 @@
+"""Protect complete checkpoints from the program's rotation with hard links. This works without the daemon.
+
+    train.0.checkpoint/checkpoint-500/            the program's own files
+    train.0.checkpoint-kept/ID/checkpoint-500/    links to them, until the checkpoint is released
+    train.0.checkpoint-kept/ID.json               its record, which is written last and which later attempts read
+
+If the checkpoint directory is on another file system, the links are in a directory `.ffd-kept-*` beside it.
+`train.0.checkpoint-kept/elsewhere` then points there, so that they are deleted with the run.
+"""
+
+from __future__ import annotations
+
+import errno
+import glob
+import hashlib
+import json
+import os
+import shutil
+from contextlib import suppress
+from typing import NamedTuple
+
+from ffd._portable.checkpoint_dir import KEPT_ELSEWHERE, KEPT_PREFIX, is_inside
+from ffd._runner.kept.files import Contents, Marker, contents_of, find_markers, is_truncated, link_tree
+from ffd.sdk.lines import notice
+
+SPARE_SAVES_COUNT = 2  # the saves for which the file system must still have space
+NO_LINKS = (errno.EXDEV, errno.EPERM, errno.EACCES, errno.EROFS, errno.ENOTSUP, errno.ENOSYS, errno.EMLINK)
+
+
+class Record(NamedTuple):
+    """A checkpoint as it is reported. See `ffd.core.model._KeptCheckpoint`."""
+
+    saved_at_ms: int
+    step: int
+    name: str
+    id: str
+    digest: str
+    is_rescan: bool  # it was there before the program started
+    path: str = ""
+    size_bytes: int = 0
+    skip_reason: str = ""
+
+
+def choose_root(directory: str, managed: str, owner: str) -> str:
+    """Return the directory for the links. `managed` is the runtime's place for them, or ""."""
+    key = hashlib.sha256(os.fsencode(f"{directory} {managed} {owner}")).hexdigest()[:12]
+    beside = os.path.join(os.path.dirname(directory), KEPT_PREFIX + key)
+    if not managed:
+        return beside
+    os.makedirs(managed, exist_ok=True)
+    pointer = os.path.join(managed, KEPT_ELSEWHERE)
+    if not os.path.islink(pointer):
+        if _is_same_mount(directory, managed) and not is_inside(os.path.realpath(managed), directory):
+            return managed
+        os.symlink(beside, pointer)
+    return os.readlink(pointer)
+
+
+def _is_same_mount(first: str, second: str) -> bool:
+    """Compare two directories without writing to them. Linux checks the mounts before it looks for the file."""
+    try:
+        os.rename(f"{first}/.ffd-no-such-file", f"{second}/.ffd-no-such-file")
+    except OSError as error:
+        if error.errno == errno.EXDEV:
+            return False
+    return os.stat(first).st_dev == os.stat(second).st_dev
+
+
+class Keeper:
+    """The checkpoints of one task. One thread may scan while another one reads `records` and releases.
+
+    Attributes:
+        records: The checkpoints that any attempt has found, by ID and oldest first.
+        held: Those that have links.
+    """
+
+    def __init__(self, directory: str, root: str, pattern: str, limit_bytes: int) -> None:
+        self._directory = directory
+        self._root = root
+        self._pattern = pattern
+        self._limit_bytes = limit_bytes
+        self._unsettled: dict[str, Contents] = {}  # what the previous scan saw of each new checkpoint
+        records = []
+        for path in glob.glob(f"{glob.escape(root)}/*.json"):
+            with suppress(ValueError, TypeError), open(path) as file:  # A kill can cut a record.
+                records.append(Record(*json.load(file)))
+        self.records = {record.id: record for record in sorted(records)}
+        self.held = {record.id: record for record in records if os.path.isdir(f"{root}/{record.id}")}
+
+    def scan(self, *, is_running: bool, old_ids: frozenset[str] = frozenset()) -> None:
+        """Keep the new checkpoints. While the program runs, one must be unchanged since the previous scan.
+
+        `old_ids` are the checkpoints that were there before the program started.
+        """
+        previous, self._unsettled = self._unsettled, {}
+        for marker in find_markers(self._directory, self._pattern):
+            if marker.id in self.records:
+                continue
+            try:
+                contents = contents_of(f"{self._directory}/{marker.name}")
+                self._unsettled[marker.id] = contents
+                is_settled = not is_running or previous.get(marker.id) == contents
+                if is_settled and contents.size_bytes and not is_truncated(marker):
+                    self._keep(marker, contents, marker.id in old_ids)
+            except (FileNotFoundError, PermissionError) as error:
+                notice(f"cannot keep {marker.name}: {error.strerror}")
+
+    def release(self, identity: str) -> None:
+        shutil.rmtree(f"{self._root}/{identity}", ignore_errors=True)
+        self.held.pop(identity, None)
+
+    def _keep(self, marker: Marker, contents: Contents, is_rescan: bool) -> None:
+        record = Record(marker.saved_at_ms, marker.step, marker.name, marker.id, contents.digest, is_rescan)
+        source = f"{self._directory}/{marker.name}"
+        target = f"{self._root}/{marker.id}/{marker.name}"
+        self.release(marker.id)  # An earlier attempt may have been killed while it made these links.
+        if reason := self._lack_of_space(contents.size_bytes):
+            notice(f"{marker.name} is skipped: {reason}")
+            self._add(record._replace(skip_reason=reason))
+            return
+        try:
+            link_tree(source, target)
+        except OSError as error:
+            self.release(marker.id)
+            if error.errno not in NO_LINKS:
+                raise
+            notice(f"{marker.name} is not protected from deletion: cannot link it in {self._root}: {error.strerror}")
+            self._add(record._replace(path=source))
+            return
+        if contents_of(target) != contents:  # The program has changed it meanwhile.
+            self.release(marker.id)
+            return
+        record = record._replace(path=target, size_bytes=contents.size_bytes)
+        self.held[record.id] = record
+        self._add(record)
+
+    def _add(self, record: Record) -> None:
+        with suppress(OSError):  # Without the file, the next attempt finds the checkpoint again, under the same ID.
+            os.makedirs(self._root, exist_ok=True)
+            with open(f"{self._root}/{record.id}.json", "w") as file:
+                json.dump(record, file)
+        self.records[record.id] = record
+
+    def _lack_of_space(self, size_bytes: int) -> str:
+        """Return why another checkpoint cannot be kept, or ""."""
+        held = list(self.held.values())
+        if size_bytes + sum(each.size_bytes for each in held) > self._limit_bytes:
+            return "keeping it would exceed limits.kept_checkpoints_bytes"
+        # The program counts on the space that it gets by deleting its checkpoints, but a link withholds that space.
+        undeleted = [each for each in held if os.path.exists(f"{self._directory}/{each.name}")]
+        withheld_bytes = size_bytes + sum(each.size_bytes for each in undeleted)
+        usage = shutil.disk_usage(self._directory)
+        if usage.total and usage.free < withheld_bytes + SPARE_SAVES_COUNT * size_bytes:
+            return "keeping it would leave too little free space for the next saves"
+        return ""

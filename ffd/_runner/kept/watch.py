@@ -1,0 +1,129 @@
+"""Run a program while its checkpoints are kept and reported. No failure of this work stops the program.
+
+Scans and reports have separate threads, so that a daemon that hangs does not delay the links.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable
+
+from ffd._runner.daemon_link import DaemonLink
+from ffd._runner.kept.files import find_markers
+from ffd._runner.kept.keeper import Keeper, choose_root
+from ffd._runner.setup import Setup, StagingError
+from ffd.errors import FfdError, Refusal
+from ffd.sdk.lines import notice
+
+MIN_PAUSE_S, MAX_PAUSE_S = 1.0, 6.0  # between scans; a checkpoint is kept by the second scan that sees it
+PAUSE_PER_SCAN_TIME = 20  # keeps the load on a slow file system low
+POLL_S = 5.0  # between the questions for released checkpoints
+SILENCE_S = 10.0
+LAST_REPORT_S = 3.0  # how long a failed attempt waits for its report; the next attempt repeats it
+
+
+class CheckpointReporter:
+    """Watches the checkpoint directory on rank 0. Create it before the program starts."""
+
+    def __init__(self, setup: Setup) -> None:
+        self._plan = setup.plan
+        self._owner = f"{setup.env['FFD_WORKFLOW']} {setup.env['FFD_TASK']} {setup.plan['each_generation']}"
+        self._rank = int(setup.env["FFD_RANK"])
+        self._directory = _watched_directory(setup)
+        self._old_ids = frozenset(each.id for each in find_markers(self._directory, self._plan["each"]))
+        self._daemon = DaemonLink(SILENCE_S)
+        self._keeper: Keeper | None = None
+        self._reported: set[str] = set()
+        self._warnings: set[str] = set()
+        self._has_ended = threading.Event()
+        self._has_news = threading.Event()
+        self._is_complete = False  # the last scan is over
+        self._scan(is_running=False)
+
+    def run(self, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
+        """Return the result of `run_program`. After a success, wait until the daemon knows all checkpoints."""
+        threading.Thread(target=self._keep_scanning, daemon=True).start()
+        reporter = threading.Thread(target=self._keep_reporting, daemon=True)
+        reporter.start()
+        code, was_stopped = run_program()
+        self._has_ended.set()
+        if code or was_stopped:
+            reporter.join(LAST_REPORT_S)
+        else:
+            reporter.join()
+        return code, was_stopped
+
+    def _keep_scanning(self) -> None:
+        pause_s = MIN_PAUSE_S
+        try:
+            while not self._has_ended.wait(pause_s):
+                began_s = time.monotonic()
+                self._scan(is_running=True)
+                pause_s = PAUSE_PER_SCAN_TIME * (time.monotonic() - began_s)
+                pause_s = min(max(pause_s, MIN_PAUSE_S), MAX_PAUSE_S)
+            self._scan(is_running=False)
+        finally:
+            self._is_complete = True
+            self._has_news.set()
+
+    def _scan(self, *, is_running: bool) -> None:
+        if not os.path.isdir(self._directory):  # The program may create it later.
+            return
+        try:
+            if self._keeper is None:
+                root = choose_root(self._directory, self._plan.get("kept_dir", ""), self._owner)
+                self._keeper = Keeper(self._directory, root, self._plan["each"], self._plan["kept_bytes"])
+            self._keeper.scan(is_running=is_running, old_ids=self._old_ids)
+        except OSError as error:
+            self._warn(f"cannot keep the checkpoints in {self._directory}: {error.strerror}")
+        if self._keeper is not None and self._keeper.records.keys() - self._reported:
+            self._has_news.set()
+
+    def _keep_reporting(self) -> None:
+        while True:
+            self._has_news.wait(POLL_S)
+            self._has_news.clear()
+            is_last = self._is_complete
+            try:
+                self._report()
+            except FfdError as error:
+                self._warn(f"cannot report a checkpoint: {error.message}")
+            if is_last:
+                return
+
+    def _report(self) -> None:
+        """Send the checkpoints that the daemon lacks, and delete the released links. This waits during an outage."""
+        keeper = self._keeper
+        if keeper is None or not (keeper.held or set(keeper.records) - self._reported):
+            return
+        self._exchange(keeper, {})
+        for record in list(keeper.records.values()):
+            if record.id not in self._reported:
+                try:
+                    self._exchange(keeper, {field: str(value) for field, value in record._asdict().items()})
+                except Refusal as error:
+                    self._warn(f"{record.name} gets no task for now: {error.message}")
+                    return
+
+    def _exchange(self, keeper: Keeper, parts: dict[str, str]) -> None:
+        (states,) = self._daemon.post("phase", {"rank": self._rank, "phase": "checkpoints", "parts": parts})["parts"]
+        self._reported = set(states)
+        for identity in list(keeper.held):
+            if states.get(identity) == "released":
+                keeper.release(identity)
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warnings:
+            self._warnings.add(text)
+            notice(text)
+
+
+def _watched_directory(setup: Setup) -> str:
+    """Return the checkpoint directory, under the path from which hard links can be made."""
+    path = setup.env["FFD_CHECKPOINT_DIR"]
+    if "://" in path or not setup.is_shared(os.path.realpath(path)):
+        hint = "set `checkpoint.path` to a directory on shared storage"
+        raise StagingError(f"`checkpoint.each` cannot pass the checkpoints in {path} to other tasks; {hint}")
+    return setup.plan.get("each_dir") or os.path.realpath(path)

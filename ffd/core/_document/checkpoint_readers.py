@@ -1,0 +1,93 @@
+"""Compile `checkpoint.each`, and find the tasks that run for each checkpoint while their producer runs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from ffd.core._document.diagnostics import Diagnostics, Path, quote
+from ffd.core._document.interpolation import Site
+from ffd.core._expr import references
+from ffd.core.spec import SCHEME, Need, Task, Template
+
+PATTERN_CHARS = 255
+
+
+def read_pattern(pattern: str, path: Path, faults: Diagnostics) -> str:
+    """Validate and return the value of `checkpoint.each`."""
+    has_bad_part = any(part in ("", ".", "..") for part in pattern.split("/"))
+    starred = [part for part in pattern.split("/") if "*" in part]
+    has_bad_text = any(text in pattern for text in ("**", "${{", "\0"))
+    if has_bad_part or has_bad_text or len(starred) != 1 or len(pattern) > PATTERN_CHARS:
+        message = f"expected a relative path with `*` in one of its names and no expressions, got {quote(pattern)}"
+        hint = "name the file that the program writes last, such as 'checkpoint-*/trainer_state.json'"
+        faults.add(path, message, hint=hint)
+    return pattern
+
+
+def link_readers(tasks: tuple[Task, ...], sites: Sequence[Site], path: Path, faults: Diagnostics) -> tuple[Task, ...]:
+    """Set `Task.follows_checkpoints` and `Checkpoint.keeps_all`. `sites` has all expressions of the workflow file."""
+    producers = [task for task in tasks if task._lists_checkpoints]
+    if not producers:
+        return tasks
+    uses: dict[str, list[tuple[str, str]]] = {}  # task -> (a task that refers to it, the attribute)
+    for site in sites:
+        for variable in references(site.source):
+            if variable.startswith("tasks."):
+                name, _, attribute = variable.removeprefix("tasks.").partition(".")
+                uses.setdefault(name, []).append((site.task, attribute))
+    by_name = {task.name: task for task in tasks}
+    for producer in producers:
+        assert producer.checkpoint is not None
+        _check_producer(producer, (*path, producer.name, "checkpoint", "each"), faults)
+        keeps_all = False
+        own_uses = uses.get(producer.name, [])
+        for name in dict.fromkeys(name for name, attribute in own_uses if attribute == "checkpoints"):
+            if name in by_name and _can_follow(by_name[name], producer.name, own_uses, path, faults):
+                by_name[name] = replace(_uncached(by_name[name], path, faults), follows_checkpoints=True)
+                keeps_all |= any(attribute == "succeeded.item" for _, attribute in uses.get(name, ()))
+            else:
+                keeps_all = True
+        checkpoint = replace(producer.checkpoint, keeps_all=keeps_all)
+        by_name[producer.name] = replace(_uncached(producer, path, faults), checkpoint=checkpoint)
+    return tuple(by_name.values())
+
+
+def _check_producer(task: Task, path: Path, faults: Diagnostics) -> None:
+    assert task.checkpoint is not None
+    if task.is_fanout:
+        hint = "put this task and its evaluation in a sub-workflow, and fan out over that"
+        faults.add(path, "a task with `foreach` or `matrix` cannot have `checkpoint.each`", hint=hint)
+    location = task.checkpoint.path
+    if isinstance(location, Template):
+        location = location.parts[0]
+    if SCHEME.match(location):
+        faults.add(path, "`checkpoint.each` cannot watch a bucket", hint="set `checkpoint.path` to a directory")
+
+
+def _can_follow(task: Task, producer: str, uses: list[tuple[str, str]], path: Path, faults: Diagnostics) -> bool:
+    """Return whether the task can start before `producer` ends. Warn if it fans out over the checkpoints but cannot."""
+    variable = f"tasks.{producer}.checkpoints"
+    if not isinstance(task.foreach, Template) or task.foreach.parts[1].strip() != variable:
+        return False
+    obstacles = {
+        "is a sub-workflow": task.is_workflow,
+        "needs approval": bool(task.approve),
+        "runs only after a failure": Need(producer, "failed") in task.needs,
+        f"reads `tasks.{producer}` outside `foreach`": sum(name == task.name for name, _ in uses) > 1,
+    }
+    for obstacle, applies in obstacles.items():
+        if applies:
+            message = f"`{task.name}` starts only after `{producer}` has ended, because it {obstacle}"
+            faults.add((*path, task.name, "foreach"), message, warning=True)
+            return False
+    return True
+
+
+def _uncached(task: Task, path: Path, faults: Diagnostics) -> Task:
+    field = (*path, task.name, "cache")
+    if task.cache is not None and faults.origin(field) == field:  # A value from `defaults` is meant for other tasks.
+        message = "`cache` has no effect here, because the checkpoints of `checkpoint.each` belong to one run"
+        faults.add(field, message, key=True, warning=True)
+    return replace(task, cache=None)

@@ -1,0 +1,119 @@
+"""Record the checkpoints of `checkpoint.each`, and give their readers items (see `_workflow.kept_checkpoints`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ffd.core import events as ev
+from ffd.core import reports
+from ffd.core._expr import ExprError
+from ffd.core._handlers.queue_timeouts import update_feasibility, watch
+from ffd.core._handlers.step_context import StepContext
+from ffd.core._quota.teams import team_of
+from ffd.core._workflow import kept_checkpoints as kept
+from ffd.core._workflow.expr_context import evaluate_when
+from ffd.core._workflow.fanout import item_count
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core.model import AttemptId, Cause, _KeptCheckpoint
+from ffd.errors import Refusal
+
+RELEASED = "the checkpoint was released before this task started over"
+
+
+def checkpoints_scanned(work: StepContext, report: reports._CheckpointsScanned) -> None:
+    """Add the report's checkpoint unless it is known, and release those that are no longer needed."""
+    current = work.state.current(report.attempt)
+    if current is None or not current[1].vertex.spec._lists_checkpoints:
+        work.answer(None)
+        return
+    live, producer, _, _ = current
+    found = report.found
+    if found is not None and all(each.id != found.id for each in producer.row.checkpoints):
+        if limit := _exceeded_limit(work, live, producer):
+            work.answer(Refusal(f"another checkpoint would exceed {limit}", code="limit", field=limit))
+            return
+        _add_checkpoint(work, live, producer, found, report.is_rescan)
+    if positions := kept.releasable(live, producer):
+        work.emit(ev.CheckpointsReleased(live.row.id, report.attempt.task, positions))
+    work.answer(None)
+
+
+def _exceeded_limit(work: StepContext, live: LiveWorkflow, producer: LiveTask) -> str:
+    position = len(producer.row.checkpoints)
+    if position >= kept.MAX_CHECKPOINTS_COUNT:
+        return "MAX_CHECKPOINTS_COUNT"
+    limits = work.state.limits
+    room = work.state.team_items.room(team_of(live.row.project), limits.live_tasks_count)
+    for reader in kept.readers_of(live, producer.vertex.spec.name):
+        count = kept.items_at(reader, position).stop
+        room -= count - max(1, len(reader.items))
+        if count > limits.fanout_items_count:
+            return "limits.fanout_items_count"
+        if room < 0:
+            return "limits.live_tasks_count"
+    return ""
+
+
+def _add_checkpoint(
+    work: StepContext, live: LiveWorkflow, producer: LiveTask, found: _KeptCheckpoint, is_rescan: bool
+) -> None:
+    position = len(producer.row.checkpoints)
+    superseded = kept.superseded_by(producer, found, is_rescan)
+    work.emit(ev.CheckpointListed(live.row.id, producer.vertex.spec.name, found, superseded))
+    for reader in kept.readers_of(live, producer.vertex.spec.name):
+        if reader.row.state != "open":
+            open_early(work, live, reader)
+            continue
+        name = reader.vertex.spec.name
+        numbers = kept.items_at(reader, position)
+        work.emit(ev.ItemsAdded(live.row.id, name, numbers.stop, kept.value_of(found)))
+        skip_unavailable(work, live, reader, (*superseded, position))
+        if found.skip_reason:
+            continue
+        if live.is_aborted(name):  # The items exist so that a retry runs them.
+            cause = Cause("cancelled", "the workflow was ending when the checkpoint was saved")
+            for number in numbers:
+                attempt = AttemptId(live.row.id, name, number, reader.items[number].number)
+                work.emit(ev.ItemEnded(attempt, "cancelled", cause))
+        else:
+            update_feasibility(work, live, name)
+            watch(work, live, name, numbers)
+
+
+def open_early(work: StepContext, live: LiveWorkflow, reader: LiveTask) -> None:
+    """Open a reader that has a checkpoint to read and that waits only for its producer.
+
+    If its `when` is false or invalid, it keeps waiting, because its end would tell later tasks that training is over.
+    """
+    spec = reader.vertex.spec
+    if reader.row.state != "waiting" or reader.unmet != 1 or not kept.awaits_checkpoints(live, reader):
+        return
+    if live.is_aborted(spec.name) or (reader.vertex.is_final and not live.row.finalizing):
+        return
+    try:
+        if spec.when and not evaluate_when(live, spec, work.meter):
+            return
+    except ExprError:
+        return
+    values = [kept.value_of(each) for each in live.tasks[reader.vertex.producer].row.checkpoints]
+    if count := item_count(spec, values):
+        work.emit(ev.TaskOpened(live.row.id, spec.name, count, values))
+        skip_unavailable(work, live, reader, range(len(values)))
+
+
+def skip_unavailable(work: StepContext, live: LiveWorkflow, reader: LiveTask, positions: Iterable[int]) -> None:
+    """Skip the items of those checkpoints that were superseded or are not kept. A running item is stopped first."""
+    spec = reader.vertex.spec
+    checkpoints = live.tasks[reader.vertex.producer].row.checkpoints
+    for position in positions:
+        checkpoint = checkpoints[position]
+        if not checkpoint.skip_reason and not checkpoint.is_released:
+            continue
+        cause = Cause("cancelled", checkpoint.skip_reason or RELEASED)
+        for number in kept.items_at(reader, position):
+            item = reader.items[number]
+            attempt = AttemptId(live.row.id, spec.name, number, item.number)
+            if item.state in ("launching", "running"):
+                work.emit(ev.AttemptStopping(attempt, cause, work.stop_grace_ms(spec)))
+            elif item.state not in ("stopping", "skipped"):
+                work.emit(ev.ItemEnded(attempt, "skipped", cause))

@@ -1,0 +1,64 @@
+"""Apply the events of `checkpoint.each`, for `_state.apply`."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from ffd.core import events as ev
+from ffd.core._state.apply_requeue import first_failure
+from ffd.core._state.persistence import PersistentState
+from ffd.core.model import TERMINAL, AttemptId
+
+
+def checkpoint_listed(state: PersistentState, e: ev.CheckpointListed, at_ms: int) -> None:
+    row = state.workflows[e.workflow].tasks[e.task].row
+    checkpoints = [*row.checkpoints, e.checkpoint]
+    for position in e.superseded:
+        checkpoints[position] = replace(checkpoints[position], skip_reason=f"superseded by a new {e.checkpoint.name}")
+    row.checkpoints = tuple(checkpoints)
+    state._dirty_tasks[(e.workflow, e.task)] = row
+
+
+def checkpoints_released(state: PersistentState, e: ev.CheckpointsReleased, at_ms: int) -> None:
+    row = state.workflows[e.workflow].tasks[e.task].row
+    checkpoints = list(row.checkpoints)
+    for position in e.positions:
+        checkpoints[position] = replace(checkpoints[position], is_released=True)
+    row.checkpoints = tuple(checkpoints)
+    state._dirty_tasks[(e.workflow, e.task)] = row
+
+
+def items_added(state: PersistentState, e: ev.ItemsAdded, at_ms: int) -> None:
+    live = state.workflows[e.workflow]
+    task = live.tasks[e.task]
+    row = task.row
+    numbers = range(row.item_count, e.item_count)
+    items = list(task.items)
+    for number in numbers:
+        item = task.untouched()
+        item.since_at_ms = at_ms
+        item.round = max(item.round, row.again_round)  # An earlier retry does not apply to it.
+        items.append(item)
+        state._dirty_items[(e.workflow, e.task, number)] = item
+    task.items = items
+    task.left += len(numbers)
+    row.item_count = e.item_count
+    row.foreach = [*(row.foreach or ()), e.value]
+    if row.request_numbers:
+        row.request_numbers += bytes(len(numbers))
+    state._dirty_tasks[(e.workflow, e.task)] = row
+    state._count_live_items(live.row, len(numbers))
+    state._queue(live, e.task, numbers)
+
+
+def discard_result(state: PersistentState, attempt: AttemptId) -> None:
+    """Take back the outputs or the failure of an item that is about to be skipped."""
+    task = state.workflows[attempt.workflow].tasks[attempt.task]
+    item = task.mutable_item(attempt.item)
+    item.outputs = None
+    item.warnings = None
+    item.attention = ()
+    if item.state in TERMINAL and not task.awaits_retry(item):
+        state._count_ended_item(task, item.state, -1)
+        task.row.cause = first_failure(task, without=attempt.item)
+        state._dirty_tasks[(attempt.workflow, attempt.task)] = task.row

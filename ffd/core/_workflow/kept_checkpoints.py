@@ -1,0 +1,103 @@
+"""Relate the checkpoints of a task with `checkpoint.each` (the producer) to the items of its readers.
+
+Both lists only grow, so a checkpoint's position identifies its items. After a rollback to step 10:
+
+    position   checkpoint      item of `eval`
+    0          checkpoint-10   succeeded
+    1          checkpoint-20   skipped: superseded
+    2          checkpoint-30   skipped: superseded
+    3          checkpoint-20   running
+
+With `matrix`, each position has several items. See docs/decisions/0035-checkpoint-readers.md.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ffd.core._workflow.fanout import item_count
+from ffd.core._workflow.live import LiveTask, LiveWorkflow
+from ffd.core.model import TERMINAL, _KeptCheckpoint
+
+MAX_CHECKPOINTS_COUNT: Final = 10_000  # per task, because they share its row
+
+
+def value_of(checkpoint: _KeptCheckpoint) -> dict[str, Any]:
+    """Return the checkpoint as expressions see it."""
+    return {"step": checkpoint.step, "name": checkpoint.name, "path": checkpoint.path}
+
+
+def available(producer: LiveTask) -> list[_KeptCheckpoint]:
+    """Return the checkpoints that a new task could read."""
+    return [each for each in producer.row.checkpoints if not each.skip_reason and not each.is_released]
+
+
+def readers_of(live: LiveWorkflow, producer: str) -> list[LiveTask]:
+    children = [live.tasks[name] for name, _ in live.tasks[producer].vertex.children]
+    return [child for child in children if child.vertex.producer == producer]
+
+
+def items_at(reader: LiveTask, position: int) -> range:
+    """Return the indices of the reader's items for one checkpoint."""
+    count = item_count(reader.vertex.spec, None)
+    return range(position * count, (position + 1) * count)
+
+
+def checkpoint_of(live: LiveWorkflow, reader: LiveTask, number: int) -> _KeptCheckpoint:
+    position = number // item_count(reader.vertex.spec, None)
+    return live.tasks[reader.vertex.producer].row.checkpoints[position]
+
+
+def awaits_checkpoints(live: LiveWorkflow, task: LiveTask) -> bool:
+    """Return whether the task is a reader whose producer has not ended."""
+    return bool(task.vertex.producer) and live.tasks[task.vertex.producer].row.state not in TERMINAL
+
+
+def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> tuple[int, ...]:
+    """Return the positions of the checkpoints that no longer belong to the history once `new` does."""
+    positions = []
+    for position, old in enumerate(producer.row.checkpoints):
+        is_rolled_back = not is_rescan and old.step >= new.step and old.saved_at_ms < new.saved_at_ms
+        if not old.skip_reason and (old.name == new.name or is_rolled_back):
+            positions.append(position)
+    return tuple(positions)
+
+
+def releasable(live: LiveWorkflow, producer: LiveTask) -> tuple[int, ...]:
+    """Return the positions of the kept checkpoints that no task needs any more, not even after a retry."""
+    spec = producer.vertex.spec
+    keeps_all = spec.checkpoint is not None and spec.checkpoint.keeps_all
+    readers = readers_of(live, spec.name)
+    positions = []
+    for position, checkpoint in enumerate(producer.row.checkpoints):
+        if checkpoint.is_released or (keeps_all and not checkpoint.skip_reason):
+            continue
+        if not any(_needs(reader, position, checkpoint) for reader in readers):
+            positions.append(position)
+    return tuple(positions)
+
+
+def _needs(reader: LiveTask, position: int, checkpoint: _KeptCheckpoint) -> bool:
+    if not reader.items:
+        return not checkpoint.skip_reason
+    return any(reader.items[number].state not in ("succeeded", "skipped") for number in items_at(reader, position))
+
+
+def upstream_directories(live: LiveWorkflow, name: str) -> tuple[str, ...]:
+    """Return the directories with the kept checkpoints whose paths may reach a task."""
+    upstream: dict[str, None] = {}
+    if live.is_finally(name):
+        upstream = dict.fromkeys(live.dag.main_names)
+    pending = [name]
+    while pending:
+        current = pending.pop()
+        parents = [need.task for need in live.dag.tasks[current].needs]
+        parents += [copy.task for copy in live.dag.enclosing.get(current, ()) if copy.template_prefix]
+        pending += [parent for parent in parents if parent not in upstream]
+        upstream.update(dict.fromkeys(parents))
+    directories = set()
+    for parent in upstream:
+        for checkpoint in live.tasks[parent].row.checkpoints:
+            directory = checkpoint.path.removesuffix(f"/{checkpoint.name}")
+            directories.add(directory.removesuffix(f"/{checkpoint.id}"))
+    return tuple(sorted(directories - {""}))
