@@ -88,7 +88,8 @@ def _role_facts(roles: tuple[GangRolePage, ...]) -> Facts:
         ranks = f"ranks {role.ranks[0]}-{role.ranks[-1]}, each" if role.replicas > 1 else f"rank {role.first_rank},"
         ranks = "per item, each" if role.is_per_item else ranks
         nodes = f"; on {some(role.nodes)}" if role.nodes else ""
-        facts.append(("Gang role", f"{role.name}{' (service)' * role.is_service}: {ranks} {role.request}{nodes}"))
+        service = " (service)" if role.is_service else ""
+        facts.append(("Gang role", f"{role.name}{service}: {ranks} {role.request}{nodes}"))
     return facts
 
 

@@ -335,7 +335,10 @@ def _attention_warning(row: Row, event: PublicEvent) -> Change:
         row.announced += (text,)
     if event.data.get("is_paused"):
         text += f"; it is paused until you run `ffd resume {event.workflow}`"
-    return Change(WARNED, row, event.item or 0 if row.fanout else -1, event.attempt, text)
+    item = -1
+    if row.fanout:
+        item = event.item or 0
+    return Change(WARNED, row, item, event.attempt, text)
 
 
 def _item_changes(row: Row, event: PublicEvent, state: str, cause: Cause | None) -> list[Change]:

@@ -220,7 +220,11 @@ def _check_open_task(
     if live.is_aborted(name):
         order, number = deferred.finalize_from or (len(live.dag.names), 0)
         task_order = task.vertex.order
-        processed = task.items if task_order < order else task.items[:number] if task_order == order else ()
+        processed: list[Item] = []
+        if task_order < order:
+            processed = list(task.items)
+        elif task_order == order:
+            processed = list(task.items[:number])
         active = [item.state for item in processed if item.state not in TERMINAL and item.state != "stopping"]
         if active:
             yield f"S16 {live.row.handle} was aborted ({live.row.verdict}), but {label} has active items: {active}"
@@ -259,7 +263,11 @@ def _check_unapproved_task(
 
 def _check_ended_task(task: LiveTask, label: str) -> Iterator[str]:
     states = Counter(item.state for item in task.items)
-    expected = "failed" if states["failed"] else "cancelled" if states["cancelled"] else "succeeded"
+    expected = "succeeded"
+    if states["failed"]:
+        expected = "failed"
+    elif states["cancelled"]:
+        expected = "cancelled"
     if task.vertex.producer and task.unmet:
         expected = "cancelled"
     if any(state not in TERMINAL for state in states):

@@ -122,7 +122,11 @@ def sort_items(pages: list[ItemPage], by: str, descending: bool) -> list[ItemPag
         if by in results:
             return None if results[by] in NON_FINITE else results[by]
         values = formatting.values_of(page)
-        return values[by] if by in values else SORTED_BY[by](page) if by in SORTED_BY else None
+        if by in values:
+            return values[by]
+        if by in SORTED_BY:
+            return SORTED_BY[by](page)
+        return None
 
     field_names = {name for page in pages for name in (*formatting.values_of(page), *outputs_and_metrics(page))}
     if pages and by not in field_names and by not in SORTED_BY:

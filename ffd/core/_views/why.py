@@ -159,8 +159,8 @@ def _with_other_tasks(
                 )
         elif not is_answered:
             is_named = not group.task or group.detail.startswith(f"{group.task} is ")
-            is_predicate = group.detail.startswith("waiting")
-            lines.append(group.detail if is_named else f"{group.task} {'is ' * is_predicate}{group.detail}")
+            verb = "is " if group.detail.startswith("waiting") else ""
+            lines.append(group.detail if is_named else f"{group.task} {verb}{group.detail}")
     queued = [
         f"also queued: {some(names)}, for {cause}"
         if cause == "the same reason"
@@ -503,7 +503,8 @@ def _cause_suffix(cause: Cause | None) -> str:
     if cause is None:
         return ""
     message = cause.message or cause.kind
-    where = [] if message.startswith(cause.task) else [cause.task + (f"[{cause.item}]" if cause.item > 0 else "")]
+    index = f"[{cause.item}]" if cause.item > 0 else ""
+    where = [] if message.startswith(cause.task) else [cause.task + index]
     where += [f"attempt {cause.attempt}"] if cause.attempt > 1 else []
     where += [f"rank {cause.rank}"] if cause.rank > 0 else []
     return f": {' '.join(where)}: {message}" if where else f": {message}"

@@ -135,6 +135,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
     origins = [] if spec.cache is None else [item.origin for item in task.items if item.origin is not None]
     is_plain = only_item is not None and not spec.is_fanout
     sizes = {request.gang.replicas for request in task.row.requests} or {spec.gang.replicas}
+    role_item = 0 if is_plain else None
     return TaskPage(
         workflow=live.row.handle,
         name=name,
@@ -159,7 +160,7 @@ def _task_page(state: State, live: LiveWorkflow, name: str, now_ms: int) -> Task
         approval=_approval_page(task) if task.row.asked_at_ms >= 0 else None,
         time=time_page(task.items, task.row.opened_at_ms, now_ms),
         use=last_uses(task, 0).get("") if is_plain else None,
-        roles=role_pages(task, 0 if is_plain else None) if spec.gang.roles else (),
+        roles=role_pages(task, role_item) if spec.gang.roles else (),
         fewest_replicas=min(sizes) if spec.is_fanout and len(sizes) > 1 else 0,
         kept_checkpoints_bytes=sum([each.size_bytes for each in task.row.checkpoints if not each.is_released]),
     )
@@ -187,8 +188,12 @@ def _first_warning(task: LiveTask) -> str:
     if not (has_succeeded or is_searched or task.row.has_needed_attention):
         return ""
     warned = [item for item in task.items if (item.warnings if has_succeeded else _early_warning(item))]
+    if not warned:
+        return ""
     more = f" (and {len(warned) - 1} more items)" if len(warned) > 1 else ""
-    return (warning_text(warned[0].warnings) if has_succeeded else _early_warning(warned[0])) + more if warned else ""
+    if has_succeeded:
+        return warning_text(warned[0].warnings) + more
+    return _early_warning(warned[0]) + more
 
 
 def _checkpoint_warning(task: LiveTask) -> str:
@@ -349,7 +354,8 @@ def retry_preview(live: LiveWorkflow, command: Retry) -> RetryPage:
 
 
 def _plan_page(live: LiveWorkflow, dag: Dag, plan: RetryPlan) -> RetryPage:
-    row, existing = live.row, live.tasks
+    row = live.row
+    existing = live.tasks
     names, counts = plan.names(), dict(plan.partly)
     names = {name: None for name in names if counts.get(name) != 0}  # Such a reader only waits for checkpoints again.
     shown = [name for name in dag.file_order if name in names][:MAX_RETRY_PREVIEW_TASKS]

@@ -117,7 +117,10 @@ class ExprContext(Mapping[str, Any]):
         return rendered
 
     def _count_rendered(self, rendered: str) -> None:
-        """Limit the total, because many copies of a large value take little space in the workflow file."""
+        """Add `rendered` to the total size of the task's expression values, and raise `ExprError` above the limit.
+
+        Without a limit, a short workflow file could repeat a large value many times.
+        """
         self._rendered_chars += len(rendered)
         if self._rendered_chars > LIMITS.rendered_chars:
             message = f"the task's expressions give more than {LIMITS.rendered_chars:,} characters in total"

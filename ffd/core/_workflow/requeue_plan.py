@@ -124,7 +124,10 @@ def _nothing_to_retry(live: LiveWorkflow, reason: str) -> Refusal:
 
 
 def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
-    """Return the tasks that the end of a task may have affected, except those in `known` or behind a started task."""
+    """Return the downstream tasks of `name`, or [] if that task has not ended.
+
+    The search skips the tasks in `known`, and does not continue past a task that has started.
+    """
     if live.tasks[name].row.state not in TERMINAL:
         return []
     reached: dict[str, None] = {}

@@ -72,7 +72,7 @@ def plan_retry(live: LiveWorkflow, diff: SpecDiff | None = None, only: Collectio
         message = f"{live.row.handle} succeeded: there is nothing to retry"
         hint = "to rerun the whole workflow, submit it again"
         if any(task.checkpoint is not None for task in live.dag.tasks.values()):
-            hint += "; to go on from a task's checkpoints, use --continue TASK"
+            hint += "; to resume from a task's checkpoints, use --continue TASK"
         raise Refusal(message, code="conflict", hint=hint)
     if diff.dag is live.dag and not diff.changed and not diff.continued:
         return plan

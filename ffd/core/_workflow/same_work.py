@@ -151,7 +151,10 @@ def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
 
 
 def _producers_of_paths(live: LiveWorkflow, name: str) -> list[str]:
-    """Return the tasks that computed the items of the copies around a task, for the items that look like paths."""
+    """Return the tasks that computed the `item` of each sub-workflow copy that contains the task `name`.
+
+    Only an item that looks like a path counts, because the data behind an unchanged path can change.
+    """
     dag = live.dag
     producers: list[str] = []
     for copy in dag.enclosing.get(name, ()):
@@ -168,7 +171,7 @@ def _producers_of_paths(live: LiveWorkflow, name: str) -> list[str]:
 
 
 def _depends_on_inner_task(dag: Dag, task: Task, need: Need) -> bool:
-    """Return whether `need` is a sub-workflow, whose relevant tasks are in the `needs` or results of `task`."""
+    """Return whether `need` is a sub-workflow, and `task` reads one of its results or needs one of its tasks."""
     if not dag.tasks[need.task].is_workflow:
         return False
     if any(name == need.task for name, _ in results_read(dag, input_sources(task))):

@@ -122,7 +122,8 @@ def _with_launcher(
             "ask the operator to set daemon.advertise_to_tasks"
         )
     python = sidecar.PYTHON if sidecar.is_wanted(settings, launch.resources, credentials) else "python3"
-    sdk, forwards_stop = f"{SDK_DIR}/sdk.zip", not runs_in_shell(launch)
+    sdk = f"{SDK_DIR}/sdk.zip"
+    forwards_stop = not runs_in_shell(launch)
     return under_launcher(
         launch, argv, python, sdk, forwards_stop=forwards_stop, session_file=SESSION_FILE, is_alone=is_alone
     )
