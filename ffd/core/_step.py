@@ -179,28 +179,39 @@ def step(
         state.ready_queue.check_search_rate.refill()
     state.now_ms = max(state.now_ms, now_ms)
     state.tenancy.advance(state.now_ms)
-    for work.input_index, message in enumerate(inputs):
+
+    # Handle each input, and all the events that follow from it.
+    for index, message in enumerate(inputs):
+        work.input_index = index
         work.meter = Meter()
         HANDLE[type(message)](work, message)
         _dispatch_events(work)
     work.input_index = -1
+
+    # Continue the work that large workflows have postponed.
     while state.deferred_work or state.deferred_frees:
         completion.resume_deferred_work(work)
         _dispatch_events(work)
         if work.budget <= 0 or not any(deferred.cache_lookups for deferred in state.deferred_work.values()):
             break  # the loop repeats only when cache hits lead to further cache lookups
+
+    # Schedule the pending tasks.
     if _on_scheduling is not None:
         _on_scheduling()
     if state.recovering or state.ready_queue.recovery_holds:
         review_recoveries(work)
     review_if_due(state)
-    is_done = not _may_schedule or _schedule(work)
+    is_done = True
+    if _may_schedule:
+        is_done = _schedule(work)
     _set_schedule_timer(work)
     if _on_scheduling is not None:
         _on_scheduling()
     if state.slot_grants:
         queue_timeouts.mark_queued_items(work)
         _dispatch_events(work)
+
+    # Ask for another step if work remains, and collect the changes.
     if not is_done or state.deferred_work or state.deferred_frees:
         work.effect(effects.Again())
     note_usage(work)
@@ -214,7 +225,9 @@ def _dispatch_events(work: StepContext) -> None:
     Each event can produce effects (actions for the daemon) and further events. Its effects are emitted first, so an
     attempt's `Launch` effect always comes before a `Stop` that a later event causes.
     """
-    events, effect, react = work.events, EFFECT.get, REACT.get
+    events = work.events
+    effect = EFFECT.get
+    react = REACT.get
     while work.done_count < len(events):
         event = events[work.done_count]
         work.done_count += 1
@@ -237,7 +250,8 @@ def _schedule(work: StepContext) -> bool:
     no further cycle runs in this step, because the scheduler could repeat the same decision forever.
     """
     state = work.state
-    all_verified, work_count = True, 0
+    all_verified = True
+    work_count = 0
     while all_verified and state.wants_cycle():
         if work_count >= state.limits.cycle_work_count:
             return False
@@ -272,22 +286,25 @@ def _schedule(work: StepContext) -> bool:
 
 def _set_schedule_timer(work: StepContext) -> None:
     """Make sure that a step runs when the scheduler next has to decide about a preemption or a recovery hold."""
-    queue, at_ms = work.state.ready_queue, next_check_ms(work.state)
+    queue = work.state.ready_queue
+    at_ms = next_check_ms(work.state)
     if at_ms is not None and (queue.timer_at_ms == NEVER or at_ms < queue.timer_at_ms):
         queue.timer_at_ms = at_ms
         work.effect(effects.SetTimer(SCHEDULE_TIMER, at_ms))
 
 
 def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
+    """Carry out a scheduling decision: either preempt its victims, or admit its attempt."""
     state = work.state
     if proposal.reservation is not None:
         register_preemption(state, proposal.reservation)
         for victim, rule in zip(proposal.victims, proposal.reservation.rules, strict=True):
             cause = record_preemption(state, proposal.attempt, victim, rule)
             work.emit(ev.AttemptStopping(victim, cause, grace_ms(state, victim)))
-    if proposal.reservation is None:
+    else:
         fulfil(state, proposal.lane, proposal.places)  # the next similar gang needs its own reservation
-        attempt, places = proposal.attempt, proposal.places
+        attempt = proposal.attempt
+        places = proposal.places
         is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
         waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
         queued_ms = queue_timeouts.queued_ms(work, attempt)

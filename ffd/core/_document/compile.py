@@ -144,14 +144,17 @@ class _Compiler:
 
     def run(self, default_name: str) -> Compiled:
         """Compile the file and collect its errors. `LimitExceeded` is left to the caller, since it ends all files."""
-        faults, spec = self.faults, None
+        faults = self.faults
+        spec = None
         try:
             spec = self.compile(default_name)
         except RecursionError:
             faults.add((), "the workflow file is nested too deeply", code="limit")
         except TooManyErrors:
             pass
-        return Compiled(None if len(faults) else spec, faults.sorted(), faults.sorted_warnings(), self.by_params)
+        if len(faults):
+            spec = None
+        return Compiled(spec, faults.sorted(), faults.sorted_warnings(), self.by_params)
 
     def compile(self, default_name: str) -> Spec | None:
         if not isinstance(self.mapping, dict):
@@ -168,21 +171,16 @@ class _Compiler:
         self.mapping = evaluator.evaluate_document()
         self.by_params = evaluator.has_expressions
         raw = read_document(self._merged(), self.faults)
-        return None if raw is None else self.build(raw, default_name)
+        if raw is None:
+            return None
+        return self.build(raw, default_name)
 
     def build(self, raw: RawDocument, default_name: str) -> Spec | None:
+        """Compile a decoded file: read the tasks, check the graph and the expressions, and inline sub-workflows."""
         finals = self._finals(raw)
         if self.too_many_tasks(len(raw.tasks) + len(finals)):
             return None
-        known = dict.fromkeys(self._names("tasks", raw.tasks), False)
-        for name in self._names("finally" if raw.finally_ is not UNSET else "on_exit", finals):
-            if name in known:
-                self.faults.add(
-                    self._final_path(raw, name), f"a task named `{name}` is already defined under `tasks`", key=True
-                )
-            known.setdefault(name, True)
-        if not raw.tasks and not known:
-            self.faults.add(("tasks",), "expected at least one task, got an empty map")
+        known = self._task_names(raw, finals)
         storage = None if raw.storage is UNSET else read_volume(raw.storage, ("storage",), self.faults)
         reader = TaskReader(self.faults, self.limits, known, storage)
         reader.has_code = raw.code is not UNSET
@@ -234,6 +232,19 @@ class _Compiler:
             self.too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
         return spec
 
+    def _task_names(self, raw: RawDocument, finals: dict[str, RawTask]) -> dict[str, bool]:
+        """Validate the task names, and map each name to whether its task is under `finally`."""
+        known = dict.fromkeys(self._names("tasks", raw.tasks), False)
+        section = "on_exit" if raw.finally_ is UNSET else "finally"
+        for name in self._names(section, finals):
+            if name in known:
+                message = f"a task named `{name}` is already defined under `tasks`"
+                self.faults.add(self._final_path(raw, name), message, key=True)
+            known.setdefault(name, True)
+        if not raw.tasks and not known:
+            self.faults.add(("tasks",), "expected at least one task, got an empty map")
+        return known
+
     def _subworkflow_reader(
         self, raw: RawDocument, finals: dict[str, RawTask], params: tuple[Param, ...]
     ) -> SubworkflowReader | None:
@@ -241,7 +252,9 @@ class _Compiler:
 
         Also report an error for each task in `finals`, the `finally` section, that has `use`.
         """
-        for name in [name for name, task in finals.items() if task.use is not UNSET and task.roles is UNSET]:
+        for name, task in finals.items():
+            if task.use is UNSET or task.roles is not UNSET:
+                continue
             hint = "copy the sub-workflow's tasks here, or move this task to `tasks`"
             message = "`use` is not allowed under `finally`"
             self.faults.add(self._final_path(raw, name, "use"), message, hint=hint, key=True)
@@ -294,6 +307,7 @@ class _Compiler:
         return merged
 
     def _origin(self, path: Path) -> Path:
+        """Return where a task's value was written: under `defaults` if it is inherited, or else at `path`."""
         if len(path) > 2 and path[0] in ("tasks", "finally", "on_exit") and not has_path(self.mapping, path[:3]):
             return ("defaults", *path[2:])
         if len(path) > 3 and not has_path(self.mapping, path) and has_path(self.mapping, ("defaults", *path[2:])):
@@ -327,7 +341,10 @@ class _Compiler:
         The result includes invalid tasks, so that depending on one does not cause an extra "unknown task" error.
         """
         section = self.mapping.get(group) if isinstance(self.mapping, dict) else None
-        names = [name for name in section if isinstance(name, str)] if isinstance(section, dict) else list(tasks)
+        if isinstance(section, dict):
+            names = [name for name in section if isinstance(name, str)]
+        else:
+            names = list(tasks)
         for name in names:
             if not NAME.fullmatch(name):
                 try:
@@ -338,7 +355,9 @@ class _Compiler:
 
     def _read_tasks(self, tasks: dict[str, RawTask], path: Path, reader: TaskReader) -> tuple[Task, ...]:
         lines = self.locate.lines(path)
-        compiled, checkpoint, roles = [], self.budget.checkpoint, RoleReader(reader, self.budget)
+        compiled = []
+        checkpoint = self.budget.checkpoint
+        roles = RoleReader(reader, self.budget)
         for name, raw in tasks.items():
             checkpoint()
             read = reader.read if raw.roles is UNSET else roles.read
@@ -400,6 +419,7 @@ class _Compiler:
         return {key: self.faults.text_of(value, ("labels", key)) for key, value in labels.items()}
 
     def _ttl(self, raw: RawDocument) -> tuple[int, int]:
+        """Return how long to keep the workflow after a success and after a failure. 0 selects the default."""
         if raw.ttl is UNSET:
             return 0, 0
         if not isinstance(raw.ttl, RawTtl):

@@ -23,7 +23,7 @@ from ffd.core._document.item_requests import split_request_fields
 from ffd.core._document.limits import DocumentLimits
 from ffd.core._document.metrics import read_metrics
 from ffd.core._document.python_envs import read_python
-from ffd.core._document.raw import RawCache, RawSecret, RawTask, RawVolume, Scalar
+from ffd.core._document.raw import RawCache, RawRetry, RawSecret, RawTask, RawVolume, Scalar
 from ffd.core._document.resources import ResourceReader
 from ffd.core._document.sbatch import as_sbatch_task
 from ffd.core._document.scalars import ENV_NAME, InvalidScalar, check_json, check_name, duration_ms, is_file_path
@@ -55,7 +55,10 @@ _SECRET_HINT = (
     "a secret's name has only lowercase letters, digits, dots and dashes, and no underscores; "
     "never put the secret's value in a workflow file"
 )
-_RESOURCES, _GANG, _RETRY, _TIMEOUTS = Resources(), Gang(), Retry(), Timeouts()
+_RESOURCES = Resources()
+_GANG = Gang()
+_RETRY = Retry()
+_TIMEOUTS = Timeouts()
 SDK_DEADLINE = "FFD_SDK_DEADLINE_S"  # How long the SDK waits for the daemon. Users may set no other FFD_*.
 _VARIABLE = re.compile(r"\$\{?([A-Za-z_]\w*)")  # A shell variable reference.
 _TEMPLATE = re.compile(r"[\w.-]{1,63}", re.ASCII)
@@ -109,15 +112,14 @@ class TaskReader:
         outputs = _EMPTY if raw.outputs is UNSET else self._outputs(raw.outputs, (*path, "outputs"))
         if raw.artifacts is not UNSET:
             artifacts = read_artifacts(name, raw.artifacts, (*path, "artifacts"), self.texts)
-            env, outputs = {**env, **artifacts}, self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
+            env = {**env, **artifacts}
+            outputs = self._with_artifacts(outputs, raw.artifacts, (*path, "artifacts"))
         env = self._with_reserved_entries(env, name, raw, path)
         files = _EMPTY if raw.files is UNSET else self._files(name, raw.files, (*path, "files"))
         file_names = _EMPTY if raw.files is UNSET else self._file_names(name, raw.files, (*path, "files"))
         workdir = "" if raw.workdir is UNSET else self.texts.text(name, raw.workdir, (*path, "workdir"))
         checkpoint = None if raw.checkpoint is UNSET else self._checkpoint(name, raw.checkpoint, (*path, "checkpoint"))
-        retry = _RETRY if raw.retry is UNSET else self._resources.retry(raw.retry, (*path, "retry"))
-        if retry.window_ms and checkpoint is None:
-            self._refuse_window(name, (*path, "retry", "window"))
+        retry = _RETRY if raw.retry is UNSET else self._retry(name, raw.retry, checkpoint, (*path, "retry"))
         cache = None if raw.cache is UNSET else self._cache(name, raw.cache, (*path, "cache"))
         if foreach is not None or matrix:
             self._check_fanout(foreach, matrix, path)
@@ -188,10 +190,12 @@ class TaskReader:
     def _request(self, name: str, raw: RawTask, path: Path) -> tuple[Resources, Gang, dict[str, Text]]:
         """Compile `resources` and `gang`. Return their constant parts, and the fields that are evaluated per item."""
         raw, fields = split_request_fields(name, raw, path, self.texts)
-        resources = (
-            _RESOURCES if raw.resources is UNSET else self._resources.resources(raw.resources, (*path, "resources"))
-        )
-        gang = _GANG if raw.gang is UNSET else self._resources.gang(name, raw.gang, (*path, "gang"), self.known)
+        resources = _RESOURCES
+        if raw.resources is not UNSET:
+            resources = self._resources.resources(raw.resources, (*path, "resources"))
+        gang = _GANG
+        if raw.gang is not UNSET:
+            gang = self._resources.gang(name, raw.gang, (*path, "gang"), self.known)
         if resources.has_gpus:
             are_independent = self.is_service and gang.launcher == "none"
             self._resources.warn_of_unusable_gpus(resources, _GANG if are_independent else gang, path)
@@ -211,6 +215,7 @@ class TaskReader:
     def _action(
         self, name: str, raw: RawTask, path: Path
     ) -> tuple[TaskKind, str, dict[str, str], tuple[Text, ...], str, dict[str, Any]]:
+        """Compile what the task runs. Return (kind, script, script variables, argv, function, `with` arguments)."""
         actions = [field for field in _ACTIONS if getattr(raw, field) is not UNSET]
         if len(actions) != 1:
             self._report_action_count(actions, path)
@@ -233,7 +238,9 @@ class TaskReader:
         if raw.sbatch is not UNSET:
             words = [self.texts.text(name, word, (*path, "sbatch", index)) for index, word in enumerate(raw.sbatch)]
             return "sbatch", "", _EMPTY, tuple(words), "", _EMPTY
-        script, bindings = ("", _EMPTY) if raw.run is UNSET else self.texts.script(name, raw.run, (*path, "run"))
+        if raw.run is UNSET:
+            return "run", "", _EMPTY, (), "", _EMPTY
+        script, bindings = self.texts.script(name, raw.run, (*path, "run"))
         return "run", script, bindings, (), "", _EMPTY
 
     def _report_action_count(self, actions: list[str], path: Path) -> None:
@@ -390,6 +397,12 @@ class TaskReader:
         parsed = {key: self.texts.text(name, key, (*path, key)) for key in files if "${{" in key}
         return {key: text for key, text in parsed.items() if isinstance(text, Template)}
 
+    def _retry(self, name: str, value: int | RawRetry, checkpoint: Checkpoint | None, path: Path) -> Retry:
+        retry = self._resources.retry(value, path)
+        if retry.window_ms and checkpoint is None:
+            self._refuse_window(name, (*path, "window"))
+        return retry
+
     def _refuse_window(self, name: str, path: Path) -> None:
         message = f"`retry.window` limits the time without a new checkpoint, but task `{name}` has no `checkpoint`"
         self.faults.add(path, message, hint="add `checkpoint`, or use `retry.max` instead")
@@ -498,6 +511,7 @@ class TaskReader:
                 self.faults.add((*path, name), message, hint=hint, code="failure", key=True, warning=True)
 
     def _check_needs(self, name: str, raw: Any, path: Path) -> None:
+        """Report each entry of `needs` that is unknown, names the task itself, or is in the other section."""
         is_final = self.known[name]
         for index, parent in enumerate(raw):
             final_parent = self.known.get(parent)
@@ -521,7 +535,8 @@ class TaskReader:
 
     def _infer_dependency(self, name: str, parent: str, site: Site, outcomes: dict[str, NeedOutcome]) -> None:
         """Add a dependency on a task that an expression refers to. The expression checker reports unknown tasks."""
-        is_final, final_parent = self.known[name], self.known.get(parent)
+        is_final = self.known[name]
+        final_parent = self.known.get(parent)
         if parent == name:
             message = "an expression cannot refer to its own task"
             self.faults.add(site.path, message, text=site.source, template=site.template, code="cycle")

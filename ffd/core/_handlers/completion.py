@@ -53,9 +53,8 @@ from ffd.core.model import (
 )
 from ffd.core.spec import Need, Retry
 
-ABORTABLE_STATES = frozenset(
-    {"ready", "backoff", "launching", "running"}
-)  # item states that an abort must cancel or stop
+# The item states that an abort must cancel or stop.
+ABORTABLE_STATES = frozenset({"ready", "backoff", "launching", "running"})
 REGISTRY_PAUSE_MS = 60_000  # minimum backoff after a failed image pull, unless `max_backoff` is lower
 ITEMS_PER_WORK_UNIT = 20  # creating or queueing this many new items costs one unit of the step's work budget
 
@@ -96,12 +95,14 @@ def resume_deferred_work(work: StepContext) -> None:
     for workflow in tuple(state.deferred_work):
         if work.budget <= 0:
             break
-        live, deferred = state.workflows[workflow], state.deferred_work[workflow]
+        live = state.workflows[workflow]
+        deferred = state.deferred_work[workflow]
         work.meter = Meter()
         while deferred.retries and work.budget > 0:
             _make_ready(work, live, *deferred.retries.popleft())
         if deferred.finalize_from is not None:
-            position, deferred.finalize_from = deferred.finalize_from, None
+            position = deferred.finalize_from
+            deferred.finalize_from = None
             _abort_remaining(work, live, *position)
         while deferred.evaluations and work.budget > 0:
             name = deferred.evaluations.popleft()
@@ -135,13 +136,15 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
     event log does not evaluate them again. If the task requires approval, approval is requested first, unless the
     fan-out is empty.
     """
-    workflow, spec = live.row.id, live.dag.tasks[name]
+    workflow = live.row.id
+    spec = live.dag.tasks[name]
     is_approved = live.tasks[name].row.approval is not None
-    if live.is_finally(name) and (unstarted := unstarted_subworkflow(live, name)):
-        work.emit(
-            ev.TaskEnded(workflow, name, "skipped", Cause("expression", f"the sub-workflow {unstarted} did not start"))
-        )
-        return
+    if live.is_finally(name):
+        unstarted = unstarted_subworkflow(live, name)
+        if unstarted:
+            cause = Cause("expression", f"the sub-workflow {unstarted} did not start")
+            work.emit(ev.TaskEnded(workflow, name, "skipped", cause))
+            return
     try:
         if spec.when and not is_approved and not evaluate_when(live, spec, work.meter):
             cause = Cause("expression", f"the `when` condition is false: {spec.when}")
@@ -150,7 +153,8 @@ def open_task(work: StepContext, live: LiveWorkflow, name: str) -> None:
         if spec.foreach is not None and live.dag.awaits_list(name):
             work.state.deferred_work_for(live).lists[name] = None
             return
-        foreach, item_count = None, 1
+        foreach = None
+        item_count = 1
         if spec.is_fanout:
             foreach, item_count = fan_out(live, spec, _item_limits(work, live.row.project), work.meter)
     except ExprError as error:
@@ -179,11 +183,12 @@ def task_approved(work: StepContext, event: ev.TaskApproved) -> None:
 
 def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
     """Return the maximum number of instances that each daemon limit allows a new fan-out, keyed by limit name."""
-    state, limits = work.state, work.state.limits
+    state = work.state
+    limits = state.limits
+    room = state.team_items.room(team_of(project), limits.live_tasks_count)
     return {
         "fanout_items_count": limits.fanout_items_count,
-        "live_tasks_count": state.team_items.room(team_of(project), limits.live_tasks_count)
-        + 1,  # 1 is the task itself
+        "live_tasks_count": room + 1,  # the waiting task already counts as one item
     }
 
 
@@ -192,13 +197,16 @@ def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
 
 def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     """Decide whether a task instance is finished or must be retried, after its current attempt has ended."""
-    attempt, cause = event.attempt, event.cause
+    attempt = event.attempt
+    cause = event.cause
     located = work.state.find(attempt)
     assert located is not None
     live, task, item = located
-    if task.vertex.producer and (reason := checkpoint_of(live, task, attempt.item).skip_reason):
-        work.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
-        return
+    if task.vertex.producer:
+        reason = checkpoint_of(live, task, attempt.item).skip_reason
+        if reason:
+            work.emit(ev.ItemEnded(attempt, "skipped", Cause("cancelled", reason)))
+            return
     if event.outcome != "failed" or cause is None:
         work.emit(ev.ItemEnded(attempt, event.outcome, cause))
         return
@@ -206,11 +214,13 @@ def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
     if live.is_aborted(attempt.task):
         work.emit(ev.ItemEnded(attempt, *_aborted_outcome(live.row, cause)))
         return
-    state, ended = work.state, work.state.failed_attempts[attempt]
+    state = work.state
+    ended = state.failed_attempts[attempt]
     has_progressed = has_made_progress(item, ended, work.now_ms)
     if spec.retry.window_ms and ended.saves is not None:
         has_progressed = has_progressed or ended.saves.last_at_ms > 0
-    left_ms = window_left_ms(spec, progress_after(spec, item, ended, cause, state.policy, state.now_ms), state.now_ms)
+    progress = progress_after(spec, item, ended, cause, state.policy, state.now_ms)
+    left_ms = window_left_ms(spec, progress, state.now_ms)
     is_requeued = cause.kind in REQUEUED_CAUSES
     needs_usual_model = has_failed_on_other_model(state, attempt, ended, cause)
     is_free = is_requeued or needs_usual_model or is_free_retry(state, spec, item, ended, cause)
@@ -291,8 +301,10 @@ def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask)
     if task.unmet:  # Later tasks must not take the checkpoints so far for all of them.
         producer = task.vertex.producer
         outcome, cause = "cancelled", Cause("need", f"{producer} did not succeed", task=producer)
-    elif outcome == "succeeded" and (error := duplicate_path_error(live, task)):
-        outcome, cause = "failed", Cause("output", error)
+    elif outcome == "succeeded":
+        error = duplicate_path_error(live, task)
+        if error:
+            outcome, cause = "failed", Cause("output", error)
     work.emit(ev.TaskEnded(live.row.id, task.vertex.spec.name, outcome, cause))
 
 
@@ -318,7 +330,7 @@ def _fail_fast(work: StepContext, live: LiveWorkflow, task: str) -> None:
     if cause is None or live.row.verdict or not live.main_left or live.tasks[task].vertex.producer:
         return
     if live.dag.spec.fail_fast and not live.dag.is_failure_allowed(task):
-        work.emit(ev.WorkflowDoomed(live.row.id, "failed", False, replace(cause, task=task), ""))
+        work.emit(ev.WorkflowDoomed(live.row.id, "failed", skip_finally=False, cause=replace(cause, task=task), by=""))
 
 
 # ------------------------------------------------------------------------------------------ tasks and workflows
@@ -329,7 +341,8 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
     live = work.state.workflows[event.workflow]
     if event.state == "failed" and not live.is_finally(event.task):
         _fail_fast(work, live, event.task)
-    ended, end = event.task, live.tasks[event.task].outcome
+    ended = event.task
+    end = live.tasks[event.task].outcome
     for child, ends in live.tasks[ended].vertex.children:
         task = live.tasks[child]
         if task.vertex.producer:
@@ -397,9 +410,9 @@ def _is_blocked(live: LiveWorkflow, name: str) -> bool:
     The result is False if no downstream task has such a dependency (see `Vertex.awaits_all_needs`).
     """
     vertex = live.tasks[name].vertex
-    return vertex.awaits_all_needs and any(
-        live.tasks[need.task].outcome in BLOCKING_OUTCOMES for need in vertex.spec.needs
-    )
+    if not vertex.awaits_all_needs:
+        return False
+    return any(live.tasks[need.task].outcome in BLOCKING_OUTCOMES for need in vertex.spec.needs)
 
 
 def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
@@ -424,18 +437,22 @@ def _abort_remaining(work: StepContext, live: LiveWorkflow, first: int, first_it
 
     The batch starts at instance `first_item` of the task with index `first`.
     """
-    row, names, deferred = live.row, live.dag.names, work.state.deferred_work.get(live.row.id)
+    row = live.row
+    names = live.dag.names
+    deferred = work.state.deferred_work.get(live.row.id)
     if deferred is not None and deferred.retries:  # a manual retry must first finish making its items ready
         deferred.finalize_from = first, first_item
         return
     assert row.cause is not None, row.handle
     cause = _abort_cause(row.cause)
     for order in range(first, len(names)):
-        name, task = names[order], live.tasks[names[order]]
+        name = names[order]
+        task = live.tasks[name]
         if task.row.state in TERMINAL or not live.is_aborted(name):
             continue
         number = 0
-        for number in range(first_item if order == first else 0, len(task.items)):
+        start = first_item if order == first else 0
+        for number in range(start, len(task.items)):
             item = task.items[number]
             if item.state in ABORTABLE_STATES:
                 if work.budget <= 0:
@@ -469,6 +486,7 @@ def _stop_item(work: StepContext, attempt: AttemptId, item: Item, cause: Cause) 
 
 
 def _end_if_complete(work: StepContext, live: LiveWorkflow) -> None:
+    """Start the `finally` tasks once the main tasks have ended, and end the workflow once all tasks have."""
     row = live.row
     if live.main_left or row.state in TERMINAL:
         return
@@ -504,5 +522,9 @@ def _result(live: LiveWorkflow) -> tuple[Outcome, Cause | None]:
     row = live.row
     if row.verdict:
         return row.verdict, row.cause
-    cause = row.cause or (skipped_rejection(live) if row.round else None)
-    return ("failed", cause) if cause else ("succeeded", None)
+    cause = row.cause
+    if cause is None and row.round:
+        cause = skipped_rejection(live)
+    if cause is None:
+        return "succeeded", None
+    return "failed", cause

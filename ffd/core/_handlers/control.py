@@ -80,9 +80,8 @@ def resume(work: StepContext, command: Resume) -> None:
     if live is None:
         return
     if live.row.state == "suspended":
-        clocks_paused = (
-            len(live.row.suspensions) % 2 == 1
-        )  # false if an older release suspended it without pausing timers
+        # `suspensions` alternates between start and end times. Older releases suspended without recording a start.
+        clocks_paused = len(live.row.suspensions) % 2 == 1
         work.emit(WorkflowResumed(command.workflow, command.by, restarts_clocks=not clocks_paused))
     respond_done(work, command, live)
 
@@ -116,7 +115,10 @@ def approve(work: StepContext, command: Approve) -> None:
     if live.tasks[command.task].row.state == "unapproved":
         by = command.by or "an unnamed user"
         if command.reject:
-            cause = Cause("rejected", f"rejected by {by}" + (f": {command.reason}" if command.reason else ""))
+            message = f"rejected by {by}"
+            if command.reason:
+                message += f": {command.reason}"
+            cause = Cause("rejected", message)
             work.emit(TaskEnded(live.row.id, command.task, "failed", cause))
         else:
             work.emit(TaskApproved(live.row.id, command.task, by, command.reason))
@@ -194,14 +196,16 @@ def _requeue(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
 
 
 def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None:
-    """Raise `Refusal` if one of the tasks `again` has gang roles in the updated workflow file that can never fit."""
+    """Raise `Refusal` if the updated workflow has gang roles that can never fit. Check only the tasks in `again`."""
     if refusal := refuse_roles(state, updated, again):
         raise refusal
 
 
 def _reopening(live: LiveWorkflow, command: Retry, review: RetryReview, budget: int) -> WorkflowReopened:
     """Build the event that starts a manual retry. At most `budget` items are requeued in the event itself."""
-    row, diff, plan = live.row, review.diff, review.plan
+    row = live.row
+    diff = review.diff
+    plan = review.plan
     discarded = discarded_tasks(diff.dag, plan.names())
     waiting = tuple(name for name in plan.waiting if name in live.tasks and name not in discarded)
     tasks = diff.dag.tasks
@@ -285,18 +289,24 @@ def target_workflow(work: StepContext, command: AnyCommand, workflow: int, if_ro
     live = work.state.workflows.get(workflow)
     if live is None:
         work.answer(Refusal("the workflow has already ended", code="conflict", hint="run `ffd get` to see the result"))
-    elif (refusal := refuse_other_round(live.row, if_round)) is not None:
+        return None
+    refusal = refuse_other_round(live.row, if_round)
+    if refusal is not None:
         work.answer(refusal)
         return None
     return live
 
 
 def answered_before(work: StepContext, command: AnyCommand, workflow: int) -> bool:
+    """Respond to a command whose idempotency key is already known. Return whether the key was known."""
     scope = key_scope(command)
     if scope not in work.state.keys:
         return False
     live = work.state.workflows.get(workflow)
-    duplicate = Done(workflow, live.row.handle if live else "", live.row.state if live else "", duplicate=True)
+    if live:
+        duplicate = Done(workflow, live.row.handle, live.row.state, duplicate=True)
+    else:
+        duplicate = Done(workflow, "", "", duplicate=True)
     work.answer(refuse_reuse(work.state, command, scope) or duplicate)
     return True
 

@@ -60,9 +60,11 @@ def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
         work.emit(ev.AttemptEnded(event.attempt, "failed", cause, {}))
         return
     has_paths = bool(request.env or request.files or request.inputs or request.roles)
-    if has_paths and (message := secret_path_error(request) or claim_paths(work, request)):
-        work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
-        return
+    if has_paths:
+        message = secret_path_error(request) or claim_paths(work, request)
+        if message:
+            work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
+            return
     work.orders[event.attempt] = request
     work.emit(ev.AttemptLaunching(event.attempt))
 
@@ -78,7 +80,10 @@ def start(work: StepContext, event: ev.AttemptLaunching) -> None:
     if has_queue_timer(task):
         work.effect(effects.ClearTimers(_queue_timer_id(event.attempt)))
     current = work.state.current(event.attempt)
-    if current is not None and (timeout_ms := start_timeout_ms(task, current[3])):
+    if current is None:
+        return
+    _, _, _, running = current
+    if timeout_ms := start_timeout_ms(task, running):
         work.effect(effects.SetTimer(Timer("start", event.attempt), work.now_ms + timeout_ms))
 
 
@@ -101,10 +106,13 @@ def _timed_task(work: StepContext, attempt: AttemptId) -> Task | None:
 
 
 def stop(work: StepContext, event: ev.AttemptStopping) -> None:
+    """Ask the runtime to stop the attempt's replicas."""
     current = work.state.current(event.attempt)
     if current is not None:
         live, task, _, running = current
-        cause, project, ranks = event.cause, live.row.project, len(running.places)
+        cause = event.cause
+        project = live.row.project
+        ranks = len(running.places)
         is_idle = cause.kind == "timeout" and cause.message.startswith(_HANGS)
         spared = spared_ranks(task.vertex_of(event.attempt.item).spec, running)
         work.effect(effects.Stop(event.attempt, ranks, event.grace_ms, cause.kind, project, is_idle, spared))
@@ -113,10 +121,12 @@ def stop(work: StepContext, event: ev.AttemptStopping) -> None:
 def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
     """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded."""
     task = _timed_task(work, event.attempt)
-    has_limit = (
-        work.state.tenancy.rules_count > 0 and max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
-    )
-    if has_limit or (task is not None and (task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)):
+    has_timers = False
+    if work.state.tenancy.rules_count > 0:
+        has_timers = max_run_ms(work.state.workflows[event.attempt.workflow].tenant) > 0
+    if not has_timers and task is not None:
+        has_timers = bool(task.timeouts.run_ms or task.timeouts.start_ms or task.timeouts._hang_ms)
+    if has_timers:
         work.effect(effects.ClearTimers(event.attempt))
     work.state.path_claims.release(event.attempt)
     work.effect(effects.Settled(event.attempt))
@@ -217,17 +227,16 @@ def _request_for(
     if live.dag.spec.subworkflows:
         request = replace(request, upstream_run_dirs=upstream_run_dirs(live.dag, request))
     if needs_staging(live, live_task):
-        request = stage(live, live_task, request)
-        if request.staging is not None and task.checkpoint is not None:
-            request = replace(request, staging=replace(request.staging, progress_ms=work.state.policy.progress_ms))
-        if request.staging is not None and request.staging.stored:
-            run_ms, upload_ms = run_timeout_ms(task, running), work.stop_grace_ms(task) - request.grace_ms
-            request = replace(request, staging=replace(request.staging, run_ms=run_ms, upload_ms=upload_ms))
+        request = _with_staging(work, live, live_task, task, running, request)
     if live.dag.has_kept_checkpoints:
         request = _with_kept_checkpoints(work, live, live_task, request)
-    if request.upstream_artifacts and (literal := literal_inputs(live, live_task, request)):
-        request = replace(request, inputs=(*request.inputs, *literal))
-    return _with_changed_inputs(live, live_task, request) if request.inputs or request.upstream_artifacts else request
+    if request.upstream_artifacts:
+        literal = literal_inputs(live, live_task, request)
+        if literal:
+            request = replace(request, inputs=(*request.inputs, *literal))
+    if request.inputs or request.upstream_artifacts:
+        return _with_changed_inputs(live, live_task, request)
+    return request
 
 
 def _with_kept_checkpoints(
@@ -244,8 +253,25 @@ def _with_kept_checkpoints(
     return replace(request, staging=staging, kept_dirs=upstream_directories(live, request.attempt.task))
 
 
+def _with_staging(
+    work: StepContext, live: LiveWorkflow, live_task: LiveTask, task: Task, running: Attempt, request: effects.Launch
+) -> effects.Launch:
+    """Add the task wrapper's work to a launch request, with the time limits for checkpoints and uploads."""
+    request = stage(live, live_task, request)
+    if request.staging is not None and task.checkpoint is not None:
+        request = replace(request, staging=replace(request.staging, progress_ms=work.state.policy.progress_ms))
+    if request.staging is not None and request.staging.stored:
+        run_ms = run_timeout_ms(task, running)
+        upload_ms = work.stop_grace_ms(task) - request.grace_ms
+        request = replace(request, staging=replace(request.staging, run_ms=run_ms, upload_ms=upload_ms))
+    return request
+
+
 def _with_changed_inputs(live: LiveWorkflow, task: LiveTask, request: effects.Launch) -> effects.Launch:
-    """Make a request expect the changes that upstream tasks made to its inputs, and report its own."""
+    """Add to a launch request the changes that upstream tasks made to its input artifacts.
+
+    If later tasks may read these inputs, also ask the attempt to report the changes that it makes.
+    """
     changes = upstream_changes(live, task)
     return replace(
         request,
@@ -326,16 +352,22 @@ def recovered(work: StepContext, report: Recovered) -> None:
     if report.store_id and work.state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, work.state.next_workflow))
     if report.is_after_loss:
-        # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
-        next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
-        highest = max(work.state.first_number - 1, *work.state.numbers.values(), 0)
-        first_number = (
-            (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1 if highest else 0
-        )  # etl.7 -> etl.1001
-        work.emit(ev.NumbersSkipped(next_workflow, first_number))
+        _skip_lost_numbers(work)
+
+
+def _skip_lost_numbers(work: StepContext) -> None:
+    """Skip the workflow IDs and run numbers that lost commits may have used."""
+    # Use the timestamp as a lower bound, so that IDs are not reused even if the store loses all its data.
+    next_workflow = max(work.state.next_workflow + SKIPPED_IDS_COUNT, work.now_ms)
+    highest = max(work.state.first_number - 1, *work.state.numbers.values(), 0)
+    first_number = 0
+    if highest:
+        first_number = (highest // SKIPPED_HANDLES_COUNT + 1) * SKIPPED_HANDLES_COUNT + 1  # etl.7 -> etl.1001
+    work.emit(ev.NumbersSkipped(next_workflow, first_number))
 
 
 def _may_be_waiting(live: LiveWorkflow, attempt: AttemptId) -> bool:
+    """Return whether the attempt may still be waiting for another attempt to release a path."""
     return live.tasks[attempt.task].items[attempt.item].state == "launching" and not live.is_aborted(attempt.task)
 
 
@@ -357,7 +389,8 @@ def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: 
     if item.state == "running":
         _run_timers(work, attempt, task, running, is_recovered=True)
     elif running.stop_cause is not None:
-        cause, project = running.stop_cause.kind, live.row.project
+        cause = running.stop_cause.kind
+        project = live.row.project
         spared = spared_ranks(live.tasks[attempt.task].vertex_of(attempt.item).spec, running)
         work.effect(effects.Stop(attempt, len(running.places), running.stop_grace_ms, cause, project, spared=spared))
 
@@ -391,7 +424,8 @@ def _run_timers(
 
     A new leader knows nothing of earlier heartbeats and progress reports, so the idle and step periods start again.
     """
-    since_at_ms, run_ms = running.running_at_ms, run_timeout_ms(task, running)
+    since_at_ms = running.running_at_ms
+    run_ms = run_timeout_ms(task, running)
     if run_ms:
         _set_timer(work, Timer("run", attempt), since_at_ms, run_ms)
     timeouts = task.timeouts

@@ -54,22 +54,26 @@ Items = dict[AttemptId, Item]  # by the ID of each item's latest attempt
 
 
 def restart(work: StepContext, command: Restart) -> None:
+    """Stop a task's attempts and run them again, with an updated workflow file if the command has one."""
     live = target_workflow(work, command, command.workflow, command.if_round)
     if live is None:
         return
     try:
         command = replace(command, task=command.task or _only_active_task(live))
         items = _select_items(live, command)
-        review = None if command.spec is None else review_restart(live, command, command.spec)
-        updated = (live.dag if review is None else review.diff.dag).tasks[command.task]
-        if review is not None:
+        review: RestartReview | None = None
+        updated = live.dag.tasks[command.task]
+        if command.spec is not None:
+            review = review_restart(live, command, command.spec)
+            updated = review.diff.dag.tasks[command.task]
             _check_update(work.state, live, command, review)
         for task in _next_definitions(live, review, items):
             _check_can_start(work.state, live, command, task)
     except Refusal as refusal:
         work.answer(refusal)
         return
-    row, name = live.row, command.task
+    row = live.row
+    name = command.task
     warnings = list(_warnings(work, live, command, items))
     grace_ms = work._program_grace_ms(live.dag.tasks[name])
     held_until_ms = min([restart_keeps_nodes(work.state, live, attempt) for attempt in items], default=0)
@@ -82,7 +86,9 @@ def restart(work: StepContext, command: Restart) -> None:
         hold_for_restart(work, attempt, command.without)
     if command.pause and row.state != "suspended":
         work.emit(ev.WorkflowSuspended(row.id, command.by, stops_clocks=True))
-    work.emit(ev.TaskRestarted(row.id, name, command.item, command.by, command.without, row.state == "suspended"))
+    work.emit(
+        ev.TaskRestarted(row.id, name, command.item, command.by, command.without, is_paused=row.state == "suspended")
+    )
     if review is not None:
         warnings += review_warnings(live, name, review)
         warnings += _update_warnings(live.dag.tasks[name], updated)
@@ -95,31 +101,45 @@ def restart(work: StepContext, command: Restart) -> None:
             work.emit(ev.AttemptStopping(attempt, cause, grace_ms))
     remember_key(work, command, live)
     paused_until_ms = held_until_ms if row.state == "suspended" else 0
-    work.answer(Restarted(row.id, row.handle, row.state, False, name, len(items), tuple(warnings), (), paused_until_ms))
+    work.answer(
+        Restarted(
+            workflow=row.id,
+            handle=row.handle,
+            state=row.state,
+            duplicate=False,
+            task=name,
+            restarted_count=len(items),
+            warnings=tuple(warnings),
+            checkpoints=(),
+            held_until_at_ms=paused_until_ms,
+        )
+    )
 
 
 def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: RestartReview) -> None:
     """Switch the workflow to the updated definition, and set the timers of its pending items again."""
-    diff, task = review.diff, live.tasks[command.task]
-    for number, item in enumerate(task.items if task.vertex.is_timed else ()):
-        if item.state != "backoff" and item.state not in TERMINAL:
-            work.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, number, item.number)))
+    diff = review.diff
+    task = live.tasks[command.task]
+    if task.vertex.is_timed:
+        for number, item in enumerate(task.items):
+            if item.state != "backoff" and item.state not in TERMINAL:
+                work.effect(effects.ClearTimers(AttemptId(live.row.id, command.task, number, item.number)))
     work.emit(
         ev.WorkflowUpdated(
-            live.row.id,
-            command.task,
-            command.by,
-            compact_row(msgspec.msgpack.encode(diff.dag.definition)),
-            diff.params,
-            diff.given,
-            command.file_digests,
-            command.code,
-            command.code_commit,
-            review.outdated_items,
-            review.outdated_checkpoints,
-            with_downstream(diff.dag, (*review.older_code, *review.outdated_items)),
-            review.weakened_gates,
-            diff.dag.computed.expansions,
+            workflow=live.row.id,
+            task=command.task,
+            by=command.by,
+            spec=compact_row(msgspec.msgpack.encode(diff.dag.definition)),
+            params=diff.params,
+            given=diff.given,
+            file_digests=command.file_digests,
+            code=command.code,
+            code_commit=command.code_commit,
+            outdated_items=review.outdated_items,
+            outdated_checkpoints=review.outdated_checkpoints,
+            older_code=with_downstream(diff.dag, (*review.older_code, *review.outdated_items)),
+            weakened_gates=review.weakened_gates,
+            expansions=diff.dag.computed.expansions,
         )
     )
     work.contents.clear()
@@ -142,10 +162,12 @@ def _only_active_task(live: LiveWorkflow) -> str:
 
 def _select_items(live: LiveWorkflow, command: Restart) -> Items:
     """Return the items to restart: those that have had an attempt and will have another. Raise `Refusal` if none do."""
-    name, handle = command.task, live.handle
+    name = command.task
+    handle = live.handle
     if name not in live.tasks:
         raise no_task(handle, name, live.dag.names)
-    task, task_ref = live.tasks[name], f"{handle}/{name}"
+    task = live.tasks[name]
+    task_ref = f"{handle}/{name}"
     ref = task_ref if command.item < 0 else f"{task_ref}[{command.item}]"
     retry_hint = f"once {handle} has ended, run `ffd retry {task_ref}`"
     if can_requeue(live, name):
@@ -191,18 +213,17 @@ def _check_update(state: State, live: LiveWorkflow, command: Restart, review: Re
     unfinished = [name for name, task in live.tasks.items() if task.row.state not in TERMINAL]
     check_retry_fits(state, review.diff.dag.spec, frozenset(unfinished))
     # A new leader must be able to repeat a launch request exactly, and a pending cache hit belongs to the old key.
-    starting = [name for name, _ in live.artifact_checks] + [
-        name
-        for name in unfinished
-        if name != command.task and any(item.state == "launching" for item in live.tasks[name].items)
-    ]
+    starting = [name for name, _ in live.artifact_checks]
+    for name in unfinished:
+        if name != command.task and any(item.state == "launching" for item in live.tasks[name].items):
+            starting.append(name)
     if starting:
         hint = f"try again once it runs; `ffd suspend {live.handle}` keeps further tasks from starting"
         raise Refusal(f"{live.handle}/{starting[0]} is just starting", code="conflict", hint=hint)
 
 
 def _next_definitions(live: LiveWorkflow, review: RestartReview | None, items: Items) -> list[Task]:
-    """Return the task once for each size that its items will request. Raise `Refusal` if an expression would fail."""
+    """Return the distinct task definitions that the items will run with. Raise `Refusal` if an expression fails."""
     if review is not None:
         live = LiveWorkflow(replace(live.row, params=review.diff.params), review.diff.dag, live.tenant, live.tasks)
     definitions: list[Task] = []
@@ -249,12 +270,15 @@ def _update_warnings(old: Task, new: Task) -> Iterator[str]:
 
 
 def _warnings(work: StepContext, live: LiveWorkflow, command: Restart, items: Items) -> Iterator[str]:
-    name, attempts = command.task, [item.live for item in items.values() if item.live is not None]
+    name = command.task
+    attempts = [item.live for item in items.values() if item.live is not None]
     if live.dag.tasks[name].checkpoint is None and all(item.checkpoint is None for item in items.values()):
         yield f"{name} has no `checkpoint`, so it starts over unless its program finds its own saved state"
     if live.row.code and command.spec is None and not command.pause:
         yield "the task runs the same code as before; to send your edits, use --with FILE"
-    if causes := [each.stop_cause for each in attempts if each.stop_cause and not _is_restart(each.stop_cause)]:
+    causes = [each.stop_cause for each in attempts if each.stop_cause and not _is_restart(each.stop_cause)]
+    if causes:
         yield f"an attempt was already stopping ({causes[0].kind}), so it runs again only if that cause is retried"
-    if left := [run_time_left_ms(each, work.now_ms) for each in attempts if each.max_run_ms and not each.stop_cause]:
+    left = [run_time_left_ms(each, work.now_ms) for each in attempts if each.max_run_ms and not each.stop_cause]
+    if left:
         yield f"{duration_text(min(left) // 1000 * 1000)} of the project's maximum run time is left"

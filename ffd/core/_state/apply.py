@@ -111,6 +111,7 @@ class State(TenantState):
         self._dirty_meta["store"] = _encode(self.store_identity)
 
     def _touch(self, workflow: int) -> LiveWorkflow:
+        """Return a workflow, and mark its row to be written."""
         live = self.workflows[workflow]
         self._dirty_workflows[workflow] = live
         return live
@@ -198,11 +199,13 @@ class State(TenantState):
     def _approval_asked(self, e: ev.ApprovalAsked, at_ms: TimestampMs) -> None:
         _, task = self._transition_task(e.workflow, e.task, "ApprovalAsked")
         row = task.row
-        row.asked_at_ms, row.approval = at_ms, None
+        row.asked_at_ms = at_ms
+        row.approval = None
 
     def _task_approved(self, e: ev.TaskApproved, at_ms: TimestampMs) -> None:
         row = self.workflows[e.workflow].tasks[e.task].row
-        row.approval, row.was_rejected = Approval(e.by, at_ms, e.reason), False
+        row.approval = Approval(e.by, at_ms, e.reason)
+        row.was_rejected = False
         self._dirty_tasks[(e.workflow, e.task)] = row
 
     def _task_opened(self, e: ev.TaskOpened, at_ms: TimestampMs) -> None:
@@ -213,7 +216,9 @@ class State(TenantState):
             row.opened_at_ms = at_ms
             apply_retry.defer_item_retries(self, live, e.task)
             return
-        row.foreach, row.item_count, row.opened_at_ms = e.foreach, count, at_ms
+        row.foreach = e.foreach
+        row.item_count = count
+        row.opened_at_ms = at_ms
         leave_lost_checkpoints(self, e.workflow, task)
         task.make_items(count)
         task.left = count
@@ -222,7 +227,9 @@ class State(TenantState):
 
     def _task_ended(self, e: ev.TaskEnded, at_ms: TimestampMs) -> None:
         live, task = self._transition_task(e.workflow, e.task, TASK_ENDED[e.state])
-        task.row.ended_at_ms, task.row.cause, task.row.blocked = at_ms, e.cause, e.blocked
+        task.row.ended_at_ms = at_ms
+        task.row.cause = e.cause
+        task.row.blocked = e.blocked
         self._count_ended_task(live, task)
         if live.dag.has_bounds and e.task in live.dag.limited:
             self._enqueue_granted(live, live.release_copy_slots(e.task))
@@ -244,17 +251,22 @@ class State(TenantState):
         return found
 
     def _item_admitted(self, e: ev.ItemAdmitted, at_ms: TimestampMs) -> None:
-        attempt, places = e.attempt, e.places
+        """Create an item's next attempt, allocate its resources, and charge them to its tenant."""
+        attempt = e.attempt
+        places = e.places
         name = attempt.task
         live, task, item = self._transition_item(attempt, "ItemAdmitted", at_ms)
         if attempt.attempt > item.number + 1 and attempt.workflow < self.restored_below:
             attempts_skipped(self, attempt, task, item)
-        item.number, item.queued_at_ms, vertex = attempt.attempt, -1, task.vertex_of(attempt.item)
+        item.number = attempt.attempt
+        item.queued_at_ms = -1
+        vertex = task.vertex_of(attempt.item)
         request = self.resources_of(attempt, live) if self.lane_overrides else vertex.ask
         models = self.models_of(places, request)
         exited = {} if len(places) > 1 else NO_EXITS
         item.live = Attempt(places, at_ms, exited=exited, outputs=NO_OUTPUTS, restored=item.checkpoint, models=models)
-        item.live.queued_ms, item.restarted_from = e.queued_ms, None
+        item.live.queued_ms = e.queued_ms
+        item.restarted_from = None
         if item.last_progress is not None and item.last_progress.has_saved:
             item.live.saves = apply_recovery.NO_SAVES
         if e.waited_ms > item.longest_wait_ms:
@@ -269,7 +281,10 @@ class State(TenantState):
         self.ready_queue.record_admission(live.tenant, live.tenant.path if self.is_fair else "")
         self.capacity.allocate(places, request)
         self.capacity.mix.observe(request, len(places))
-        held = amounts_on(request, len(places), models) if self.lane_overrides else vertex.held(len(places), models)
+        if self.lane_overrides:  # A dry run may have changed the request.
+            held = amounts_on(request, len(places), models)
+        else:
+            held = vertex.held(len(places), models)
         self.tenancy.charge(live.tenant, held)
 
     def _attempt_launching(self, e: ev.AttemptLaunching, at_ms: TimestampMs) -> None:
@@ -277,6 +292,7 @@ class State(TenantState):
         self.allocations.changed(e.attempt)  # the attempt can now be preempted
 
     def _live_attempt(self, attempt: AttemptId) -> Attempt:
+        """Return an active attempt, and mark its item's row to be written."""
         found = self.current(attempt)
         assert found is not None, attempt.label()
         _, _, item, running = found
@@ -288,10 +304,12 @@ class State(TenantState):
         live.started = tuple(sorted((*live.started, e.rank)))
 
     def _replica_moved(self, e: ev.ReplicaMoved, at_ms: TimestampMs) -> None:
-        attempt, rank = self._live_attempt(e.attempt), e.rank
+        attempt = self._live_attempt(e.attempt)
+        rank = e.rank
         live = self.workflows[e.attempt.workflow]
         vertex = live.tasks[e.attempt.task].vertex_of(e.attempt.item)
-        request, count = resources_of_rank(vertex.ask, rank), len(attempt.places)
+        request = resources_of_rank(vertex.ask, rank)
+        count = len(attempt.places)
         models = self.models_after_move(attempt, rank, e.place, vertex.ask)
         self.capacity.release((attempt.places[rank],), request)
         self.capacity.allocate((e.place,), request)
@@ -322,17 +340,20 @@ class State(TenantState):
         item.live.stop_cause = e.cause
         item.live.stop_grace_ms = e.grace_ms
         self.allocations.stop(e.attempt)
-        if any(
-            e.attempt in reservation.counts_on for reservation in self.reservations.values() if not reservation.victims
-        ):
-            self.ready_queue.is_dirty = True  # a reservation that depends on this attempt may start earlier
+        for reservation in self.reservations.values():
+            if not reservation.victims and e.attempt in reservation.counts_on:
+                self.ready_queue.is_dirty = True  # a reservation that depends on this attempt may start earlier
+                break
 
     def _attempt_ended(self, e: ev.AttemptEnded, at_ms: TimestampMs) -> None:
+        """Account for an attempt's time, release its resources, and copy its result to its item."""
         attempt_id = e.attempt
         found = self.find(attempt_id)
         stopped_at_ms = found[2].since_at_ms if found is not None else 0
         live, task, item = self._transition_item(attempt_id, "AttemptEnded", at_ms)
-        name, attempt, vertex = attempt_id.task, item.live, task.vertex_of(attempt_id.item)
+        name = attempt_id.task
+        attempt = item.live
+        vertex = task.vertex_of(attempt_id.item)
         assert attempt is not None
         if e.outputs:
             attempt.outputs = {**attempt.outputs, **e.outputs}
@@ -341,7 +362,8 @@ class State(TenantState):
         times = totals_of(item)
         item.times = after_attempt(times, vertex.spec, attempt, failure, stopped_at_ms, at_ms)
         if attempt_id in self.allocations.with_gpus:
-            row, waited_ms = live.row, times.last_wait_ms
+            row = live.row
+            waited_ms = times.last_wait_ms
             self.usage.charge(row.project, row.by, vertex.spec, attempt, failure, stopped_at_ms, at_ms, waited_ms)
         self.allocations.remove(attempt_id)
         self.capacity.release(places, vertex.ask)
@@ -352,13 +374,18 @@ class State(TenantState):
             self._record_duration(live, vertex.spec, at_ms - attempt.running_at_ms)
         if not is_success or self.failures.nodes:
             self._dirty_meta.update(self.failures.observe(attempt_id, attempt, e.outcome, e.cause, at_ms))
-        item.ran_ms = max(at_ms - attempt.running_at_ms, 1) if attempt.running_at_ms else 0  # 0 if it never ran
+        item.ran_ms = 0
+        if attempt.running_at_ms:
+            item.ran_ms = max(at_ms - attempt.running_at_ms, 1)
         item.cause = e.cause
-        item.run_left_ms = apply_restart.run_time_left_ms(attempt, at_ms) if e.cause and _is_restart(e.cause) else 0
+        item.run_left_ms = 0
+        if e.cause and _is_restart(e.cause):
+            item.run_left_ms = apply_restart.run_time_left_ms(attempt, at_ms)
         if e.cause is not None and e.cause.kind == "oom" and vertex.spec.request_fields:
             item.oom_count += 1
         item.outputs = attempt.outputs if is_success else None
-        item.warnings, item.use = e.warnings, e.use
+        item.warnings = e.warnings
+        item.use = e.use
         item.live = None
         if e.outcome == "failed":
             self.failed_attempts[attempt_id] = attempt
@@ -417,18 +444,24 @@ class State(TenantState):
         self._dirty_items[(attempt.workflow, attempt.task, attempt.item)] = item
 
     def _item_ended(self, e: ev.ItemEnded, at_ms: TimestampMs) -> None:
-        attempt, state, cause = e.attempt, e.state, e.cause
+        attempt = e.attempt
+        state = e.state
+        cause = e.cause
         if state == "skipped":
             apply_checkpoints.discard_result(self, attempt)
         live, task, item = self._transition_item(attempt, ITEM_ENDED[state], at_ms)
-        item.cause, item.queued_at_ms = cause, -1
-        item.failure_artifacts = () if state == "succeeded" else item.failure_artifacts
+        item.cause = cause
+        item.queued_at_ms = -1
+        if state == "succeeded":
+            item.failure_artifacts = ()
         if item.attention:  # Only a NaN says something about the result.
             item.attention = tuple([each for each in item.attention if each.kind == "nan"])
         if item.recovery is not None:
             set_recovery(self, attempt, None)
         if e.result is not None:
-            item.origin, item.outputs, item.warnings = e.result.origin, e.result.outputs, e.result.warnings
+            item.origin = e.result.origin
+            item.outputs = e.result.outputs
+            item.warnings = e.result.warnings
         self._count_ended_item(task, state)
         self._release_slot(live, attempt.task, attempt.item)  # an item that ends while queued still holds its slot
         self._require_full_gang(live, attempt.task, attempt.item)
@@ -444,7 +477,8 @@ class State(TenantState):
     def _result_kept(self, e: ev.ResultKept, at_ms: TimestampMs) -> None:
         found = self.find(e.attempt)
         assert found is not None, e.attempt.label()
-        (live, task, item), attempt = found, e.attempt
+        live, task, item = found
+        attempt = e.attempt
         self._drop_results(e.dropped)
         number = attempt.item if task.vertex.spec.is_fanout else -1
         origin = Origin(attempt.workflow, live.handle, attempt.task, number, attempt.attempt, at_ms)

@@ -92,6 +92,7 @@ def _without(live: LiveWorkflow, batches: Batches, keys: ItemKeys) -> Batches:
     remaining: Batches = deque()
     for name, numbers in batches:
         order = live.dag.vertices[name].order
-        if kept := [number for number in numbers if (order, number) not in keys]:
+        kept = [number for number in numbers if (order, number) not in keys]
+        if kept:
             remaining.append((name, kept))
     return remaining

@@ -94,8 +94,8 @@ BUGS = [
         "a failure upstream of a skipped task is ignored",
         "S21",
         "core/_handlers/completion.py",
-        "return vertex.awaits_all_needs and any(",
-        "return False and any(",
+        "if not vertex.awaits_all_needs:",
+        "if True:",
         golden("rule_1_not_failed_behind"),
     ),
     Bug(
@@ -198,8 +198,8 @@ BUGS = [
         "tasks are stopped in a nondeterministic order",
         "test_decisions_do_not_depend_on_hash_seed",
         "core/_handlers/completion.py",
-        "    row, names, deferred = live.row, live.dag.names,",
-        "    row, names, deferred = live.row, list(set(live.dag.names)),",
+        "    names = live.dag.names\n",
+        "    names = list(set(live.dag.names))\n",
         core("plan", "test_decisions_do_not_depend_on_hash_seed"),
     ),
     Bug(
