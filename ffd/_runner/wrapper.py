@@ -24,7 +24,7 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
-from itertools import count, takewhile
+from itertools import count
 from typing import TYPE_CHECKING, NoReturn
 
 from ffd._portable.checkpoint_dir import is_inside
@@ -45,8 +45,10 @@ from ffd.errors import FfdError
 from ffd.sdk.lines import notice
 
 if TYPE_CHECKING:
+    from ffd._runner.artifacts.leftovers import Leftovers
     from ffd._runner.artifacts.store import Artifact
     from ffd._runner.curves.launcher import MetricsReader
+    from ffd._runner.kept.watch import CheckpointReporter
 
 # The program receives these signals too, because they are sent to the process group. It decides whether to exit.
 GROUP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2)
@@ -60,10 +62,12 @@ class Stopped(BaseException):
 
 
 def main(command: Sequence[str]) -> NoReturn:
+    """Set up and run the task's `command`, clean up, and exit with the program's status."""
     env = dict(os.environ)
-    variables = list(takewhile(env.__contains__, (f"FFD_STAGING_{number}" for number in count())))
-    plan: Plan = json.loads("".join(map(env.pop, variables)))
-    output, setup, failure_store = env["FFD_OUTPUT"], None, None
+    plan = _pop_plan(env)
+    output = env["FFD_OUTPUT"]
+    setup = None
+    failure_store = None
     try:
         signal.signal(signal.SIGTERM, _raise_stopped)
         setup = Setup(plan, env, DaemonLink())
@@ -75,10 +79,12 @@ def main(command: Sequence[str]) -> NoReturn:
         if failure_store is not None:
             failure_store.note_stop()
     except (StagingError, FfdError) as error:
-        message, code = " ".join(str(error).split()), 1
+        code = 1
+        message = " ".join(str(error).split())  # on one line
         notice(message)
+        cause = getattr(error, "cause", "error")
         with suppress(OSError):
-            append_lines(output, [f"FFD_FAILURE={getattr(error, 'cause', 'error')} {message[:MESSAGE_CHARS]}"])
+            append_lines(output, [f"FFD_FAILURE={cause} {message[:MESSAGE_CHARS]}"])
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     if code and failure_store is not None:
         failure_store.store(code)
@@ -88,14 +94,31 @@ def main(command: Sequence[str]) -> NoReturn:
     exit_as(code)
 
 
+def _pop_plan(env: dict[str, str]) -> Plan:
+    """Remove the plan from `env` and return it. Its JSON is split across FFD_STAGING_0, FFD_STAGING_1 and so on."""
+    parts = []
+    for number in count():
+        name = f"FFD_STAGING_{number}"
+        if name not in env:
+            break
+        parts.append(env.pop(name))
+    plan: Plan = json.loads("".join(parts))
+    return plan
+
+
 def _raise_stopped(number: int, frame: object) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     raise Stopped
 
 
 def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, failure_store: FailureStore) -> int:
-    """Return the program's exit code, or the negated number of the signal that ended it."""
-    plan, env, output = setup.plan, setup.env, setup.env["FFD_OUTPUT"]
+    """Run the setup steps and the program, then pass on its outputs and store its artifacts.
+
+    Return the program's exit code, or -N if signal N ended it.
+    """
+    plan = setup.plan
+    env = setup.env
+    output = env["FFD_OUTPUT"]
     for step in STEPS:
         step(setup)
     artifacts: list[Artifact] = []
@@ -110,15 +133,14 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
         env.pop("FFD_OUTPUT_BYTES", None)
     program = _find_program(command[0], env)
     # The reader is forked, so it comes before anything that starts a lasting thread.
-    reader = cleanup.enter_context(closing(_metrics_reader(setup))) if "metrics" in plan else None
+    reader = None
+    if "metrics" in plan:
+        reader = cleanup.enter_context(closing(_metrics_reader(setup)))
     leftovers = {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
     progress = ProgressWatch(setup)
     _verify_checkpoint(setup, "after it was saved")
-    reporter = None
-    if "each" in plan and setup.rank == 0:
-        from ffd._runner.kept.watch import CheckpointReporter
+    reporter = _checkpoint_reporter(setup)
 
-        reporter = CheckpointReporter(setup)
     if "service" not in plan:
         setup.daemon.wait_for_gang("ready")
     cleanup.enter_context(sending_keepalives(setup))
@@ -128,37 +150,35 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
         run = partial(_run, program, command, env, forwards_stop, artifacts, failure_store, redirections)
         if reporter is not None:
             run = partial(reporter.run, run)
-        code, was_stopped = _run_service(setup, run) if "service" in plan else run()
+        if "service" in plan:
+            code, was_stopped = _run_service(setup, run)
+        else:
+            code, was_stopped = run()
+
     if not was_stopped:
         _verify_checkpoint(setup, "while the task ran")
     add_unchanged_copies(setup)
-    last_values = reader.finish(has_succeeded=code == 0) if reader else []
-    if not (code or was_stopped):
+    last_values: list[str] = []
+    if reader:
+        last_values = reader.finish(has_succeeded=code == 0)
+    if code == 0 and not was_stopped:
         follow_moved_link(setup)
     elif not save_replacement(setup):
         progress.check(has_ended=True)
     if setup.shared_inputs:
         setup.shared_inputs.finish(has_succeeded=code == 0)
-    with failing_as("cannot pass on $FFD_OUTPUT"):
-        content = _read_end(env["FFD_OUTPUT"])
-        if "output_bytes" in plan:
-            append_lines(output, fit_outputs(setup, content, has_succeeded=code == 0))
-        append_lines(output, last_values)
-    lines = [line for line in content.splitlines() if line.startswith(ARTIFACT)]
-    if any(is_inside(line.split(" ", 2)[-1], setup.directory) for line in lines if setup.directory):
+    content = _pass_on_outputs(setup, output, last_values, has_succeeded=code == 0)
+    if setup.directory and _has_artifact_in(setup.directory, content):
         setup.copies.clear()  # An artifact that stays at its path may contain copies or link to them.
-    for uri, editor in list(setup.edited_inputs.items())[:1] if code == 0 else ():
-        with failing_as("cannot write $FFD_OUTPUT"):
-            append_lines(output, [f"{ARTIFACT}input=+edited {editor} {uri[:100]}"])
-    if code == 0 and setup.unmet_uv_version:
-        with failing_as("cannot write $FFD_OUTPUT"):
-            append_lines(output, ["{}python=+uv {:.60} {}".format(ARTIFACT, *setup.unmet_uv_version)])
-    if code == 0 and artifacts:
+    if code != 0:
+        return code
+
+    _write_setup_warnings(setup, output)
+    if artifacts:
         if was_stopped:
             return -signal.SIGTERM  # The artifacts may be incomplete.
         lines = store_artifacts(setup, artifacts)
-        for name, path, *_ in artifacts:
-            lines += [f"{ARTIFACT}{name}=+left {owner} {path}"] if (owner := leftovers[name].finish()) else []
+        lines += _leftover_warnings(artifacts, leftovers)
         with failing_as("cannot write $FFD_OUTPUT"):
             append_lines(output, lines)
     return code
@@ -170,6 +190,15 @@ def _verify_checkpoint(setup: Setup, when: str) -> None:
 
         path, digest = setup.plan["read_checkpoint"]
         verify(path, digest, when)
+
+
+def _checkpoint_reporter(setup: Setup) -> CheckpointReporter | None:
+    """Return the reporter of checkpoints for `each`, or None if this replica does not report them."""
+    if "each" not in setup.plan or setup.rank != 0:
+        return None
+    from ffd._runner.kept.watch import CheckpointReporter
+
+    return CheckpointReporter(setup)
 
 
 def _metrics_reader(setup: Setup) -> MetricsReader:
@@ -203,8 +232,9 @@ def _run(
     failure_store: FailureStore,
     redirections: Sequence[tuple[int, int, int]] = (),
 ) -> tuple[int, bool]:
-    """Run the program. Return its exit code or negated signal, and whether it was asked to stop."""
-    pid, received = 0, []
+    """Run the program. Return its exit code (-N for signal N), and whether it was asked to stop."""
+    pid = 0
+    received: list[int] = []
     processes: ProgramProcesses | None = None
 
     def on_signal(number: int, frame: object) -> None:
@@ -229,23 +259,30 @@ def _run(
     if signal.SIGTERM in received:  # It may have arrived before the program existed.
         os.kill(pid, signal.SIGTERM)
     with failure_store.watching(processes, artifacts):
-        while (child := os.wait())[0] != pid:  # The main process of a GPU task also adopts the program's orphans.
-            pass
+        while True:  # The main process of a GPU task also adopts the program's orphans.
+            child, status = os.wait()
+            if child == pid:
+                break
         pid = 0
-        code = os.waitstatus_to_exitcode(child[1])
+        code = os.waitstatus_to_exitcode(status)
         if forwards_stop:
             processes.terminate_rest()
         processes.note_exit(code)
         processes.wait()
-    wait_for_filters(bool(artifacts) and child[1] == 0 and signal.SIGTERM not in received)
+    will_store_artifacts = bool(artifacts) and status == 0 and signal.SIGTERM not in received
+    wait_for_filters(will_store_artifacts)
     # A pod gets SIGTERM from its stop hook and again from the kubelet. The second must not interrupt the steps that
     # keep a stopped program's checkpoint, exit status and last points.
     if signal.SIGTERM not in received:
         signal.signal(signal.SIGTERM, _raise_stopped)
-    return -signal.SIGTERM if failure_store.has_killed else code, signal.SIGTERM in received
+    if failure_store.has_killed:
+        code = -signal.SIGTERM
+    was_stopped = signal.SIGTERM in received
+    return code, was_stopped
 
 
 def exit_as(code: int) -> NoReturn:
+    """Exit with `code`. If it is -N, end this process with signal N instead."""
     sys.stderr.flush()
     if code < 0:
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # Do not overwrite the program's core dump.
@@ -256,6 +293,48 @@ def exit_as(code: int) -> NoReturn:
 
 
 # ------------------------------------------------------------------------------------------------------------ outputs
+
+
+def _pass_on_outputs(setup: Setup, output: str, last_values: list[str], has_succeeded: bool) -> str:
+    """Add the program's outputs and last metrics to the runtime's `output` file. Return what the program wrote."""
+    with failing_as("cannot pass on $FFD_OUTPUT"):
+        content = _read_end(setup.env["FFD_OUTPUT"])
+        if "output_bytes" in setup.plan:  # Otherwise, the program wrote to `output` directly.
+            append_lines(output, fit_outputs(setup, content, has_succeeded))
+        append_lines(output, last_values)
+    return content
+
+
+def _leftover_warnings(artifacts: list[Artifact], leftovers: dict[str, Leftovers]) -> list[str]:
+    """Return a warning line for each artifact that contains files from another attempt."""
+    lines = []
+    for artifact in artifacts:
+        owner = leftovers[artifact.name].finish()
+        if owner:
+            lines.append(f"{ARTIFACT}{artifact.name}=+left {owner} {artifact.path}")
+    return lines
+
+
+def _has_artifact_in(directory: str, content: str) -> bool:
+    """Return whether the output file's `content` registers an artifact inside `directory`."""
+    for line in content.splitlines():
+        if line.startswith(ARTIFACT):
+            path = line.split(" ", 2)[-1]
+            if is_inside(path, directory):
+                return True
+    return False
+
+
+def _write_setup_warnings(setup: Setup, output: str) -> None:
+    """Add warnings to the `output` file about the first edited input, and about an unsuitable version of uv."""
+    if setup.edited_inputs:
+        uri, editor = next(iter(setup.edited_inputs.items()))
+        with failing_as("cannot write $FFD_OUTPUT"):
+            append_lines(output, [f"{ARTIFACT}input=+edited {editor} {uri[:100]}"])
+    if setup.unmet_uv_version:
+        required, actual = setup.unmet_uv_version
+        with failing_as("cannot write $FFD_OUTPUT"):
+            append_lines(output, [f"{ARTIFACT}python=+uv {required:.60} {actual}"])
 
 
 def _read_end(path: str) -> str:
@@ -273,25 +352,41 @@ def append_lines(path: str, lines: list[str]) -> None:
 
 
 def fit_outputs(setup: Setup, content: str, has_succeeded: bool) -> list[str]:
-    """Return the lines of the program's output file for the runtime. If they are too large, send the outputs instead.
+    """Select the lines of the program's output file to pass to the runtime. Send large outputs to the daemon instead.
 
-    Of a failed program, only the errors of artifacts and of a launcher matter. Without them, Kubernetes reports the end
-    of the log.
+    If the program failed, keep only the artifact lines and the last FFD_FAILURE line. If there are no such lines,
+    Kubernetes reports the end of the log.
     """
-    artifacts = [line for line in content.split("\n") if line.startswith(ARTIFACT)]
-    rest = "\n".join(line for line in content.split("\n") if not line.startswith(ARTIFACT)).strip("\ufeff \n")
+    lines = content.split("\n")
+    artifacts = [line for line in lines if line.startswith(ARTIFACT)]
     if not has_succeeded:
-        return artifacts + [line for line in content.split("\n") if line.startswith("FFD_FAILURE=")][-1:]
+        failures = [line for line in lines if line.startswith("FFD_FAILURE=")]
+        return artifacts + failures[-1:]
+    other_lines = [line for line in lines if not line.startswith(ARTIFACT)]
+    rest = "\n".join(other_lines).strip("\ufeff \n")
     if not rest:
         return artifacts
-    if len(rest.encode()) + 2 <= min(setup.plan["output_bytes"], INLINE_OUTPUT_BYTES):
+    size_bytes = len(rest.encode()) + 2  # `append_lines` adds two newlines
+    if size_bytes <= min(setup.plan["output_bytes"], INLINE_OUTPUT_BYTES):
         return [rest, *artifacts]
     is_text = not rest.lstrip().startswith("{")
     try:
-        pairs = (line.partition("=") for line in rest.split("\n"))
-        outputs = {name.strip(): value.strip() for name, equals, value in pairs if equals and name.strip()}
-        setup.daemon.post("outputs", {"outputs": outputs if is_text else json.loads(rest), "is_text": is_text})
+        if is_text:
+            outputs = _parse_text_outputs(rest)
+        else:
+            outputs = json.loads(rest)
+        setup.daemon.post("outputs", {"outputs": outputs, "is_text": is_text})
     except (FfdError, ValueError, RecursionError) as error:
         notice(f"cannot send the outputs in $FFD_OUTPUT to the daemon: {error}")
         return [rest, *artifacts]  # The runtime reports that the file is too large.
     return artifacts
+
+
+def _parse_text_outputs(text: str) -> dict[str, str]:
+    """Parse the `NAME=VALUE` lines of an output file, and ignore all other lines."""
+    outputs = {}
+    for line in text.split("\n"):
+        name, equals, value = line.partition("=")
+        if equals and name.strip():
+            outputs[name.strip()] = value.strip()
+    return outputs

@@ -155,7 +155,7 @@ class HostContext(msgspec.Struct, dict=True):
         return gang_env.variables(launch, rank, directory, ports)
 
     def _with_temporary_dirs(self, launch: Launch, rank: int, inherited: dict[str, str]) -> dict[str, str]:
-        """Return the inherited variables, with any temporary directories that the attempt has to itself."""
+        """Return `inherited` unchanged. A subclass can add variables for the attempt's own temporary directories."""
         return inherited
 
     def _envs_dir(self) -> str:
@@ -198,42 +198,81 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         order = replace(order, checkpoint_path=path, checkpoint_in_run_dir=False)
     _check_volumes(order)
     pool.make(prefix.rpartition("/")[0])
+
     inherits_env = order.env.get(_INHERIT_ENV) == "1"
     base = _inherited_by(here, order)
     base = here._with_temporary_dirs(order, rank, base)
     image = _container(here, order, rank, base)
-    declared = _expand_self_references(order, dict.fromkeys(order.env, IMAGE_VALUE) if image else base)
-    variables = {**({} if image else base), **grace_env(order), **declared, **order.identity(), **env}
+    variables = _task_variables(order, base, image)
+    variables |= env
     if inherits_env or here.is_in_slurm:
-        srun_dir = install_srun(pool.root, BASH if BASH and not image else "/bin/sh")
-        variables["PATH"] = f"{srun_dir}:{variables.get('PATH', IMAGE_VALUE if image else os.defpath)}"
+        _add_srun_to_path(variables, pool.root, image)
     if order.secrets:
         variables |= _secret_variables(here, order)
     _add_replica_env(variables, here, order, rank, prefix)
     here.sdk.add_loader(pool.root, order, variables, has_image=bool(image))
     here.sdk.add_stack_hook(pool.root, order, variables)
-    is_image_dir = image and order.workdir.startswith("/") and not (order.files or os.path.isdir(order.workdir))
-    cwd = order.workdir if is_image_dir else _working_directory(pool, order, prefix)
+
+    if image and _is_workdir_in_image(order):
+        cwd = order.workdir
+        host_cwd = "/"
+    else:
+        cwd = _working_directory(pool, order, prefix)
+        host_cwd = cwd
     if inherits_env:
         variables = sbatch_variables(cwd, order.resources.cpu_millis) | variables
     checkpoint = ""
     if order.checkpoint_path and _is_scratch(cwd, prefix) and _is_relative(order.checkpoint_path):
         variables["FFD_CHECKPOINT_DIR"] = _checkpoint_dir(pool, order)  # The next attempt has a new scratch directory.
-        checkpoint = order.checkpoint_path if can_link(order.checkpoint_path, order.workdir) else ""
+        if can_link(order.checkpoint_path, order.workdir):
+            checkpoint = order.checkpoint_path
     if order.files or order.roles:
         _provide_files(here, order, prefix, cwd)
-    if checkpoint and not (order.staging and order.staging.is_private):  # Otherwise the wrapper has files to add first.
+    is_linked_by_wrapper = order.staging and order.staging.is_private  # The wrapper has files to add first.
+    if checkpoint and not is_linked_by_wrapper:
         _link_checkpoint(order, os.path.join(cwd, checkpoint), variables["FFD_CHECKPOINT_DIR"])
+
     command = _command(order, rank, here, prefix, variables, leader_record, image)
-    if not command or "\0" in "".join(command):
-        raise Unstartable("the command contains a NUL character" if command else "the task has no command to run")
-    # The program may come from the image, or from code or a Python environment that does not exist yet.
-    program = command[0] if order.staging or image else _find_programs(order, command[0], cwd, variables)
+    if not command:
+        raise Unstartable("the task has no command to run")
+    if "\0" in "".join(command):
+        raise Unstartable("the command contains a NUL character")
+    program, command, variables = _add_wrappers(
+        here, order, command, variables, rank=rank, prefix=prefix, cwd=cwd, checkpoint=checkpoint, image=image
+    )
+    return Prepared(program, command, cwd=host_cwd, env=variables, log=f"{prefix}.log", adopts=order.resources.has_gpus)
+
+
+def _add_wrappers(
+    here: HostContext,
+    order: Launch,
+    command: tuple[str, ...],
+    variables: dict[str, str],
+    *,
+    rank: int,
+    prefix: str,
+    cwd: str,
+    checkpoint: str,
+    image: Container | None,
+) -> tuple[str, tuple[str, ...], dict[str, str]]:
+    """Wrap a task's command, and return the executable, arguments and environment of the outermost process.
+
+    Each layer is added only if the task needs it:
+
+        secret masking -> container -> task wrapper -> artifact checks -> command
+    """
+    pool = here.folders
+    if order.staging or image:
+        # The program may come from the image, or from code or a Python environment that does not exist yet.
+        program = command[0]
+    else:
+        program = _find_programs(order, command[0], cwd, variables)
     places = declared_places(order)
     if places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
         options = _wrapper_options(pool.root, order, image)
         variables |= sdk_check_env(order, None, options)
         command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
+        inherits_env = order.env.get(_INHERIT_ENV) == "1"
         if inherits_env and BASH and not image:  # Other shells drop exported functions, such as `module`.
             command = (BASH, "--posix", *command[1:])
         program = command[0]
@@ -249,13 +288,38 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     if order.secrets and order.confidential_secrets():
         command = (sys.executable, "-I", "-S", mask_secrets.__file__, program, *command)
         program = command[0]
-    return Prepared(
-        program, command, "/" if is_image_dir else cwd, variables, f"{prefix}.log", order.resources.has_gpus
-    )
+    return program, command, variables
+
+
+def _task_variables(launch: Launch, inherited: dict[str, str], image: Container | None) -> dict[str, str]:
+    """Combine a task's inherited variables, its `env` and its IDs. A container inherits from its image instead."""
+    variables: dict[str, str] = {}
+    if image:
+        declared = _expand_self_references(launch, dict.fromkeys(launch.env, IMAGE_VALUE))
+    else:
+        declared = _expand_self_references(launch, inherited)
+        variables |= inherited
+    variables |= grace_env(launch)
+    variables |= declared
+    variables |= launch.identity()
+    return variables
+
+
+def _add_srun_to_path(variables: dict[str, str], root: str, image: Container | None) -> None:
+    """Put ffd's `srun` first on the task's PATH."""
+    if image:
+        shell = "/bin/sh"
+        default_path = IMAGE_VALUE
+    else:
+        shell = BASH or "/bin/sh"
+        default_path = os.defpath
+    srun_dir = install_srun(root, shell)
+    path = variables.get("PATH", default_path)
+    variables["PATH"] = f"{srun_dir}:{path}"
 
 
 def _inherited_by(host: HostContext, launch: Launch) -> dict[str, str]:
-    """Return the variables that a task inherits. Those of its submitter, if known, replace the daemon's."""
+    """Return the variables that a task inherits: its submitter's if they are known, and otherwise the daemon's."""
     environ = host._environ(launch)
     variables = host.inherited
     if launch.submitter_env:
@@ -279,14 +343,24 @@ def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str
         return None
     # The placeholders of an MPI gang also wait for the pull.
     image = Container(host.images, launch, inherited, host._environ(launch))
-    return None if rank != replica_ranks(launch).start and host._runs_all_ranks(launch) else image
+    if _is_placeholder(host, launch, rank):
+        return None
+    return image
+
+
+def _is_placeholder(host: HostContext, launch: Launch, rank: int) -> bool:
+    """Return whether a replica only waits, because the gang's first replica starts all processes, as with MPI."""
+    return rank != replica_ranks(launch).start and host._runs_all_ranks(launch)
 
 
 # ------------------------------------------------------------------------------------------------------------ files
 
 
 def _secret_variables(here: HostContext, launch: Launch) -> dict[str, str]:
-    """Return the task's secrets. Access to files was checked at submission, but the settings may have changed."""
+    """Return the task's secrets as environment variables.
+
+    Access to secret files is checked again, because the settings may have changed since the submission.
+    """
     files = launch.runtime_secrets()
     try:
         tenant_policy.check_secrets(files.values(), launch.project, here.secrets)
@@ -301,10 +375,20 @@ def _expand_self_references(launch: Launch, inherited: dict[str, str]) -> dict[s
 
     Both `$NAME` and `${NAME}` are expanded, but only in the value of NAME itself.
     """
-    return {
-        name: inherited.get(name, "").join(launch.split_at_self_references(name)) if "$" in value else value
-        for name, value in launch.env.items()
-    }
+    expanded = {}
+    for name, value in launch.env.items():
+        if "$" in value:
+            inherited_value = inherited.get(name, "")
+            value = inherited_value.join(launch.split_at_self_references(name))
+        expanded[name] = value
+    return expanded
+
+
+def _is_workdir_in_image(launch: Launch) -> bool:
+    """Return whether a container's `workdir` refers to a directory in its image instead of one on this machine."""
+    if not launch.workdir.startswith("/") or launch.files:
+        return False
+    return not os.path.isdir(launch.workdir)
 
 
 def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
@@ -321,7 +405,9 @@ def _working_directory(pool: DirectoryPool, launch: Launch, prefix: str) -> str:
             return base
         if _is_scratch(os.path.join(base, launch.workdir), prefix):
             os.makedirs(os.path.join(base, launch.workdir), exist_ok=True)
-    cwd = os.path.join(base, launch.workdir) if launch.workdir else base
+    cwd = base
+    if launch.workdir:
+        cwd = os.path.join(base, launch.workdir)
     if not os.path.isdir(cwd):
         raise Unstartable(f"the working directory {cwd} does not exist on this machine")
     return cwd
@@ -331,7 +417,9 @@ def _check_volumes(launch: Launch) -> None:
     """Raise Unstartable unless every volume's mount path exists. The local runtime does not mount volumes."""
     for volume in launch.volumes:
         if not os.path.isdir(volume.mount):
-            claim = f"{volume.claim}/{volume.sub_path}" if volume.sub_path else volume.claim
+            claim = volume.claim
+            if volume.sub_path:
+                claim += f"/{volume.sub_path}"
             raise Unstartable(
                 f"the mount path {volume.mount} of volume {claim} is not a directory on this machine; "
                 "create a directory or symlink at that path"
@@ -348,16 +436,17 @@ def _is_relative(path: str) -> bool:
 
 
 def _link_checkpoint(launch: Launch, path: str, directory: str) -> None:
-    """Replace `path` by a link to the checkpoint directory. The task's `files` below it are its initial content."""
+    """Replace `path` by a link to the checkpoint directory. Any `files` under `path` become the first checkpoint."""
     link = CheckpointLink.at(path, directory)
     try:
-        link.create(os.path.isdir(path) and link.recover(), str(launch.attempt.attempt))
+        needs_initial_content = os.path.isdir(path) and link.recover()
+        link.create(needs_initial_content, str(launch.attempt.attempt))
     except Refusal as error:
         raise Unstartable(f"{error.message}; {error.hint}") from None
 
 
 def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> None:
-    """Write the task's `files`. Only a scratch directory is certain to belong to this replica alone."""
+    """Write the task's `files`. Outside a scratch directory, coordinate with other replicas through `SharedFiles`."""
     if not _is_scratch(cwd, prefix):
         if launch.roles:
             launch = msgspec.structs.replace(launch, files=files_of_all_roles(launch))
@@ -369,7 +458,7 @@ def _provide_files(host: HostContext, launch: Launch, prefix: str, cwd: str) -> 
 
 
 def files_of_all_roles(launch: Launch) -> dict[str, str]:
-    """Merge the `files` of the gang roles, so that two gangs never each hold a file for which the other one waits."""
+    """Merge the `files` of all gang roles. A gang reserves them together, so that two gangs cannot deadlock."""
     files: dict[str, tuple[str, str]] = {}
     for role in launch.roles:
         for name, content in role.files.items():
@@ -394,32 +483,45 @@ def _command(
     leader_record: str,
     image: Container | None,
 ) -> tuple[str, ...]:
+    """Return the command that runs the task's script, function or argument list, under its launcher if it has one."""
     if launch.script:
-        command = (*(container.SHELL_COMMAND if image else SHELL_COMMAND), _script(launch, prefix))
+        shell = container.SHELL_COMMAND if image else SHELL_COMMAND
+        command = (*shell, _script(launch, prefix))
     elif launch.function:
         command = _call(launch, host, prefix, env)
+    elif launch.launcher == "torchrun":
+        command = ("torchrun", *launch.argv)
     else:
-        command = ("torchrun", *launch.argv) if launch.launcher == "torchrun" else launch.argv
-    node, is_mpi = rank - replica_ranks(launch).start, host._runs_all_ranks(launch)
+        command = launch.argv
+    node = rank - replica_ranks(launch).start
+    is_mpi = host._runs_all_ranks(launch)
     if is_mpi:
         command = gang_env.mpi_command(command, node, env["WORLD_SIZE"], leader_record)
-    if (is_mpi and node == 0) or (launch.launcher in HEAD_LAUNCHERS and command and not is_mpi):
+        needs_launcher = node == 0
+    else:
+        needs_launcher = launch.launcher in HEAD_LAUNCHERS and bool(command)
+    if needs_launcher:
         sdk = os.path.dirname(host.sdk.install(host.folders.root))
-        return under_launcher(launch, command, container.PYTHON if image else sys.executable, sdk, is_alone=is_mpi)
+        python = container.PYTHON if image else sys.executable
+        return under_launcher(launch, command, python, sdk, is_alone=is_mpi)
     return command
 
 
 def _wrapper_options(root: str, launch: Launch, image: Container | None) -> WrapperOptions:
+    """Return the options of the shell wrapper that checks the task's inputs and artifacts."""
+    truncations = ":"  # The shell command that does nothing.
+    if sys.platform == "linux" and not image:
+        truncations = _TRUNCATIONS
     return WrapperOptions(
-        launch.inputs,
-        f"{root}/{CHECKSUMS_DIR}",
-        FINGERPRINT_BY_STAT if image else FINGERPRINT,
-        writing_ranks(launch),
+        inputs=launch.inputs,
+        records=f"{root}/{CHECKSUMS_DIR}",
+        fingerprint=FINGERPRINT_BY_STAT if image else FINGERPRINT,
+        ranks=writing_ranks(launch),
         gang_dir=f"{root}/{launch.attempt.path()}/ranks",
         watches_inputs=launch.watches_inputs,
         sharing_group=launch.sharing_group,
         items_dir=f"{root}/{launch.attempt.workflow}/items",
-        truncations=_TRUNCATIONS if sys.platform == "linux" and not image else ":",
+        truncations=truncations,
         is_script=bool(launch.script),
         run_dir_check=run_dir_check(launch, is_reported=True),
         has_roles=bool(launch.roles),
@@ -438,26 +540,33 @@ def _stage(
 ) -> tuple[str, ...]:
     """Return the command that runs `command` in the task wrapper, and add the wrapper's plan to `env`."""
     assert launch.staging is not None
-    if rank != replica_ranks(launch).start and host._runs_all_ranks(launch):  # This replica is only a placeholder.
-        launch, checkpoint = msgspec.structs.replace(launch, staging=Staging()), ""
+    if _is_placeholder(host, launch, rank):
+        launch = replace(launch, staging=Staging())
+        checkpoint = ""
     assert launch.staging is not None
     has_scratch_dir = not launch.base_dir and not launch.workdir.startswith("/")
-    original = launch._shell_setting("checkpoint_dir")
+    directory = ""
+    if launch.staging.is_private or has_scratch_dir:
+        directory = f"{prefix}.work"
+    original_checkpoint = launch._shell_setting("checkpoint_dir")
+    if original_checkpoint:
+        original_checkpoint = f"{host.folders.root}/{original_checkpoint}"
+    python = container.PYTHON if image else sys.executable
+    sdk = os.path.dirname(host.sdk.install(host.folders.root))
+    image_id = image.identity if image else ""
     command, plan = wrap(
         launch,
         command,
-        container.PYTHON if image else sys.executable,
-        os.path.dirname(host.sdk.install(host.folders.root)),
-        directory=f"{prefix}.work" if launch.staging.is_private or has_scratch_dir else "",
+        python,
+        sdk,
+        directory=directory,
         scratch=f"{prefix}.staging",
         shared=None,
         records=f"{host.folders.root}/{CHECKSUMS_DIR}",
         checkpoint=checkpoint,
         kept_dir=launch.staging.each and _checkpoint_dir(host.folders, launch) + KEPT_SUFFIX,
-        original_checkpoint=original and f"{host.folders.root}/{original}",
-        python_host=local_host(
-            host.python, host._envs_dir(), host.envs_bytes, image.identity if image else "", host._environ(launch)
-        ),
+        original_checkpoint=original_checkpoint,
+        python_host=local_host(host.python, host._envs_dir(), host.envs_bytes, image_id, host._environ(launch)),
         **sharing_plan(launch, host._inputs_dir(), host.inputs_bytes),
     )
     env |= plan
@@ -471,7 +580,9 @@ def _script(launch: Launch, prefix: str) -> str:
     `torchrun` is prepended to the script: `run: train.py --steps 5` runs `torchrun train.py --steps 5`.
     """
     path = f"{prefix}.script"
-    script = f"torchrun {launch.script.lstrip()}" if launch.launcher == "torchrun" else launch.script
+    script = launch.script
+    if launch.launcher == "torchrun":
+        script = f"torchrun {script.lstrip()}"
     write_atomically(path, (SHELL_WAITS + script).encode())
     return path
 
@@ -525,7 +636,8 @@ def _find_program(name: str, cwd: str, env: dict[str, str]) -> str:
         problem = "is not executable" if os.path.exists(path) else "does not exist"
         raise Unstartable(f"the command {name} {problem} (working directory: {cwd})")
     search_path = env.get("PATH", os.defpath).split(os.pathsep)
-    resolved = shutil.which(name, path=os.pathsep.join(os.path.join(cwd, directory) for directory in search_path))
+    absolute_path = os.pathsep.join(os.path.join(cwd, directory) for directory in search_path)
+    resolved = shutil.which(name, path=absolute_path)
     if resolved is None:
         raise Unstartable(f"the command {name} was not found on the task's PATH")
     return resolved
@@ -554,8 +666,10 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
     if resources.gpu_count or resources.mig_count:
         # mpirun starts all processes from rank 0, which therefore needs the GPUs of the whole gang or gang role.
         ranks = replica_ranks(launch) if host._runs_all_ranks(launch) else (rank,)
-        placements = [launch.places[each] for each in ranks]
-        names = [name for place in placements for name in host.devices.visible(place, resources.mig_profile).split(",")]
+        names: list[str] = []
+        for each in ranks:
+            visible = host.devices.visible(launch.places[each], resources.mig_profile)
+            names += visible.split(",")
         env[host.devices.variable] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
     elif host.is_in_slurm:
         env[host.devices.variable] = ""
@@ -570,7 +684,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
 
 
 def run_dir_of(root: str, launch: Launch) -> str:
-    """Return the task's $FFD_RUN_DIR. A shell shares that of its original task."""
+    """Return the task's $FFD_RUN_DIR. An `ffd shell` for an existing task uses that task's run directory."""
     workflow = launch._shell_setting("run_workflow", launch.attempt.workflow)
     return f"{root}/{workflow}/{RUN}/{launch.run_subdir}".rstrip("/")
 
