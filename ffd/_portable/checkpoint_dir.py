@@ -28,7 +28,10 @@ from typing import NamedTuple
 from ffd.errors import Refusal
 
 INCOMING, REPLACING, COMPLETE = ".ffd-incoming.", ".ffd-replacing", ".ffd-complete"
-KEPT_SUFFIX, KEPT_PREFIX, KEPT_ELSEWHERE = "-kept", ".ffd-kept-", "elsewhere"  # see `ffd._runner.kept.keeper`
+# See `ffd._runner.kept.keeper`.
+KEPT_SUFFIX = "-kept"
+KEPT_PREFIX = ".ffd-kept-"
+KEPT_ELSEWHERE = "elsewhere"
 MAX_DIRECTORIES_COUNT = 10_000  # directories that are searched for a link that the program has moved or copied
 
 

@@ -42,7 +42,7 @@ class SharedInputs:
             self._results.append(setup.checkpoint.path)
 
     def can_share(self, path: str) -> bool:
-        """Return whether an input is read-only, and apart from the files that must outlive the attempt."""
+        """Return whether an input is read-only, and does not overlap the files that must outlive the attempt."""
         if len(self._entries) >= MAX_SHARED_COUNT:
             return False
         if path not in self._plan["paths"] and os.path.dirname(path) not in self._plan["paths"]:

@@ -57,7 +57,10 @@ def choose_root(directory: str, managed: str, owner: str) -> str:
 
 
 def _is_same_mount(first: str, second: str) -> bool:
-    """Compare two directories without writing to them. Linux checks the mounts before it looks for the file."""
+    """Return whether two directories are on the same mount, without writing to them.
+
+    Renaming a missing file shows this, because Linux compares the mounts before it looks for the file.
+    """
     try:
         os.rename(f"{first}/.ffd-no-such-file", f"{second}/.ffd-no-such-file")
     except OSError as error:

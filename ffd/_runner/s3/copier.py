@@ -92,7 +92,7 @@ def download(store: Any, key: str, path: str) -> None:
 
 
 def _version(store: Any, key: str, expected: Expected) -> str:
-    """Return a digest of all that decides what `download_artifact` gives.
+    """Return a digest that changes whenever `download_artifact` would download something different.
 
     Each object gets a HEAD request, which needs the same permission as its download.
     """

@@ -54,7 +54,7 @@ def awaits_checkpoints(live: LiveWorkflow, task: LiveTask) -> bool:
 
 
 def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> tuple[int, ...]:
-    """Return the positions of the checkpoints that no longer belong to the history once `new` does."""
+    """Return the positions of the checkpoints that `new` replaces, as after a rollback to an earlier step."""
     positions = []
     for position, old in enumerate(producer.row.checkpoints):
         is_rolled_back = not is_rescan and old.step >= new.step and old.saved_at_ms < new.saved_at_ms

@@ -127,6 +127,7 @@ def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
     """Return the downstream tasks of `name`, or [] if that task has not ended.
 
     The search skips the tasks in `known`, and does not continue past a task that has started.
+    The started readers of its checkpoints are an exception: they are left out, but their downstream tasks count.
     """
     if live.tasks[name].row.state not in TERMINAL:
         return []

@@ -155,7 +155,7 @@ class WorkflowStep(Step):
         return Value(f"{prefix}outputs.{name}", inner.is_file, kind)
 
     def _argument_or_output(self, name: str) -> Value:
-        """Return the placeholder for a name that is not a known result.
+        """Return the placeholder for a name that is not among the workflow's `Results`.
 
         Under `succeeded`, the name of a `map` argument gives that argument's values. Any other name is treated as an
         output, which the daemon looks up.

@@ -80,7 +80,7 @@ def test_a_task_continues_only_if_its_checkpoints_outlive_its_pod(present: str, 
                 async with daemon.client() as client:
                     ref = str((await client.submit(json.dumps({"tasks": tasks}).encode())).workflow)
                     await until_succeeded(client, ref)
-                    for key in ("", "once"):  # With a key, the client goes on after a refused preview.
+                    for key in ("", "once"):  # With a key, the client continues after a refused preview.
                         with pytest.raises(Refusal, match=f"kubernetes.{absent} is unset"):
                             await client.retry(ref, continue_tasks=[absent], may_lose=True, key=key)
                     await client.retry(ref, continue_tasks=[present, "bucket"], may_lose=True)
