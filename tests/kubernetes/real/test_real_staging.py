@@ -13,7 +13,6 @@ from pathlib import Path
 
 import anyio
 import pytest
-from support.e2e import read_only_scenario
 from support.e2e.exec_scenario import check_exec_and_port_forward
 from support.e2e.harness import RealDaemon
 from support.e2e.launcher_scenario import check_pods
@@ -81,10 +80,7 @@ def main(directory: Path) -> None:
             f'[daemon]\nruntime = "kubernetes"\nadvertise_to_tasks = "{DAEMON}"\n'
             'tls_cert = "tls.crt"\ntls_ca = "tls.crt"\ntls_key = "tls.key"\ntokens_file = "tokens.toml"\n'
             f'[kubernetes]\nkubeconfig = "{kubeconfig}"\nnamespace = "ffd"\nimage = "{PYTHON}"\npod_tokens = true\n'
-            f'envs_dir = "{directory}/envs"\n'
         )
-        (directory / "envs").mkdir()
-        (directory / "envs").chmod(0o1777)
         openssl = (
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=ffd "
             f"-addext subjectAltName=IP:{GATEWAY} -keyout tls.key -out tls.crt"
@@ -98,9 +94,6 @@ def main(directory: Path) -> None:
             check_pods(ffd.connect(daemon.address), directory / "launchers")
             allow = partial(plane.kubectl, "apply", "-k", str(CONFIG / "exec"))
             check_exec_and_port_forward(daemon, directory / "debugged", allow)
-            plane.kubectl("label", "--overwrite", "namespace/ffd", "pod-security.kubernetes.io/enforce=privileged")
-            shared = ffd.connect(daemon.address).submit({"tasks": read_only_scenario.TASKS}).wait(WAIT_S, check=True)
-            assert read_only_scenario.FAILURE in shared["writer"].logs()
         finally:
             daemon.stop()
 
