@@ -508,3 +508,16 @@ def test_format_10_stores_read_only_inputs(tmp_path: Path) -> None:
             assert live.dag.tasks["score"].read_only_inputs == ("model", "parts/0")
 
     asyncio.run(job())
+
+
+def test_format_10_keeps_checkpoints_and_their_items(tmp_path: Path) -> None:
+    async def job() -> None:
+        async with SqliteStore(restore_dump(tmp_path, "10-each")) as store:
+            assert await check(store) == []
+            tasks = State.load(await store.read_workflow(1)).workflows[1].tasks
+            kept = [each.path for each in tasks["train"].row.checkpoints if not each.is_released]
+            assert kept == ["/kept/1/c-10", "/kept/3/c-20"]
+            assert [item.state for item in tasks["eval"].items] == ["succeeded", "skipped", "failed", "skipped"]
+            assert tasks["eval"].vertex.producer == "train"
+
+    asyncio.run(job())

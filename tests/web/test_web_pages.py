@@ -368,3 +368,15 @@ def test_computed_copies_appear_with_their_program(daemon, page, tmp_path):
     page.get_by_role("link", name="trial_1__fit").first.wait_for()
     page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/trial_1__fit?tab=details")
     page.get_by_text("echo fitting").wait_for()
+
+
+@pytest.mark.full
+def test_the_scores_of_checkpoints_are_listed_by_step(daemon, page):
+    train = {"run": 'echo 0.625 > "$FFD_CHECKPOINT_DIR/model-500"', "checkpoint": {"each": "model-*"}}
+    script = 'echo "score=$(cat "${{ item.path }}")" >> "$FFD_OUTPUT"'
+    reader = {"run": script, "foreach": "tasks.train.checkpoints", "outputs": {"score": "float"}}
+    run = daemon.submit({"name": "scored", "tasks": {"train": train, "eval": reader}})
+    page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/train?tab=details")
+    page.get_by_text("Kept checkpoints").wait_for()
+    page.goto(f"{daemon.url}/ui/#/runs/{run}/tasks/eval?tab=items")
+    page.get_by_role("row").filter(has_text="0.625").get_by_role("cell", name="500", exact=True).wait_for()

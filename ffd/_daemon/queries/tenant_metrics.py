@@ -25,6 +25,7 @@ from ffd.core._quota.tenant_tree import Tenant
 from ffd.core._resources import GPU_MILLIS
 from ffd.core._state.apply import State
 from ffd.core._views.usage import active_usage
+from ffd.core._workflow.fanout import item_count
 from ffd.core._workflow.live import LiveWorkflow
 from ffd.core._workflow.progress import stalled_ms
 from ffd.core.model import RUNTIME_CAUSES, TERMINAL, AttemptId
@@ -75,6 +76,7 @@ class TenantMetrics:
             ev.WorkflowAccepted: self._accepted,
             ev.WorkflowEnded: self._workflow_ended,
             ev.ItemReady: self._requeued,
+            ev.ItemsAdded: self._items_added,
             ev.ItemAdmitted: self._admitted,
             ev.AttemptEnded: self._attempt_ended,
             ev.ItemEnded: self._item_ended,
@@ -109,6 +111,12 @@ class TenantMetrics:
     def _requeued(self, event: ev.ItemReady, at_ms: int) -> None:
         self._requeued_at_ms[event.attempt.workflow, event.attempt.task, event.attempt.item] = at_ms
 
+    def _items_added(self, event: ev.ItemsAdded, at_ms: int) -> None:
+        live = self._state.workflows.get(event.workflow)
+        if live is not None and event.task in live.tasks:
+            for number in range(event.item_count - item_count(live.dag.tasks[event.task], None), event.item_count):
+                self._requeued_at_ms[event.workflow, event.task, number] = at_ms
+
     def _item_ended(self, event: ev.ItemEnded, at_ms: int) -> None:
         if self._requeued_at_ms:
             self._requeued_at_ms.pop((event.attempt.workflow, event.attempt.task, event.attempt.item), None)
@@ -121,7 +129,11 @@ class TenantMetrics:
         if live is None or attempt.task not in live.tasks or live.is_bounded(attempt.task):
             return
         row = live.tasks[attempt.task].row
-        if since_ms is None and attempt.attempt == row.attempts_before + 1:
+        if (
+            since_ms is None
+            and attempt.attempt == row.attempts_before + 1
+            and not live.tasks[attempt.task].vertex.producer
+        ):
             since_ms = row.opened_at_ms
         if since_ms is not None:
             wait_s = max(0, at_ms - live.skip_suspensions(since_ms)) / 1000

@@ -83,6 +83,7 @@ class Keeper:
         self._pattern = pattern
         self._limit_bytes = limit_bytes
         self._unsettled: dict[str, Contents] = {}  # what the previous scan saw of each new checkpoint
+        self._unreadable: set[str] = set()  # Repeated notices would hide a hang from `timeout.idle`.
         records = []
         for path in glob.glob(f"{glob.escape(root)}/*.json"):
             with suppress(ValueError, TypeError), open(path) as file:  # A kill can cut a record.
@@ -106,7 +107,9 @@ class Keeper:
                 if is_settled and contents.size_bytes and not is_truncated(marker):
                     self._keep(marker, contents, marker.id in old_ids)
             except (FileNotFoundError, PermissionError) as error:
-                notice(f"cannot keep {marker.name}: {error.strerror}")
+                if marker.id not in self._unreadable:
+                    notice(f"cannot keep {marker.name}: {error.strerror}")
+                self._unreadable.add(marker.id)
 
     def release(self, identity: str) -> None:
         shutil.rmtree(f"{self._root}/{identity}", ignore_errors=True)

@@ -25,6 +25,7 @@ from ffd.core._views.measured_use import last_uses
 from ffd.core._workflow.dag import Dag
 from ffd.core._workflow.expr_context import ExprContext, foreach_values, late_params, output_values
 from ffd.core._workflow.fanout import binding
+from ffd.core._workflow.kept_checkpoints import MAX_CHECKPOINTS_COUNT
 from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core._workflow.requeue_plan import plan_requeue
 from ffd.core._workflow.retry_plan import RetryPlan
@@ -203,6 +204,8 @@ def _checkpoint_warning(task: LiveTask) -> str:
     checkpoints = task.row.checkpoints
     if not checkpoints and task.row.state == "succeeded":
         return "no checkpoint with a step in its name matched `checkpoint.each`"
+    if len(checkpoints) >= MAX_CHECKPOINTS_COUNT:
+        return f"only its first {MAX_CHECKPOINTS_COUNT:,} checkpoints are listed"
     if skipped := [each for each in checkpoints if not each.path]:
         return f"skipped {len(skipped)} of its checkpoints, most recently {skipped[-1].name}: {skipped[-1].skip_reason}"
     if any(not each.size_bytes for each in checkpoints):

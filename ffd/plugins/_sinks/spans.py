@@ -47,6 +47,7 @@ class SpanBuilder:
         self._opened_at_ms: dict[str, int] = {}  # by task
         self._ready_at_ms: dict[tuple[str, int | None], int] = {}  # by item, unless it was ready when its task opened
         self._admitted: dict[tuple[str, int | None], PublicEvent] = {}  # by item
+        self._item_counts: dict[str, int] = {}  # by task
         self._task_ends: dict[str, PublicEvent] = {}
 
     def add(self, event: PublicEvent) -> Iterator[Span]:
@@ -56,6 +57,12 @@ class SpanBuilder:
         match event.type:
             case "task.opened":
                 self._opened_at_ms.setdefault(event.task, event.at_ms)
+                self._item_counts[event.task] = event.data["item_count"]
+            case "task.extended":
+                count = event.data["item_count"]
+                for number in range(self._item_counts.get(event.task, count - 1), count):
+                    self._ready_at_ms[event.task, number] = event.at_ms
+                self._item_counts[event.task] = count
             case "item.ready" | "item.queued":
                 self._ready_at_ms[item] = event.at_ms
             case "workflow.requeued":
