@@ -155,6 +155,26 @@ def check_release_and_views(run: Training) -> None:
         assert why.explain(state, 1, task, item, run.cluster.now_ms).answer
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "is_replaced"),
+    [
+        ("c-100", "c-20", True),
+        ("epoch=3-step=100.ckpt", "epoch=0-step=20-v1.ckpt", True),
+        ("loss=nan-step=100.ckpt", "loss=-0.25-step=20.ckpt", True),
+        ("c-100", "c-20-backup", False),
+        ("c-100", "c-20_2", False),
+        ("c-100", "best-20", False),
+        ("epoch1-step100", "epoch2-step20", False),
+    ],
+)
+def test_only_an_earlier_name_of_the_same_series_is_a_rollback(old: str, new: str, is_replaced: bool) -> None:
+    run = Training(document())
+    for saved_at_ms, (name, step) in enumerate([(old, 100), (new, 20)]):
+        found = _KeptCheckpoint(name, name, step, saved_at_ms, f"/{name}", "d", 5, "")
+        run.send(_CheckpointsScanned(run.active("train")[0], found))
+    assert (f"/{old}" not in run.finish()) == is_replaced
+
+
 def test_a_rescan_replaces_only_a_checkpoint_of_the_same_name() -> None:
     run = Training(document())
     paths = [run.save(20), run.save(30), run.save(10, is_rescan=True), run.save(20, is_rescan=True)]

@@ -80,5 +80,5 @@ def test_links_are_made_without_the_daemon_and_kept_for_a_failed_reader(daemon: 
     (tmp_path / "end").touch()
     assert site.run("wait", "each").returncode == 1
     assert [path.exists() for path in paths] == [False, True, False]
-    site.ffd("rm", "each.1", "--yes")
+    assert "deletes ffd's links to checkpoints" in site.run("rm", "each.1", "--yes").stderr
     eventually(lambda: not paths[1].exists(), timeout_s=60)

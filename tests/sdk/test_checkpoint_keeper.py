@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from ffd._runner.kept import keeper as keeper_module
-from ffd._runner.kept.files import step_of, verify
+from ffd._runner.kept.files import find_markers, step_of, verify
 from ffd._runner.kept.keeper import Keeper, choose_root
 from ffd._runner.setup import StagingError
 from ffd.plugins._support import workflow_directories
@@ -46,6 +46,22 @@ def scanned(root: Path, limit_bytes: int = 1_000) -> Keeper:
 )
 def test_the_step_comes_from_the_name(name: str, step: int | None) -> None:
     assert step_of(name) == step
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name", "steps"),
+    [
+        ("gpt2-*.pt", "gpt2-final.pt", []),
+        ("m-*-fp16.pt", "m-100-fp16.pt", [100]),
+        ("step2-sft-*", "step2-sft-30", [30]),
+        ("step-*", "step-30-rank0", [30]),
+        ("c-*000", "c-12000", [12000]),
+        ("c-*500", "c-500", [500]),
+    ],
+)
+def test_a_number_in_the_pattern_is_not_a_step(tmp_path: Path, pattern: str, name: str, steps: list[int]) -> None:
+    (tmp_path / name).touch()
+    assert [each.step for each in find_markers(str(tmp_path), pattern)] == steps
 
 
 def test_only_complete_and_settled_checkpoints_are_kept(tmp_path: Path) -> None:
@@ -108,6 +124,7 @@ def test_links_on_another_file_system_go_with_the_run(tmp_path: Path, monkeypatc
     root = choose_root(str(directory.parent), f"{tmp_path}/runs/7/train.0.checkpoint-kept", "7")
     Keeper(str(directory.parent), root, "c-*/state.json", 1_000).scan(is_running=False)
     assert Path(root).parent == tmp_path
+    assert Path(root, ".gitignore").read_text() == "*\n"
     assert (directory / "state.json").stat().st_nlink == 2
     workflow_directories.remove(f"{tmp_path}/runs", 7)
     assert (directory / "state.json").stat().st_nlink == 1

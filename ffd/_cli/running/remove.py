@@ -35,6 +35,7 @@ class Plan(NamedTuple):
     page: WorkflowPage
     files: RunFiles
     removal: Removal
+    kept_checkpoints_bytes: int
 
 
 @click.command(cls=ClientCommand)
@@ -73,15 +74,19 @@ async def _read_plans(client: Client, names: Sequence[str]) -> list[Plan]:
         removal = await client.remove(name, dry_run=True)
         ref = str(removal.workflow)
         usage = await client.disk_usage(ref)
-        plans[removal.workflow] = Plan(await client.get(ref), usage.runs[0], removal)
+        kept_bytes = sum([task.kept_checkpoints_bytes async for task in client.all_tasks(ref)])
+        plans[removal.workflow] = Plan(await client.get(ref), usage.runs[0], removal, kept_bytes)
     return [plans[workflow] for workflow in sorted(plans, reverse=True)]
 
 
 def _describe(plan: Plan) -> list[str]:
-    page, files, removal = plan
+    page, files, removal, kept_bytes = plan
     lines = [f"{page.handle} in {page.project}, {page.state} on {terminal.timestamp(page.ended_at_ms)}"]
     if files.directories:
         lines.append(f"  deletes {' and '.join(files.directories)} ({size_text(files)})")
+        if kept_bytes and not files.volume_claim:
+            size = terminal.size(kept_bytes)
+            lines.append(f"  deletes ffd's links to checkpoints ({size}), which may be the only copies")
     if removal.used_by:
         lines.append(f"  keeps those files until the deletion of {_users(removal)}")
     if removal.own_directory:

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from ffd._runner.setup import StagingError
 
 MAX_PARSED_BYTES = 64 << 20  # A larger JSON marker counts as complete without a check.
+_NUMBER = re.compile(r"([0-9]+)")
 _NAMED_STEP = re.compile(r"step[-_=]?([0-9]+)", re.IGNORECASE)
 _NOT_A_STEP = re.compile(r"[0-9]+\.[0-9]+|-v[0-9]+|\.[A-Za-z]\w{0,3}$")  # a metric, a version, or an extension
 _TEMPORARY = re.compile(r"(^|[-_./])(te?mp|partial)($|[-_./])")
@@ -36,9 +37,20 @@ class Contents(NamedTuple):
     size_bytes: int
 
 
-def step_of(name: str) -> int | None:
-    """Return the number after `step` in a checkpoint's name, or else its last whole number."""
-    numbers = _NAMED_STEP.findall(name) or re.findall(r"[0-9]+", _NOT_A_STEP.sub(" ", name))
+def step_of(name: str, pattern: str = "*") -> int | None:
+    """Return the number after `step` in a checkpoint's name, or else its last whole number.
+
+    A number that `pattern` spells out is not a step: with `gpt2-*-fp16.pt`, neither 2 nor 16 is.
+    """
+    literals = pattern.split("*")
+    start = len(literals[0])
+    end = len(name) - len(literals[-1])
+    blanked = _NOT_A_STEP.sub(lambda match: " " * len(match[0]), name)
+    matches = [*_NUMBER.finditer(blanked), *_NAMED_STEP.finditer(name)]  # The last one wins.
+    if start == end:  # `c-*500` also selects `c-500`.
+        start -= 1
+        end += 1
+    numbers = [match[1] for match in matches if match.start(1) < end and match.end(1) > start]
     if not numbers or int(numbers[-1]) >= 10**18:
         return None
     return int(numbers[-1])
@@ -47,11 +59,12 @@ def step_of(name: str) -> int | None:
 def find_markers(directory: str, pattern: str) -> list[Marker]:
     """Return the markers of the checkpoints that have a step, oldest first."""
     depth = pattern.partition("*")[0].count("/") + 1
+    name_pattern = pattern.split("/")[depth - 1]
     escaped = "*".join(map(glob.escape, pattern.split("*")))
     markers = []
     for path in glob.glob(os.path.join(glob.escape(directory), escaped)):
         name = "/".join(os.path.relpath(path, directory).split("/")[:depth])
-        step = step_of(os.path.basename(name))
+        step = step_of(os.path.basename(name), name_pattern)
         is_temporary = _TEMPORARY.search(name) and not _TEMPORARY.search(pattern)
         if step is None or is_temporary or not name.isprintable():
             continue

@@ -145,6 +145,8 @@ class Keeper:
             os.makedirs(self._root, exist_ok=True)
             with open(f"{self._root}/{record.id}.json", "w") as file:
                 json.dump(record, file)
+            with open(f"{self._root}/.gitignore", "w") as file:  # The links may be in the user's repository.
+                file.write("*\n")
         self.records[record.id] = record
 
     def _lack_of_space(self, size_bytes: int) -> str:

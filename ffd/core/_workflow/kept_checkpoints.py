@@ -13,6 +13,7 @@ With `matrix`, each position has several items. See docs/decisions/0035-checkpoi
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from ffd.core._workflow.fanout import item_count
@@ -20,6 +21,8 @@ from ffd.core._workflow.live import LiveTask, LiveWorkflow
 from ffd.core.model import TERMINAL, _KeptCheckpoint
 
 MAX_CHECKPOINTS_COUNT: Final = 10_000  # per task, because they share its row
+# Two saves of one step may differ in these parts of their names: a metric, and the suffix that avoids a used name.
+_METRIC_OR_VERSION: Final = re.compile(r"[0-9]{1,18}\.[0-9]+(e[-+][0-9]+)?|(?<![a-z])(nan|inf)(?![a-z])|-v[0-9]+")
 
 
 def value_of(checkpoint: _KeptCheckpoint) -> dict[str, Any]:
@@ -57,10 +60,36 @@ def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> 
     """Return the positions of the checkpoints that `new` replaces, as after a rollback to an earlier step."""
     positions = []
     for position, old in enumerate(producer.row.checkpoints):
-        is_rolled_back = not is_rescan and old.step >= new.step and old.saved_at_ms < new.saved_at_ms
-        if not old.skip_reason and (old.name == new.name or is_rolled_back):
+        if old.skip_reason:
+            continue
+        if old.name == new.name or (not is_rescan and _is_rolled_back(old, new)):
             positions.append(position)
     return tuple(positions)
+
+
+def _is_rolled_back(old: _KeptCheckpoint, new: _KeptCheckpoint) -> bool:
+    """Return whether `new` shows that training went back to before `old`.
+
+    This discards a score and perhaps a checkpoint's only copy, so the whole names must agree with the steps:
+
+        old               new
+        c-30              c-20              yes
+        c-30              c-20-backup       no: it has other words
+        epoch1-step30     epoch2-step20     no: its numbers sort later
+    """
+    if old.step < new.step or old.saved_at_ms >= new.saved_at_ms:
+        return False
+    old_words, old_numbers = _words_and_numbers(old.name)
+    new_words, new_numbers = _words_and_numbers(new.name)
+    is_same_series = old_words == new_words and len(old_numbers) == len(new_numbers)
+    return is_same_series and old_numbers >= new_numbers
+
+
+def _words_and_numbers(name: str) -> tuple[list[str], list[int]]:
+    name = _METRIC_OR_VERSION.sub(" ", name)
+    words = re.findall(r"[^\W\d_]+", name)
+    numbers = [int(digits) for digits in re.findall(r"[0-9]{1,18}", name)]
+    return words, numbers
 
 
 def releasable(live: LiveWorkflow, producer: LiveTask) -> tuple[int, ...]:

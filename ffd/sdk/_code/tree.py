@@ -33,6 +33,7 @@ GIT_TIMEOUT_S = 120.0
 LEFT_OUT = {
     ".git": "git's own data",
     ".ffd": "ffd's own data",
+    ".ffd-kept-*": "ffd's links to checkpoints",
     ".env*": "may contain secrets",
     "__pycache__": "Python bytecode",
 }
