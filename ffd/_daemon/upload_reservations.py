@@ -27,7 +27,7 @@ Replica = tuple[AttemptId, int]
 
 
 class Decision(NamedTuple):
-    """The answer to a request, and the free space if it is refused."""
+    """The answer to a request for upload space. `free_bytes` is set only if the request is refused."""
 
     verdict: Literal["granted", "busy", "refused"]
     free_bytes: int = 0
@@ -49,7 +49,10 @@ class UploadReservations:
         self._deciding = asyncio.Lock()
 
     async def reserve(self, replica: Replica, project: str, size: int, now_ms: int) -> Decision:
-        """Replace a replica's reservation. It holds none while it waits, so replicas cannot block each other."""
+        """Try to reserve `size` bytes for a replica's upload.
+
+        The replica's previous reservation is released first, so that waiting replicas cannot block each other.
+        """
         async with self._deciding:
             self.release(replica)
             for holder, held in list(self._held.items()):

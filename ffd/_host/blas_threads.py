@@ -34,5 +34,5 @@ class _Finder:
 
 
 def limit_on_import() -> None:
-    """Apply the limit if this process imports NumPy, unless the user has set the variable."""
+    """Install an import hook that limits OpenBLAS's threads, unless the user has set their number."""
     sys.meta_path.insert(0, _Finder())

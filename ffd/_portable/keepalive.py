@@ -7,5 +7,8 @@ MAX_INTERVAL_MS = 30_000
 
 
 def keepalive_interval_ms(timeout_ms: int) -> int:
-    """Return the time between the keepalives of a task whose shorter progress timeout is `timeout_ms`."""
+    """Return the time between the messages with which the task wrapper shows that it can reach the daemon.
+
+    `timeout_ms` is the shortest of the task's timeouts for a lack of progress.
+    """
     return min(max(timeout_ms // PER_TIMEOUT_COUNT, MIN_INTERVAL_MS), MAX_INTERVAL_MS)

@@ -65,7 +65,10 @@ class ProcessStat:
                 os.kill(self.pid, number)
 
     def pause(self) -> None:
-        """Send SIGSTOP, and wait for its effect. Until then, a later SIGTERM would be delivered first."""
+        """Send SIGSTOP, and wait briefly until the process has stopped.
+
+        Without the wait, a SIGTERM that is sent next could be delivered before the SIGSTOP.
+        """
         self.send(signal.SIGSTOP)
         until_s = time.monotonic() + PAUSE_WAIT_S
         with suppress(OSError):
@@ -87,7 +90,7 @@ def all_pids() -> list[int]:
 
 
 def read_processes(pids: Iterable[int]) -> list[ProcessStat]:
-    """Return those of the processes that still exist."""
+    """Read the status of each process in `pids`, and skip the processes that no longer exist."""
     processes = []
     for pid in pids:
         with suppress(OSError):
@@ -103,7 +106,7 @@ def environment_of(pid: int) -> list[str]:
 
 
 def is_spared(pid: int) -> bool:
-    """Return whether a process must keep serving the program during its grace period, as Ray's do."""
+    """Return whether a process is marked to keep running while the program stops, as Ray's servers are."""
     return "FFD_SPARED=1" in environment_of(pid)
 
 
@@ -121,14 +124,21 @@ class ProgramProcesses:
         self._stop_file = os.environ.get("FFD_STOP_FILE", POD_STOP_FILE)
 
     def note_sigterm(self, stop_file_wait_s: float = STOP_FILE_WAIT_S) -> None:
-        """List the processes to wait for, unless an earlier signal of the same stop has done so."""
+        """Record the processes to wait for after a SIGTERM. Do nothing if such a wait is already in progress.
+
+        The runtime creates a stop file when it stops a task. `stop_file_wait_s` is how long to wait for that file
+        before assuming that the signal came from elsewhere.
+        """
         if not self.is_stopping():
             self._needs_stop_file_at_s = time.monotonic() + stop_file_wait_s
             self._shutdown_ends_at_s = time.monotonic() + SHUTDOWN_WAIT_S
             self._stopping = [process for process in self._find() if not is_spared(process.pid)]
 
     def note_exit(self, code: int) -> None:
-        """Record that the main process has exited. It may have received SIGTERM before this process does."""
+        """Call `note_sigterm` if the exit `code` shows that SIGTERM ended the program's main process.
+
+        The program can die of the signal before the calling process receives its own SIGTERM.
+        """
         if code in (-signal.SIGTERM, 128 + signal.SIGTERM) and not self._stopping:
             self.note_sigterm()
 

@@ -30,7 +30,7 @@ _RESPONSE_FIELDS = {"phase": ("proceed", "parts"), "uv": ("digest",), "use": ("w
 
 
 class DaemonLink:
-    """The connection of one replica. A try fails when the daemon is silent for `silence_s`, if that is given.
+    """One replica's connection to the daemon. `silence_s` overrides how long each request waits for a response.
 
     Attributes:
         blobs: The client for the project's blobs.
@@ -65,7 +65,10 @@ class DaemonLink:
         return True
 
     def send_keepalive(self) -> None:
-        """Try once to show the daemon that it can hear this replica. This does not count as activity."""
+        """Tell the daemon that this replica can still reach it, without retrying.
+
+        The daemon does not count this message as progress of the program.
+        """
         body = {"rank": self._env.rank, "phase": keepalive.PHASE, "parts": {}}
         self._retries.run_once(lambda target: self._try(target, "phase", body))
 

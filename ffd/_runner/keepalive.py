@@ -25,7 +25,10 @@ NOTICES_PER_TIMEOUT = 3
 
 @contextmanager
 def sending_keepalives(setup: Setup) -> Iterator[None]:
-    """Send keepalives in the background, if the plan asks for them. The exit does not wait for one in flight."""
+    """Send keepalives from a thread during the block, if this is rank 0 of a task that needs them.
+
+    Leaving the block does not wait for a request that is in progress.
+    """
     stopped = threading.Event()
     if setup.rank == 0 and "keepalive_s" in setup.plan:
         args = (setup.plan["keepalive_s"], setup.plan["idle_s"], stopped)

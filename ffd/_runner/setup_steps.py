@@ -110,7 +110,7 @@ def fetch_inputs(setup: Setup) -> None:
 
 
 def _link_shared(setup: Setup, uri: str, path: str) -> bool:
-    """Provide an input as a link to the machine's copy. Return False if the task needs its own."""
+    """Link `path` to the machine's shared copy of the input `uri`. Return False if the task needs a private copy."""
     shared = setup.shared_inputs
     if shared is None or not shared.can_share(path):
         return False
@@ -119,7 +119,7 @@ def _link_shared(setup: Setup, uri: str, path: str) -> bool:
 
 
 def _readable_version(setup: Setup, uri: str) -> str:
-    """Identify an input's content, after asking its source whether this task may read it.
+    """Return a string that identifies the content at `uri`, after checking that this task may read it.
 
     Return "" if it has no checksum or cannot be read. An ordinary fetch then reports any error.
     """

@@ -107,6 +107,7 @@ def _pop_plan(env: dict[str, str]) -> Plan:
 
 
 def _raise_stopped(number: int, frame: object) -> None:
+    """Handle SIGTERM by raising `Stopped`. Ignore further SIGTERMs, so that they cannot interrupt the cleanup."""
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     raise Stopped
 
@@ -136,6 +137,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     reader = None
     if "metrics" in plan:
         reader = cleanup.enter_context(closing(_metrics_reader(setup)))
+    # Inspect the artifacts' paths before the program runs, to recognize files that other attempts left there.
     leftovers = {artifact.name: Leftovers(setup, artifact.path) for artifact in artifacts}
     progress = ProgressWatch(setup)
     _verify_checkpoint(setup, "after it was saved")
@@ -161,6 +163,7 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
     last_values: list[str] = []
     if reader:
         last_values = reader.finish(has_succeeded=code == 0)
+    # The program may have moved or replaced the link to its checkpoint directory.
     if code == 0 and not was_stopped:
         follow_moved_link(setup)
     elif not save_replacement(setup):
@@ -185,6 +188,10 @@ def _stage_and_run(setup: Setup, command: Sequence[str], cleanup: ExitStack, fai
 
 
 def _verify_checkpoint(setup: Setup, when: str) -> None:
+    """If this item reads another task's checkpoint, raise `StagingError` if that checkpoint has changed.
+
+    `when` is a phrase for the error message.
+    """
     if "read_checkpoint" in setup.plan:
         from ffd._runner.kept.files import verify
 
@@ -193,7 +200,7 @@ def _verify_checkpoint(setup: Setup, when: str) -> None:
 
 
 def _checkpoint_reporter(setup: Setup) -> CheckpointReporter | None:
-    """Return the reporter of checkpoints for `each`, or None if this replica does not report them."""
+    """Return the reporter of new checkpoints, or None unless this is rank 0 of a task with `checkpoint.each`."""
     if "each" not in setup.plan or setup.rank != 0:
         return None
     from ffd._runner.kept.watch import CheckpointReporter
@@ -208,12 +215,14 @@ def _metrics_reader(setup: Setup) -> MetricsReader:
 
 
 def _run_service(setup: Setup, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
+    """Run the program of a gang role with `service: true`. Return (exit code, whether it was asked to stop)."""
     from ffd._runner.service_role import Service
 
     return Service(setup).run(run_program)
 
 
 def _find_program(name: str, env: dict[str, str]) -> str:
+    """Return the path of the executable `name`, using the task's PATH, or raise `StagingError`."""
     program = shutil.which(name, path=env.get("PATH", os.defpath))
     if program is not None:
         return program
@@ -232,7 +241,11 @@ def _run(
     failure_store: FailureStore,
     redirections: Sequence[tuple[int, int, int]] = (),
 ) -> tuple[int, bool]:
-    """Run the program. Return its exit code (-N for signal N), and whether it was asked to stop."""
+    """Run the program. Return its exit code (-N for signal N), and whether it was asked to stop.
+
+    `program` is the path of `command[0]`. With `forwards_stop`, the wrapper passes the signals that it receives on to
+    the program. `redirections` are file actions for `os.posix_spawn`.
+    """
     pid = 0
     received: list[int] = []
     processes: ProgramProcesses | None = None
@@ -319,6 +332,7 @@ def _has_artifact_in(directory: str, content: str) -> bool:
     """Return whether the output file's `content` registers an artifact inside `directory`."""
     for line in content.splitlines():
         if line.startswith(ARTIFACT):
+            # The path is the third field, and can contain spaces.
             path = line.split(" ", 2)[-1]
             if is_inside(path, directory):
                 return True
@@ -338,6 +352,7 @@ def _write_setup_warnings(setup: Setup, output: str) -> None:
 
 
 def _read_end(path: str) -> str:
+    """Return the last `MAX_OUTPUT_BYTES` of a file as text, or "" if there is no such file."""
     if not os.path.isfile(path):
         return ""
     with open(path, "rb") as file:
@@ -346,6 +361,7 @@ def _read_end(path: str) -> str:
 
 
 def append_lines(path: str, lines: list[str]) -> None:
+    """Append lines to a file. Start with a newline, because the file's last line may lack one."""
     if lines:
         with open(path, "a", encoding="utf-8", errors="replace") as file:
             file.write("\n" + "\n".join(lines) + "\n")

@@ -11,7 +11,10 @@ if TYPE_CHECKING:
 
 
 def expiry_text(page: WorkflowPage, ffd: str = "ffd") -> str:
-    """Return the notice, or "" if no period applies. `ffd` is the start of the suggested command."""
+    """Say when a workflow will be deleted and how to keep it, or return "" if it does not expire.
+
+    `ffd` is the start of the suggested command.
+    """
     if not page.expires_at_ms:
         return ""
     date = terminal.timestamp(page.expires_at_ms)

@@ -39,7 +39,7 @@ def distinct_curves(curves: Iterable[Series]) -> list[str]:
 
 
 def _plain_names(name: str) -> Iterator[str]:
-    """Yield the name with and without each of its numbered directories."""
+    """Yield `name` and each variant that omits directories with a digit, such as `reward` for `PPO_1/reward`."""
     directory, slash, rest = name.partition("/")
     if not slash or name.count("/") > MAX_DIRECTORIES:
         yield name

@@ -119,7 +119,10 @@ def fit_middle(text: str, columns: int) -> str:
 
 
 def fit_command(text: str, columns: int) -> str:
-    """Escape and shorten a line such as `python train.py --lr 3 # in ~/mnist`. Its arguments are cut last."""
+    """Escape a line such as `python train.py --lr 3 # in ~/mnist`, and shorten it to `columns`.
+
+    Cut the comment first, then `python train.py`, and only then the middle of what remains.
+    """
     line = cell(text)
     command = line.rsplit(" # ", 1)[0]
     if width(f"{command} # …") < columns:

@@ -32,6 +32,7 @@ def _json_bytes(value: Any) -> int:
 
 
 def _submission_bytes(command: Submit) -> int:
+    """Return the size of a submission's parameters and of its encoded workflow definition (`draft.row`)."""
     size_bytes = _json_bytes(command.params)
     # A submission without a `draft` has a small definition (see `_api.submit.submission_compiler.SMALL_SPEC_BYTES`).
     if command.draft:
@@ -41,6 +42,7 @@ def _submission_bytes(command: Submit) -> int:
 
 _PAYLOAD_BYTES: dict[type, Callable[[Any], int]] = {
     Submit: _submission_bytes,
+    # `mended` and `spec` each hold an updated workflow definition.
     Retry: lambda command: BATCH_BYTES if command.mended else 0,  # too slow to measure, so it ends the batch
     Restart: lambda command: BATCH_BYTES if command.spec else 0,
     ReplicaExited: lambda report: _json_bytes(report.outputs),

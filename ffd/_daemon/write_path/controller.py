@@ -241,6 +241,7 @@ class Controller:
         await self._wait_for_free_slot()
 
     def _fill_slot(self, prepared: Prepared) -> None:
+        """Queue `prepared` for `commit_all`. The queue has a single slot, which must be free."""
         self._queued = prepared
         self._slot_filled.set()
 
@@ -262,6 +263,7 @@ class Controller:
         started_ms = clock.monotonic_ms()
         now_ms = clock.wall_ms()
         self.suspects = entries
+        # Only a step without postponed work or a large retry is used to estimate the batch size.
         is_typical = not self.state.deferred_work and not any(map(_is_large_retry, entries))
 
         inputs = [entry.given for entry in entries]
@@ -274,6 +276,7 @@ class Controller:
             _may_schedule=self._deps.lifetime != "maintenance",
             _on_scheduling=lambda: cpu_ms.append(self._cpu_ms()),
         )
+        # An input's attachment returns records, such as an audit entry, that belong in the same commit.
         records: dict[str, bytes] = {}
         for index, answer in decision.answers:
             if attachment := entries[index].attachment:
@@ -293,6 +296,7 @@ class Controller:
             number = max(previous + 1, first_number)
             self._commits.stepped = number
             batch = Batch(self._epoch, number, now_ms, decision.events, decision.rows, decision.listings)
+            # If commit numbers were skipped, the store must be told which commit precedes this one.
             if number > previous + 1:
                 batch = msgspec.structs.replace(batch, follows=previous)
         elif not decision.effects and not decision.answers:
@@ -314,6 +318,10 @@ class Controller:
             await self._commit_queued()
 
     async def _commit_queued(self) -> None:
+        """Store each queued decision, then start its effects and respond to its clients.
+
+        The failpoints are places at which tests can inject a fault.
+        """
         while True:
             prepared = await self._next()
             commit_ms = 0.0

@@ -85,6 +85,7 @@ class Inbox:
         await self._queue_command(RecordsQueued(), lambda answer: changes)
 
     async def _queue_command(self, given: AnyCommand | RecordsQueued, attachment: Attachment | None) -> Answer | None:
+        """Add `given` to the command queue and wait for the response. See `ask` for the errors."""
         reason = self._closed or self._command_error
         if reason is not None:
             raise copy_of(reason)
@@ -174,6 +175,7 @@ class Inbox:
         half_batch = (most + 1) // 2
         room_for_commands = max(most - len(reports), half_batch)
         command_count = min(len(commands), room_for_commands)
+        # If some commands must wait and several teams have sent commands, share the batch among the teams.
         if len(commands) > command_count and len(self._usage.amounts) > 1:
             _interleave_teams(commands)
         taken = _take_from(commands, command_count)
@@ -211,6 +213,7 @@ class Inbox:
 
 
 def _team(given: AnyCommand | AnyReport) -> str:
+    """Return the team whose share of the command queue an input uses, or "" if the input is not a command."""
     if isinstance(given, Command):
         return team_of(given.project)
     return ""
@@ -224,6 +227,7 @@ def _interleave_teams(queue: deque[Entry]) -> None:
     seen: Counter[str] = Counter()
 
     def turn(entry: Entry) -> int:
+        """Count this command, and return 1 for a team's first command, 2 for its second, and so on."""
         team = _team(entry.given)
         seen[team] += 1
         return seen[team]

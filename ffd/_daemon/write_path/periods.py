@@ -35,7 +35,10 @@ class Periods(msgspec.Struct, frozen=True):
     implied: tuple[str, ...] = ()
 
     def period_ms(self, state: str, ttl_ms: int) -> int:
-        """Return how long a workflow that ends in `state` is kept, which is `NEVER_MS` if it never expires."""
+        """Return how long a workflow that ends in `state` is kept, or `NEVER_MS` if it never expires.
+
+        `ttl_ms` is the workflow's own `ttl`, which takes precedence unless it is 0.
+        """
         if state == "succeeded":
             return ttl_ms or self.success_ms or NEVER_MS
         return ttl_ms or self.failure_ms or NEVER_MS
@@ -61,7 +64,10 @@ def implied_warning(name: str) -> str:
 
 
 def stated_periods(settings: Settings) -> set[str]:
-    """Return the names in `[retention]` that the settings state, in a file or as a value other than the default."""
+    """Return the names of the `[retention]` settings that were set explicitly.
+
+    A setting counts if it appears in a settings file, or if its value differs from the default.
+    """
     values = msgspec.structs.asdict(settings.retention)
     defaults = msgspec.structs.asdict(Retention())
     changed = {name for name in values if values[name] != defaults[name]}

@@ -63,7 +63,10 @@ class FailureStore:
 
     @contextmanager
     def watching(self, program: ProgramProcesses, artifacts: list[Artifact]) -> Iterator[None]:
-        """Enforce the grace period of the program during the block. Before this, there is nothing to store."""
+        """Select the artifacts to store on failure, for a block in which the program runs.
+
+        If there are any, a thread kills a program that exceeds its grace period, which leaves time for the upload.
+        """
         names = self._setup.plan.get("stored_on_failure", ())
         self._program = program
         self._artifacts = [each for each in artifacts if each.name in names]

@@ -186,7 +186,7 @@ class Assembly:
         return stored_size(self._entries) + sum(span.size for spans in shared for rank, span in spans if rank)
 
     def own_chunks(self) -> Iterator[list[Span]]:
-        """Yield the spans of each chunk whose data is entirely on rank 0."""
+        """Yield the byte ranges of local files that make up each chunk whose data is entirely on rank 0."""
         for uploader, spans in self.layout.chunks():
             if uploader == 0:
                 yield [span._replace(path=self.own.path_of(span.path)) for _, span in spans]

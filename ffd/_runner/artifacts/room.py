@@ -108,7 +108,11 @@ class Reservation:
         return os.path.relpath(link.path, root)
 
     def require(self, size: int, chunks: Iterable[list[Span]]) -> None:
-        """Reserve `size` more bytes, or raise `Refusal`. `chunks` is the part of the data that this replica has."""
+        """Reserve `size` more bytes, or raise `Refusal`.
+
+        `chunks` lists the byte ranges of each chunk that this replica can read. If space is short, the chunks that the
+        project has already stored are subtracted from `size`.
+        """
         if size <= transfer.CHUNK_BYTES:  # A single blob is stored whole or not at all.
             return
         client = self._setup.daemon.blobs
@@ -138,7 +142,7 @@ class Reservation:
             self._setup.daemon.phase("released")
 
     def _look_up(self, chunks: Iterable[list[Span]]) -> Iterator[tuple[int, bool]]:
-        """Yield the size of each chunk, and whether it needs space."""
+        """Yield (size, is new) for each chunk. A chunk is not new if it is stored or repeats an earlier chunk."""
         seen = set()
         for spans in chunks:
             data = chunking.read(spans)
@@ -147,7 +151,10 @@ class Reservation:
             seen.add(digest)
 
     def _ask(self, phase: str, size: int) -> dict[str, str]:
-        """Ask for `size` bytes more, and wait while the answer depends on other uploads."""
+        """Ask the daemon to reserve `size` more bytes, and return its answer. Repeat while the verdict is "busy".
+
+        `phase` is "reserving" for a first try, or "requiring" if the upload cannot be made smaller.
+        """
         self._has_asked = True
         parts = {"bytes": str(self._required_bytes + size)}
         body = {"rank": int(self._setup.env["FFD_RANK"]), "phase": phase, "parts": parts}

@@ -45,7 +45,7 @@ def wait_after_success(setup: Setup, paths: Sequence[str], started_s: float) -> 
 
 
 class SpaceWait:
-    """The wait of one replica.
+    """One replica's wait for the blob store to accept the artifacts at `paths`.
 
     Args:
         latest_s: The monotonic time at which the wait ends in any case.

@@ -46,7 +46,10 @@ class Entry(NamedTuple):
         return cls(content, files, hasher.hexdigest())
 
     def changed_file(self) -> str | None:
-        """Return the name of a file that has been added, changed or deleted since the scan, or None."""
+        """Return the name of a file that has been added, changed or deleted since the scan, or None.
+
+        The name is "" if the input is a single file that has changed, or if the input cannot be read.
+        """
         try:
             current = Entry.scan(self.content).files
         except OSError:
@@ -58,7 +61,9 @@ class InputStore(EnvStore):
     """The inputs of all projects in `root`, which share one size limit."""
 
     def provide(self, project: str, key: str, fetch: Callable[[str], None], on_wait: Callable[[], None]) -> Entry:
-        """Return an unchanged entry, which is safe from eviction until this process exits.
+        """Return the stored input `key` of a project, unmodified and safe from eviction until this process exits.
+
+        `on_wait` is called if another task is downloading the same input.
 
         `fetch` downloads the input to a path if there is no such entry.
         """

@@ -51,7 +51,10 @@ class SharedInputs:
         return not any(is_inside(place, result) or is_inside(result, place) for result in self._results)
 
     def link(self, path: str, version: str, fetch: Callable[[str], None]) -> bool:
-        """Link `path` to the content that `version` identifies. Return False if the store cannot take it."""
+        """Make `path` a link to the machine's shared copy of an input. Return False if no such copy can be kept.
+
+        `version` identifies the input's content. `fetch` downloads the input to a given path if it is missing.
+        """
 
         def on_wait() -> None:
             self._daemon.phase(f"waiting for another task to fetch the input {path}")
@@ -72,7 +75,11 @@ class SharedInputs:
         return True
 
     def finish(self, has_succeeded: bool) -> None:
-        """Fail a successful program if one of its inputs has changed. A failed one keeps its own exit status."""
+        """Check that the read-only inputs did not change while the program ran.
+
+        If the program succeeded, first replace the artifacts' links to inputs with copies, and raise `StagingError` for
+        a change. If it failed, only log the change, so that its exit status is kept.
+        """
         if has_succeeded and self._entries:
             with failing_as("cannot copy a read-only input into an artifact"):
                 self._copy_into_artifacts()
@@ -89,7 +96,10 @@ class SharedInputs:
             notice(message)
 
     def _copy_into_artifacts(self) -> None:
-        """Replace the links that `mv model out` or `cp -r model out` leave in an artifact, which outlives the entry."""
+        """Replace each link from an artifact to a shared input with a copy, because the input can be evicted.
+
+        Commands such as `mv model out` and `cp -r model out` leave such links.
+        """
         for artifact in self._artifacts:
             for link in _links_in(artifact):
                 target = os.path.realpath(link)
@@ -105,7 +115,10 @@ class SharedInputs:
 
 
 def _expanded(parts: list[str], env: dict[str, str]) -> str:
-    """Return the absolute path for `parts`, of which every second one names a variable."""
+    """Join alternating literal text and variable names into an absolute path.
+
+    For example, `["", "HOME", "/out"]` stands for `$HOME/out`.
+    """
     values = list(parts)
     values[1::2] = [env.get(variable, "") for variable in parts[1::2]]
     return os.path.abspath("".join(values))

@@ -21,7 +21,7 @@ _TEMPORARY = re.compile(r"(^|[-_./])(te?mp|partial)($|[-_./])")
 
 
 class Marker(NamedTuple):
-    """A file that matches `checkpoint.each`."""
+    """A file that matches `checkpoint.each`. The program writes it last, so it marks a checkpoint as complete."""
 
     saved_at_ms: int
     step: int
@@ -57,7 +57,10 @@ def step_of(name: str, pattern: str = "*") -> int | None:
 
 
 def find_markers(directory: str, pattern: str) -> list[Marker]:
-    """Return the markers of the checkpoints that have a step, oldest first."""
+    """Return the files in `directory` that match `pattern` and so mark a complete checkpoint, oldest first.
+
+    Skip checkpoints whose name looks temporary or has no training step number.
+    """
     depth = pattern.partition("*")[0].count("/") + 1
     name_pattern = pattern.split("/")[depth - 1]
     escaped = "*".join(map(glob.escape, pattern.split("*")))
@@ -122,7 +125,10 @@ def link_tree(source: str, target: str) -> None:
 
 
 def verify(path: str, digest: str, when: str) -> None:
-    """Raise `StagingError` if a checkpoint is no longer as it was found."""
+    """Raise `StagingError` if the checkpoint at `path` is unreadable or no longer matches `digest`.
+
+    `when` is a phrase for the error message, such as "while the task ran".
+    """
     try:
         contents = contents_of(path)
     except OSError as error:

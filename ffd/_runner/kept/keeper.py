@@ -42,7 +42,11 @@ class Record(NamedTuple):
 
 
 def choose_root(directory: str, managed: str, owner: str) -> str:
-    """Return the directory for the links. `managed` is the runtime's place for them, or ""."""
+    """Return the directory for the hard links to the checkpoints in `directory`.
+
+    Prefer `managed`, the directory that the runtime provides. If it is "" or cannot hold the links, use a sibling of
+    `directory`. `owner` identifies the task, and makes the sibling's name unique.
+    """
     key = hashlib.sha256(os.fsencode(f"{directory} {managed} {owner}")).hexdigest()[:12]
     beside = os.path.join(os.path.dirname(directory), KEPT_PREFIX + key)
     if not managed:
@@ -92,7 +96,9 @@ class Keeper:
         self.held = {record.id: record for record in records if os.path.isdir(f"{root}/{record.id}")}
 
     def scan(self, *, is_running: bool, old_ids: frozenset[str] = frozenset()) -> None:
-        """Keep the new checkpoints. While the program runs, one must be unchanged since the previous scan.
+        """Find new, complete checkpoints and protect them with hard links.
+
+        While the program runs, a checkpoint counts as complete only if it has not changed since the previous scan.
 
         `old_ids` are the checkpoints that were there before the program started.
         """

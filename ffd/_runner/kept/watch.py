@@ -43,7 +43,10 @@ class CheckpointReporter:
         self._scan(is_running=False)
 
     def run(self, run_program: Callable[[], tuple[int, bool]]) -> tuple[int, bool]:
-        """Return the result of `run_program`. After a success, wait until the daemon knows all checkpoints."""
+        """Call `run_program` while threads link and report its checkpoints. Return its (exit code, was stopped).
+
+        After a success, wait for the last report to the daemon. Otherwise, wait at most `LAST_REPORT_S`.
+        """
         threading.Thread(target=self._keep_scanning, daemon=True).start()
         reporter = threading.Thread(target=self._keep_reporting, daemon=True)
         reporter.start()
@@ -94,7 +97,10 @@ class CheckpointReporter:
                 return
 
     def _report(self) -> None:
-        """Send the checkpoints that the daemon lacks, and delete the released links. This waits during an outage."""
+        """Report new checkpoints to the daemon, and delete the links to checkpoints that it no longer needs.
+
+        This blocks while the daemon is unreachable.
+        """
         keeper = self._keeper
         if keeper is None or not (keeper.held or set(keeper.records) - self._reported):
             return

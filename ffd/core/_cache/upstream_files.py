@@ -17,7 +17,11 @@ from ffd.core.spec import Task
 
 
 def upstream_checksums(live: LiveWorkflow, task: Task, upstream: list[str]) -> dict[str, list[tuple[int, str, str]]]:
-    """Return (item, artifact, checksum) for the files of each producer. The key already covers the tasks `upstream`."""
+    """Return the checksums of the upstream files to add to the cache key of `task`.
+
+    The result maps a task's name to (item index, artifact name, checksum) for each of its file artifacts. The tasks in
+    `upstream` are left out, because the key already covers them.
+    """
     checksums: dict[str, list[tuple[int, str, str]]] = {}
     for name in _uncovered_tasks(live, task, upstream):
         producer = live.tasks[name]

@@ -393,7 +393,10 @@ def _name_of(node_capacity: NodeCapacity) -> str:
 
 
 class PlacingRoles:
-    """A context in which the filled GPUs that a gang's first role may use stay available to its other roles.
+    """A context for placing a gang's roles one by one, in which all roles can use the same GPUs.
+
+    GPUs that programs outside ffd fill normally count as free only while ffd uses no GPU of their node. Without this
+    context, placing the first role would hide these GPUs from the other roles.
 
     Allocations within it must be undone before it ends, so that the cached fit counts are right again.
     """

@@ -82,7 +82,10 @@ def _shared_places(
 
 
 def _preferred_millis(node: Node, free: list[int], request: Resources) -> list[int]:
-    """Return `free` with 0 for the filled GPUs, unless the request fits nowhere else."""
+    """Return `free`, the free thousandths of each GPU, with 0 for the GPUs that other programs fill.
+
+    Return `free` unchanged if the request fits on none of the remaining GPUs.
+    """
     if node.filled_gpus:
         unfilled = [0 if index in node.filled_gpus else millis for index, millis in enumerate(free)]
         if max(unfilled) >= request.gpu_millis:

@@ -136,14 +136,14 @@ class NodeCapacity:
         return bool(self.gpu_millis or self.mig)
 
     def usable_gpu_millis(self) -> list[int]:
-        """Return `gpu_millis`, with 0 for the filled GPUs while they are avoided."""
+        """Return the free thousandths of each GPU, with 0 for a GPU that ffd avoids because other programs fill it."""
         filled = self.node.filled_gpus
         if not filled or not self.gpu_slots or self.offers_filled or len(filled) == len(self.gpu_millis):
             return self.gpu_millis
         return [0 if index in filled else free for index, free in enumerate(self.gpu_millis)]
 
     def usable_whole_count(self) -> int:
-        """Return `whole_count`, without the filled GPUs while they are avoided."""
+        """Count the entirely free GPUs, except the GPUs that ffd avoids because other programs fill them."""
         usable = self.usable_gpu_millis()
         if usable is self.gpu_millis:
             return self.whole_count

@@ -28,7 +28,7 @@ def leaves_model_open(task: Task) -> bool:
 
 
 def is_one_node_job(task: Task, fit: BatchFit) -> bool:
-    """Return whether the task's job always has one node. A larger job could get unlike models."""
+    """Return whether the task's batch job always has one node. Several nodes could have different GPU models."""
     if task.gang.min_replicas:
         return False
     return task.gang.replicas == 1 or len(pack(fit.pool.node, ask_of(task), fit.gang)) == 1

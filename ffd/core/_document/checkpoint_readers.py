@@ -27,7 +27,11 @@ def read_pattern(pattern: str, path: Path, faults: Diagnostics) -> str:
 
 
 def link_readers(tasks: tuple[Task, ...], sites: Sequence[Site], path: Path, faults: Diagnostics) -> tuple[Task, ...]:
-    """Set `Task.follows_checkpoints` and `Checkpoint.keeps_all`. `sites` has all expressions of the workflow file."""
+    """Return `tasks`, updated for the expressions that read `tasks.NAME.checkpoints`.
+
+    A task that can process each checkpoint while NAME still runs gets `follows_checkpoints`. NAME gets
+    `Checkpoint.keeps_all` if its checkpoints are also needed later. `sites` lists all expressions of the file.
+    """
     producers = [task for task in tasks if task._lists_checkpoints]
     if not producers:
         return tasks

@@ -122,6 +122,12 @@ def check_task_count(raw: RawDocument, locate: Locate, limits: DocumentLimits) -
 
 
 class _Compiler:
+    """The compiler of one workflow file. Each sub-workflow file gets its own instance.
+
+    `faults` collects errors and warnings. `place.trail` is empty only for the main file. `budget` limits the total size
+    of all files. `by_params` records whether the result can depend on `given`, the submitted parameter values.
+    """
+
     def __init__(
         self,
         mapping: Any,
@@ -157,6 +163,10 @@ class _Compiler:
         return Compiled(spec, faults.sorted(), faults.sorted_warnings(), self.by_params)
 
     def compile(self, default_name: str) -> Spec | None:
+        """Check the file's size, evaluate its submit-time expressions, apply `defaults`, and decode and build it.
+
+        Errors go to `self.faults`. Return None if an error prevents the remaining passes.
+        """
         if not isinstance(self.mapping, dict):
             hint = "a workflow needs at least one task, e.g. tasks: {hello: {run: echo hello}}"
             self.faults.add((), f"expected a map with `tasks`, got {quote(self.mapping)}", hint=hint)
@@ -206,6 +216,7 @@ class _Compiler:
         check_caches(tasks, ("tasks",), self.faults, has_code=self.main_code is not None)
         params = () if raw.params is UNSET else compile_params(raw.params, self.faults, self.limits)
         results = ResultReader({} if raw.outputs is UNSET else raw.outputs, self.faults, self.limits)
+        # A site is an expression together with its place in the file.
         sites = [*reader.texts.sites, *results.sites]
         tasks = link_readers(tasks, sites, ("tasks",), self.faults)
         final_tasks = link_readers(final_tasks, sites, self._final_path(raw), self.faults)
@@ -228,6 +239,7 @@ class _Compiler:
         if subworkflows and not len(self.faults):
             spec = inline_subworkflows(spec, subworkflows, self.faults, self.limits, self.budget)
         if not self.place.trail and not len(self.faults):
+            # Resolving Python environments can add tasks, so the limit on tasks is checked again.
             spec = add_resolvers(spec)
             self.too_many_tasks(len(spec.tasks) + len(spec.finally_tasks))
         return spec
@@ -308,6 +320,7 @@ class _Compiler:
 
     def _origin(self, path: Path) -> Path:
         """Return where a task's value was written: under `defaults` if it is inherited, or else at `path`."""
+        # A path is (section, task, field, ...). A task can inherit a whole field, or a single key within a field.
         if len(path) > 2 and path[0] in ("tasks", "finally", "on_exit") and not has_path(self.mapping, path[:3]):
             return ("defaults", *path[2:])
         if len(path) > 3 and not has_path(self.mapping, path) and has_path(self.mapping, ("defaults", *path[2:])):
@@ -317,6 +330,7 @@ class _Compiler:
     # --- tasks --------------------------------------------------------------------------------------------------------
 
     def too_many_tasks(self, count: int) -> bool:
+        """Return whether `count` exceeds the limit on tasks, and report an error if it does."""
         if count > self.limits.tasks_count:
             limit = f"{self.limits.tasks_count} (limit tasks_count)"
             message = f"the workflow has {count} tasks, but the maximum is {limit}"
@@ -324,6 +338,7 @@ class _Compiler:
         return count > self.limits.tasks_count
 
     def _finals(self, raw: RawDocument) -> dict[str, RawTask]:
+        """Return the tasks under `finally` or its alias `on_exit`. Report an error if the file has both."""
         if raw.on_exit is not UNSET and raw.finally_ is not UNSET:
             message = "`on_exit` is an alias for `finally`: use only one of them"
             self.faults.add(("on_exit",), message, key=True)
@@ -408,6 +423,7 @@ class _Compiler:
         return project
 
     def _check_header(self, raw: RawDocument, texts: TextReader) -> None:
+        """Validate the text of the workflow's description and label values."""
         if raw.description is not UNSET:
             texts.check(raw.description, ("description",))
         if raw.labels is not UNSET:
@@ -432,6 +448,7 @@ class _Compiler:
         )
 
     def _period(self, value: str, path: Path) -> int:
+        """Parse a `ttl` into milliseconds. Report an invalid value, and return 0 for it."""
         try:
             period_ms = ttl_ms(value)
         except InvalidScalar as error:

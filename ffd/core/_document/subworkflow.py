@@ -438,7 +438,10 @@ def _output_types(subworkflow: Subworkflow) -> dict[str, OutputType]:
 
 
 def _declared_results(children: list[Child], producers: Mapping[str, list[Task]]) -> dict[str, OutputType]:
-    """Return the types of the declared results, except those that a search by name finds anyway.
+    """Return the types of the results that a sub-workflow declares in its top-level `outputs`.
+
+    `children` are the sub-workflow's copies, and `producers` maps an output's name to the tasks that have it. Omit a
+    result that merely repeats the only task output of the same name, which the parent can read anyway.
 
     Declaring such a result therefore changes neither the compiled tasks nor their cache keys.
     """

@@ -100,17 +100,23 @@ class Subworkflow(NamedTuple):
 
     @property
     def is_computed(self) -> bool:
-        """Whether the list is only known at run time, so that the only child is a template."""
+        """Whether the `foreach` list is only known at run time. `children` then holds one template for all copies."""
         return bool(self.children) and self.children[0].template is not None
 
 
 def template_tasks(spec: Spec) -> set[str]:
-    """Return the names of the tasks that belong to templates. No expression outside a template may read them."""
+    """Return the names of the tasks in templates, which are sub-workflows that are copied per item at run time.
+
+    No expression outside a template may read these tasks.
+    """
     return {name for copy in spec.subworkflows if copy.template is not None for name in copy.tasks}
 
 
 def searched_results(subworkflow: Subworkflow) -> dict[str, _Result]:
-    """Return the outputs of a sub-workflow's tasks as results, except those that a declared result hides."""
+    """Return the task outputs that a parent can read by name although the sub-workflow does not declare them.
+
+    A name in the sub-workflow's top-level `outputs` hides a task's output of the same name.
+    """
     results: dict[str, _Result] = {}
     for name, (task, *_) in subworkflow.outputs.items():
         if name in subworkflow.results:
@@ -126,7 +132,10 @@ def searched_results(subworkflow: Subworkflow) -> dict[str, _Result]:
 
 
 def with_searched_results(subworkflow: Subworkflow) -> Subworkflow:
-    """Declare each unambiguous output as a result, so that a reader needs one variable instead of one for each copy."""
+    """Return the sub-workflow as if its top-level `outputs` listed each output that only one of its tasks has.
+
+    An expression then reads such an output through one variable, instead of one per copy of the sub-workflow.
+    """
     searched = searched_results(subworkflow)
     added = {key: each for key, each in searched.items() if len(subworkflow.outputs[key.partition(".")[0]]) == 1}
     children = [
@@ -188,7 +197,7 @@ def _check_names(spec: Spec, used: Mapping[str, Subworkflow], faults: Diagnostic
 
 
 def _check_reserved_names(inlined: Spec, used: Mapping[str, Subworkflow], faults: Diagnostics) -> None:
-    """Check that no task or parameter has a name that a copy for a computed list could get."""
+    """Report a task or parameter whose name could clash with a sub-workflow copy that `foreach` creates at run time."""
     joins = {copy.task for copy in inlined.subworkflows if copy.template is not None}
     if not joins:
         return
@@ -512,7 +521,7 @@ def map_copy_expressions(copy: SubworkflowCopy, rewrite: Callable[[str], str]) -
 
 
 def map_data(value: Any, rewrite: Callable[[str], str]) -> Any:
-    """Apply `rewrite` to each expression in a value that has the form of `Task.with_`."""
+    """Apply `rewrite` to each expression in nested dicts and lists, where `{"$cel": parts}` holds expressions."""
     if isinstance(value, dict):
         if set(value) == {"$cel"}:
             return {"$cel": _map_parts(value["$cel"], rewrite)}

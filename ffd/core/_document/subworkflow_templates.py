@@ -34,7 +34,7 @@ def is_computed(task: Task, given: Given) -> bool:
 
 
 def variables_in(value: Any) -> list[str]:
-    """Return the variables in a value that has the form of `Task.with_`."""
+    """Return the variables that the expressions in a compiled `with` value read, at any depth."""
     variables: list[str] = []
 
     def collect(source: str) -> str:
@@ -46,7 +46,10 @@ def variables_in(value: Any) -> list[str]:
 
 
 def item_arguments(task: Task, given: Given) -> dict[str, Any]:
-    """Return the entries of `with` whose only run-time input is the item of a computed list."""
+    """Return the entries of `with` that read the `foreach` item, and nothing else that is only known at run time.
+
+    The result is empty if the `foreach` list is already known at submission.
+    """
     arguments: dict[str, Any] = {}
     if not is_computed(task, given):
         return arguments

@@ -73,13 +73,17 @@ def is_secret_reference(text: str) -> bool:
 
 
 def _with_not_confidential(env: dict[str, Text], secrets: dict[str, str | RawSecret]) -> dict[str, Text]:
-    """List the secrets that are not confidential in the task's `env`, which makes them part of its work."""
+    """Return `env` with a reserved entry that names the secrets with `confidential: false`, if there are any."""
     names = sorted(key for key, each in secrets.items() if not isinstance(each, str) and each.confidential is False)
     return {**env, NOT_CONFIDENTIAL: ",".join(names)} if names else env
 
 
 class TaskReader:
     """A compiler for the tasks of one workflow file.
+
+    In its methods, `name` is the task's name and `path` locates a value in the file. Errors and warnings go to
+    `faults`. Each expression is appended to `texts.sites`, and `first_site` is the index there of the current task's
+    first expression.
 
     Args:
         known: Maps every task name to whether the task is under `finally`.
@@ -174,7 +178,7 @@ class TaskReader:
         return task
 
     def _with_reserved_entries(self, env: dict[str, Text], name: str, raw: RawTask, path: Path) -> dict[str, Text]:
-        """Add the fields that a compiled task keeps in its `env`."""
+        """Return `env` with the task fields, such as `inputs`, that are stored there under reserved names."""
         if raw.inputs is not UNSET:
             env = {**env, **read_inputs(name, raw, path, self.texts)}
         if raw.python is not UNSET:
@@ -199,6 +203,7 @@ class TaskReader:
         if resources.has_gpus:
             are_independent = self.is_service and gang.launcher == "none"
             self._resources.warn_of_unusable_gpus(resources, _GANG if are_independent else gang, path)
+        # Clear the values that are evaluated later for each item.
         if "gpus" in fields:
             resources = replace(resources, gpu_count=0, is_cpu_only=True)
         if "gpu_type" in fields:
@@ -244,6 +249,7 @@ class TaskReader:
         return "run", script, bindings, (), "", _EMPTY
 
     def _report_action_count(self, actions: list[str], path: Path) -> None:
+        """Report that a task has nothing to run, or several things. `actions` lists the `_ACTIONS` that it sets."""
         if actions:
             field_names = " and ".join(f"`{field}`" for field in actions)
             message = f"expected only one of `run`, `command`, `call` or `use`, got {field_names}"
@@ -266,6 +272,7 @@ class TaskReader:
     # --- the other fields ---------------------------------------------------------------------------------------------
 
     def _when(self, name: str, value: str | bool, path: Path) -> str:
+        """Return the source of the `when` condition, and record an expression for type checking."""
         if isinstance(value, bool):
             return "true" if value else "false"
         source = self.texts.expression(value, (*path, "when"))
@@ -274,6 +281,7 @@ class TaskReader:
         return source
 
     def _foreach(self, name: str, value: list[Any] | str, path: Path) -> tuple[Any, ...] | Template | None:
+        """Compile `foreach` to a tuple of literal values, or to a template that consists of one expression."""
         if isinstance(value, str):
             source = self.texts.expression(value, path)
             if source:
@@ -301,6 +309,7 @@ class TaskReader:
         return {key: self._literal_list(values, (*path, key)) for key, values in value.items()}
 
     def _check_fanout(self, foreach: Any, matrix: dict[str, tuple[Any, ...]], path: Path) -> None:
+        """Report a fan-out with too many items. A `foreach` expression counts as one value here."""
         count = len(foreach) if isinstance(foreach, tuple) else 1
         for values in matrix.values():
             count *= len(values)
@@ -349,6 +358,7 @@ class TaskReader:
         return secrets
 
     def _cache(self, name: str, value: bool | RawCache, path: Path) -> Cache | None:
+        """Compile `cache`. Return None for a task under `finally`, which is never cached."""
         if not self.known.get(name):
             return read_cache(name, value, path, self.texts)
         if value is not False and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
@@ -356,6 +366,7 @@ class TaskReader:
         return None
 
     def _approve(self, name: str, value: list[str], path: Path) -> tuple[str, ...]:
+        """Validate and return the distinct approvers. A task under `finally` cannot have any."""
         if self.known.get(name):
             if value and self.faults.origin(path) == path:  # Ignore a value inherited from `defaults`.
                 self.faults.add(
@@ -376,6 +387,7 @@ class TaskReader:
             self.faults.add(path, f"{quote(key)} is reserved: choose a name that does not start with FFD_", key=True)
 
     def _env(self, name: str, value: dict[str, Scalar], path: Path) -> dict[str, Text]:
+        """Compile `env`. Warn if a value refers to another shell variable, which would not be expanded."""
         for key in value:
             self._check_variable(key, (*path, key))
             others = [variable for variable in _VARIABLE.findall(str(value[key])) if variable != key]
@@ -408,6 +420,7 @@ class TaskReader:
         self.faults.add(path, message, hint="add `checkpoint`, or use `retry.max` instead")
 
     def _checkpoint(self, name: str, value: Any, path: Path) -> Checkpoint | None:
+        """Compile `checkpoint`, which is a Boolean or a map of options. Return None if it is false."""
         if value is False:
             return None
         if value is True:
@@ -424,6 +437,7 @@ class TaskReader:
         if value.path is UNSET:
             return Checkpoint("", grace_ms, each=each)
         location = self.texts.text(name, value.path, (*path, "path"))
+        # A template's parts alternate between literal text and expressions.
         literal = location if isinstance(location, str) else " ".join(location.parts[::2])
         if "$" in _RUN_DIR_PREFIX.sub("", literal):
             message = "`checkpoint.path` expands only a leading $FFD_RUN_DIR, so this `$` is part of the name"
@@ -432,6 +446,7 @@ class TaskReader:
         return Checkpoint(location, grace_ms, is_in_run_dir=_RUN_DIR_PREFIX.match(literal) is not None, each=each)
 
     def _outputs(self, value: dict[str, Any], path: Path, kind: str = "output") -> dict[str, Any]:
+        """Check the number and names of the outputs, and return them. `kind` is the noun for error messages."""
         if len(value) > self.limits.outputs_count:
             message = f"the task declares more than {self.limits.outputs_count} {kind}s (limit outputs_count)"
             self.faults.add(path, message, code="limit")
@@ -487,7 +502,11 @@ class TaskReader:
         return tuple([self._need(parent, outcome) for parent, outcome in outcomes.items() if parent in self.known])
 
     def _written_needs(self, raw: RawTask, first_site: int) -> tuple[str, ...]:
-        """Return the task's own `needs` if it is cached, or has expressions that a cached sub-workflow may receive."""
+        """Return the dependencies that the author listed in `needs`, whose files can become part of a cache key.
+
+        Return () if no key can use them, because the task has neither `cache` nor an expression that it could pass to a
+        cached sub-workflow.
+        """
         if raw.needs is UNSET or (raw.cache is UNSET and first_site == len(self.texts.sites)):
             return ()
         return tuple(raw.needs)
