@@ -50,7 +50,11 @@ def wrapper_features(launch: Launch) -> str:
 
 
 def sharing_plan(launch: Launch, directory: str, limit_bytes: int) -> dict[str, Any]:
-    """Return the fields of the plan that keep the task's read-only inputs, if it has any, below `directory`."""
+    """Return the plan's `sharing` field as a dict, or {} if the task has no read-only inputs.
+
+    The field tells the wrapper to keep these inputs below `directory`, where tasks share them. Unused inputs are
+    deleted when their directory exceeds `limit_bytes`.
+    """
     if launch.staging is None or not launch.staging.read_only_inputs:
         return {}
     sharing = {

@@ -95,7 +95,10 @@ class LossDetector:
         return None
 
     async def _read(self, partition: TopicPartition, start: int, count: int) -> list[Receipt]:
-        """Return the receipts at `count` offsets from `start`. Return [] if reading is denied or a codec is missing."""
+        """Return the offset and key of each record from offset `start` up to, but not including, `start + count`.
+
+        Return [] if the sink may not read the topic, or lacks the library to decompress its records.
+        """
         consumer, records = self._consumer, []
         consumer.assign([partition])
         try:

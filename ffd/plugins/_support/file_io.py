@@ -54,7 +54,10 @@ class Disk:
         self._pending: dict[object, float] = {}  # when each unfinished operation was requested
 
     def longest_wait_s(self) -> float:
-        """Return the age of the oldest unfinished operation on a shared disk, even if its caller has left, or 0."""
+        """Return how long the oldest unfinished operation on a shared disk has taken, or 0 if there is none.
+
+        An operation counts even if its caller has stopped waiting for it.
+        """
         now_s = time.monotonic()
         return now_s - min(self._pending.copy().values(), default=now_s)  # Other threads remove entries.
 

@@ -90,7 +90,11 @@ def _remove_if_unused(directory: Path) -> bool:
 
 
 def _remove_kept_elsewhere(directory: Path, name: str) -> None:
-    """Delete the links that `checkpoint.each` made on another file system, if the entry `name` points to any."""
+    """Delete the checkpoints that `checkpoint.each` has kept outside the workflow's directory.
+
+    They are kept as hard links, which must be on the same file system as the originals. If that is another file system,
+    `directory/name` contains a symbolic link to their directory. Do nothing for any other `name`.
+    """
     if name.endswith(KEPT_SUFFIX):
         with contextlib.suppress(OSError):
             links = (directory / name / KEPT_ELSEWHERE).readlink()

@@ -413,9 +413,17 @@ def map_fields(
     keeps_names: bool,
     is_workflow: bool = False,
 ) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Return the `foreach` and `matrix` for the `map` of a task or a workflow, and the arguments of one item.
+    """Translate the arguments of a `map(...)` call into a fan-out.
 
-    `prepare` converts an element of the named list. `keeps_names` says whether the items receive the names of files.
+    Return two dicts: the task's `foreach` and `matrix` fields, and the arguments that each item receives. For example,
+    `map(lr=[1, 2])` gives `{"matrix": {"lr": [1, 2]}}` and `{"lr": Value("matrix.lr")}`.
+
+    Args:
+        fixed: The arguments that are the same for all items.
+        lists: The values to map over, by argument name. This dict is updated with the results of `prepare`.
+        prepare: Takes an argument's name and one element of its list, and returns the value to use.
+        keeps_names: Whether an item that receives a file also needs the file's name.
+        is_workflow: Whether each item is a sub-workflow.
     """
     fan_out: dict[str, Any] = {}
     arguments = dict(fixed or {})
@@ -450,9 +458,11 @@ def map_fields(
 
 
 def _indexed_files(files: Any, is_workflow: bool) -> tuple[Value, Value]:
-    """Return the `foreach` for a list of files, and one item's file. An index selects both a file and its name.
+    """Return two expressions for mapping over `files`: the `foreach` list, and the file of the current item.
 
-    A sub-workflow's item is `[index, URI]`, because its copy gets a fresh run directory only if the item changes.
+    The items are indexes into `files`, so that an item can look up both its file and the file's name. For a
+    sub-workflow, each item is `[index, URI]`. A sub-workflow gets a fresh run directory only if its item changes, so
+    the item must change when the file does.
     """
     uris = cel(files)
     indexes = f"range(size({uris}))"
@@ -464,9 +474,11 @@ def _indexed_files(files: Any, is_workflow: bool) -> tuple[Value, Value]:
 
 
 def _warn_of_crossing(name: str, lists: Mapping[str, Any]) -> None:
-    """Warn if the list `name` has the results of a fan-out, or of a chain of them, over another of the `lists`.
+    """Warn if `map()` combines a list with results that were computed from that same list.
 
-    In `analyze.map(k=ks, model=train.map(k=ks))`, the author probably wants pairs, but gets every combination.
+    In `analyze.map(k=ks, model=train.map(k=ks))`, the author probably wants pairs, but gets every combination. `lists`
+    has the arguments of `map()`, and `name` is the argument with the results, here `model`. The results may also have
+    passed through several fan-outs.
     """
     unvisited = dict(current_draft().tasks)
     source = plain(Value(cel(lists[name])), "map()")
@@ -487,7 +499,10 @@ def _warn_of_crossing(name: str, lists: Mapping[str, Any]) -> None:
 
 
 def json_argument(function: str, name: str, hint: Any, value: Any) -> Any:
-    """Check an argument of a task or a workflow whose annotation `hint` is not a file, and return it for `with`."""
+    """Check an argument's `value` against its annotation `hint`, and convert it to JSON data for the `with` field.
+
+    Files and pickled results are refused. Errors mention the argument's `name` and the task or workflow `function`.
+    """
     if _expects_strings(hint, value):
         value = as_strings(value)
     if contains_file(value) and is_pickled(kind_of(value)):
@@ -515,7 +530,10 @@ def local_files(hint: Any, path: str) -> Any:
 
 
 def load_pickles(hint: Any, path: str | None, where: str) -> Any:
-    """Return the object or the list of objects that the task wrapper has fetched to `path`."""
+    """Return the object or the list of objects that the task wrapper has fetched to `path`.
+
+    `hint` is the argument's annotation, and `where` describes the argument in error messages.
+    """
     from ffd.sdk._authoring import pickle_files
 
     if path is None:
@@ -527,7 +545,10 @@ def load_pickles(hint: Any, path: str | None, where: str) -> Any:
 
 
 def store_pickles(result: Any, hints: Mapping[str, Any], places: Mapping[str, str], function: str) -> dict[str, Any]:
-    """Write the pickled results of a function with the annotations `hints`, and return its other results by name."""
+    """Write the parts of `result` that are annotated as `Pickled` to files, and return the other parts by name.
+
+    `hints` has the annotations of the task's function. `pickle_files.store` describes `places` and `function`.
+    """
     from ffd.sdk._authoring import pickle_files
 
     if hints["return"] is PICKLED:

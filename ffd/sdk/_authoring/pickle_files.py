@@ -39,9 +39,15 @@ def load(path: str, argument: str) -> Any:
 
 
 def store(results: Any, hints: Mapping[str, Any], places: Mapping[str, str], function: str) -> dict[str, Any]:
-    """Write the pickled ones of a function's named results to their `places`, and return the others.
+    """Write each result that is annotated as `Pickled` to its artifact file, and return the other results.
 
-    As with other outputs, the values of rank 0's first process are those of the task.
+    In a gang, only the first process of the first replica writes the files.
+
+    Args:
+        results: The values that the task's function returned, by name.
+        hints: The annotation of each result.
+        places: The path of each artifact, under the key `FFD_ARTIFACT_<name>`.
+        function: The function's name, for error messages.
     """
     others = {}
     if isinstance(results, dict):

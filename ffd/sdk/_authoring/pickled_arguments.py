@@ -11,9 +11,9 @@ from ffd.sdk._authoring.placeholders import AuthoringError, ListOf, Placeholder,
 
 
 def check_pickled_argument(hint: Any, value: Any, where: str, foreach: Any) -> None:
-    """Refuse a value that cannot supply `hint`, which is `Pickled` or a list of it.
+    """Raise AuthoringError if `value` does not match the annotation `hint`, either `Pickled` or `list[Pickled]`.
 
-    `where` names the argument, and `foreach` is that field of the receiving task, or None.
+    `where` describes the argument in the error. `foreach` is the receiving task's `foreach` field, or None.
     """
     kind = kind_of(value)
     if not _may_be_files(value, foreach):

@@ -317,7 +317,7 @@ def element_kind(value: Any) -> Any:
 
 
 def is_pickled(kind: Any) -> bool:
-    """Return whether a `Value.kind` is that of a pickled result, or of lists of them."""
+    """Return whether a placeholder's type (`Value.kind`) is `Pickled`, or a possibly nested list of `Pickled`."""
     while isinstance(kind, ListOf):
         kind = kind.element
     return kind is PICKLED

@@ -4,6 +4,9 @@ return {"loss": test.step(model), "model": model}      outputs:
                                                          loss: ${{ tasks.test.outputs.result }}
                                                          model: ${{ tasks.fit.artifacts.result }}
                                                          model_filename: ${{ tasks.fit.outputs.result_filename }}
+
+The *parent* is the workflow that includes this one as a sub-workflow. A *step* is the object that `.step()` or `.map()`
+returns. A *placeholder* (`Value`) stands for a value that is known only when the workflow runs.
 """
 
 from __future__ import annotations
@@ -77,7 +80,11 @@ def results_of(returned: Any, draft: Draft) -> Results:
 
 
 def _named_values(returned: Any) -> dict[str, Any]:
-    """Return the fields of a dict, named tuple or dataclass, the outputs of a step, or any other value as `result`."""
+    """Split a workflow function's return value into named results.
+
+    A dict, named tuple or dataclass gives its fields, and a step gives its outputs and artifacts. None gives no
+    results. Any other value gets the name `result`.
+    """
     if returned is None:
         return {}
     if isinstance(returned, dict):
@@ -110,7 +117,10 @@ def _as_result(name: Any, value: Any) -> Value:
 
 
 def are_redundant(outputs: Mapping[str, str], tasks: Mapping[str, dict[str, Any]]) -> bool:
-    """Return whether `outputs` can be omitted, because each only repeats the one task output of the same name."""
+    """Return whether a document's `outputs` can be omitted, because the daemon would find the same values by name.
+
+    Each entry must look like `loss: ${{ tasks.test.outputs.loss }}`, and no other task may have an output `loss`.
+    """
     if any("use" in fields for fields in tasks.values()):
         return False
     searched = searched_names(tasks.values())
@@ -157,8 +167,8 @@ class WorkflowStep(Step):
     def _argument_or_output(self, name: str) -> Value:
         """Return the placeholder for a name that is not among the workflow's `Results`.
 
-        Under `succeeded`, the name of a `map` argument gives that argument's values. Any other name is treated as an
-        output, which the daemon looks up.
+        In `trial.map(k=ks).succeeded["k"]`, the name is an argument of `map`, and gives the values of `k` whose
+        sub-workflows succeeded. Any other name is treated as an output, which the daemon looks up.
         """
         document = self._fields["use"]
         is_output = name in document.get("outputs", ()) or name in searched_names(document["tasks"].values())

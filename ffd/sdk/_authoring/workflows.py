@@ -98,13 +98,19 @@ class Workflow:
         return self._build("")
 
     def _build(self, code_dir: str) -> tuple[str, str]:
-        """Do the work of `source_text`. `code_dir` is the directory that is sent in place of `code`, or ""."""
+        """Return the document as JSON, and its name for error messages.
+
+        `code_dir` is a directory to send instead of the one in the workflow's `code` field, or "".
+        """
         draft = self._new_draft(code_dir)
         header, _ = self._run(draft, is_read=False)
         return _as_json(header, draft), f"{self._function.__code__.co_filename}:{self._function.__name__}"
 
     def _include(self, parent: Draft, named_files: Sequence[str]) -> dict[str, Any]:
-        """Build the document for a `use` in `parent`, whose code snapshot it shares."""
+        """Build this workflow's document as a sub-workflow of `parent`, and register it in `parent.documents`.
+
+        By default, it shares the parent's code snapshot. `_run` describes `named_files`.
+        """
         from ffd.sdk._authoring.workflow_results import WorkflowStep
 
         draft = self._new_draft("")._replace(root=parent.root, warnings=parent.warnings)
@@ -230,7 +236,10 @@ def workflow(function: Callable[..., Any] | None = None, /, **fields: Any) -> An
 
 
 def _callers_of(name: str) -> tuple[str, ...]:
-    """Return `Draft.callers` for a new build of the workflow `name`, and refuse a recursion that does not end."""
+    """Return the names of the nested workflows that are being built, from the outermost down to `name`.
+
+    Raise AuthoringError if `name` occurs more than `_RECURSION_LEVELS` times, which suggests endless recursion.
+    """
     parent = active_draft.get(None)
     if parent is None:
         return (name,)
@@ -281,7 +290,10 @@ def _params_of(function: Callable[..., Any]) -> tuple[dict[str, Any], dict[str, 
 
 
 def _pickled_param(function: Callable[..., Any], parameter: inspect.Parameter, hint: Any) -> tuple[Any, Value]:
-    """Return the declaration and the placeholder of a parameter that has the URIs of the parent's pickled results."""
+    """Return the `params` entry and the placeholder for a parameter that is annotated as `Pickled` or a list of it.
+
+    At run time, the parameter holds the URIs of a parent workflow's results, so only a sub-workflow can have it.
+    """
     where = f"the pickled parameter `{parameter.name}` of {function.__name__}"
     if active_draft.get(None) is None:
         advice = "submit a workflow that passes it a task's result, or take an ffd.File and read it in a task"
@@ -304,7 +316,11 @@ def _without_optional(hint: Any) -> Any:
 
 
 def _check_optional(function: Callable[..., Any], name: str, hint: Any) -> None:
-    """Refuse the uses of an optional parameter that cannot work. A placeholder cannot detect `is None` by itself."""
+    """Check the parameter `name`, whose default is None. Refuse it if it is a file or is tested with `is None`.
+
+    The function receives a placeholder object, for which `is None` is always false. Python cannot overload `is`, so
+    this check searches the function's source.
+    """
     if holds_files(hint):
         advice = "use list[ffd.File] with the default []"
         raise AuthoringError(f"the file parameter `{name}` of {function.__name__} cannot be None", hint=advice)

@@ -97,7 +97,7 @@ def upload(client: Blobs, path: str | os.PathLike[str], progress: Callable[[int,
 
 
 def chunks_of(root: str, entries: list[Entry]) -> Iterator[list[Span]]:
-    """Yield the spans of each chunk of a tree."""
+    """Divide the files in `entries` below `root` into chunks. For each chunk, yield the byte ranges that it holds."""
     total = sum(entry.size for entry in entries)
     return chunking.cut(_files_of(root, entries), chunking.chunk_sizes(total, CHUNK_BYTES))
 

@@ -51,7 +51,10 @@ class Found(NamedTuple):
 
 
 async def _distinct_names(client: Client, target: refs.Target, names: Sequence[str]) -> list[str]:
-    """Omit the metrics that only repeat another one. Curves are compared only if their names suggest that."""
+    """Return `names` without the metrics that duplicate another metric's curve.
+
+    To save a request, fetch and compare the curves only if some of the names look like duplicates.
+    """
     if len(distinct_metrics([dict.fromkeys(names)])) == len(names):
         return list(names)
     page = await client.series(

@@ -11,6 +11,11 @@ Before the first stage, a replica may have to wait for its image to be pulled (`
 
 This code runs in the event loop, and each operation takes a few hundred microseconds. Slower work runs in the
 supervisor or in threads.
+
+A replica's *record* is the file that holds its status (see `records`). A record is *spent* once the replica has been
+started, or stopped before its start. Such a replica is never started again. A `Key` is `(attempt, rank)`, and
+`Replica.own` is the path prefix of the replica's files. `Replica.request` holds the start request until the supervisor
+confirms the start, and is empty afterwards.
 """
 
 from __future__ import annotations
@@ -199,6 +204,10 @@ class LocalRuntime:
     # -------------------------------------------------------------------------------------------------- starting
 
     async def launch(self, order: Launch, credentials: Credentials) -> None:
+        """Ask the supervisor to start each replica of the launch request `order`. `watch` reports the results.
+
+        Repeating the call starts no replica twice. Raises Unavailable if the caller should try again later.
+        """
         await self._supervisor.open()
         try:
             for rank in range(len(order.places)):
@@ -215,6 +224,8 @@ class LocalRuntime:
         """Start a replica, or re-send its status if it was started before.
 
         Raises OSError if the replica's record cannot be read. In that case nothing is started or reported.
+
+        With `launch.report_only`, a replica that was never started here is reported as lost instead of being started.
         """
         key = (launch.attempt, rank)
         replica = self._replicas.get(name_of(key))
@@ -237,6 +248,9 @@ class LocalRuntime:
         """Prepare a replica and ask the supervisor to start it.
 
         Raises OSError if the disk is full, so that the launch is retried without counting as a task or node failure.
+
+        A replica whose image or `files` are not available yet goes into `_waiting`. Other problems are reported as
+        `LaunchFailed`.
         """
         replica = self._replica((launch.attempt, rank))
         try:
@@ -339,6 +353,7 @@ class LocalRuntime:
             self._is_disk_full = False
 
     def _replica(self, key: Key) -> Replica:
+        """Create a `Replica` object, without tracking or starting it."""
         return Replica(key, name_of(key), replica_path(self._root, *key))
 
     def _report_started(self, replica: Replica) -> None:
@@ -352,6 +367,10 @@ class LocalRuntime:
     # ---------------------------------------------------------------------------------------------- supervisor messages
 
     def _on_message(self, message: SupervisorMessage) -> None:
+        """Handle the supervisor's message about a replica. `SupervisorMessage` lists the message types.
+
+        `known` means that the supervisor declined a start request. The last branch handles `failed`.
+        """
         replica = self._replicas.get(message.name)
         if replica is None or replica.is_over:
             return  # An unknown replica belongs to another daemon, which also receives this message.
@@ -379,7 +398,7 @@ class LocalRuntime:
         """Handle a start request that the process supervisor declined or never answered.
 
         If the replica's record file shows that it was already started or stopped, report its current status. Otherwise,
-        send the request again. The supervisor also declines a request while a reader briefly holds the file's lock.
+        send the request again. The supervisor also declines a request while a daemon has locked the file to read it.
         """
         snapshot = self._records.read_record(replica.key)
         if snapshot is not None and snapshot.facts.is_spent:
@@ -401,7 +420,7 @@ class LocalRuntime:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
         def on_response(pids: dict[str, int]) -> None:
-            first = len(self._reports)
+            earlier_count = len(self._reports)
             for name, key in names.items():
                 replica = self._replicas.get(name) or self._replica(key)
                 if name in pids:
@@ -409,7 +428,7 @@ class LocalRuntime:
                     on_running(replica)
                 elif not replica.is_over:
                     self._exits.call_with_retry(self._exits.finalize_from_record, replica)
-            self._reports[first:] = sorted(self._reports[first:], key=_exit_time_ms)
+            self._reports[earlier_count:] = sorted(self._reports[earlier_count:], key=_exit_time_ms)
             if not done.done():
                 done.set_result(None)
 
@@ -457,11 +476,13 @@ class LocalRuntime:
     # -------------------------------------------------------------------------------------------------- stopping
 
     async def stop(self, attempt: AttemptId, ranks: int, grace_ms: int, reason: str) -> None:
+        """Stop all replicas of an attempt. `ranks` is the number of replicas."""
         await self.stop_ranks(attempt, range(ranks), grace_ms, reason)
 
     async def stop_ranks(
         self, attempt: AttemptId, ranks: Sequence[int], grace_ms: int, reason: str, project: str = ""
     ) -> None:
+        """Begin to stop the given replicas, which get `grace_ms` to exit. `watch` reports their exits."""
         await self._supervisor.open()
         try:
             for rank in ranks:
@@ -471,6 +492,11 @@ class LocalRuntime:
         await self._supervisor.drained()
 
     def _stop_replica(self, key: Key, grace_ms: int, reason: str) -> None:
+        """Stop a replica, or make sure that it never starts.
+
+        A replica that is not tracked may have been started by an earlier daemon. If its record is spent, ask the
+        supervisor whether it still runs.
+        """
         self._waiting.pop(key, None)
         replica = self._replicas.get(name_of(key))
         if replica is not None:
@@ -484,6 +510,7 @@ class LocalRuntime:
             self._exits.report_unstarted(key, replica_path(self._root, *key))
 
     def _prevent_start(self, key: Key) -> None:
+        """Mark the replica's record as spent, so that a late launch request cannot start the replica."""
         with contextlib.suppress(OSError):  # If the disk is full, the replica cannot start either.
             self._records.bar(key)
 
@@ -515,7 +542,11 @@ class LocalRuntime:
     # ------------------------------------------------------------------------------------------------ runtime interface
 
     async def list(self) -> list[Found]:
-        """Adopt and return the replicas that are still running, and report the exits of the others."""
+        """Adopt and return the replicas that are still running, and report the exits of the others.
+
+        Also reserve the `files` of adopted replicas again, and free the ports of attempts that no longer exist. The
+        first call starts the periodic `_prune_path_records`.
+        """
         await self._supervisor.open()
         self._directories.fill()  # Fill the directory pool before the first launch.
         if self._prune_task is None:
@@ -526,13 +557,13 @@ class LocalRuntime:
             raise _unavailable(error) from None
         started = [key for key, snapshot in entries if snapshot.facts.is_spent]
         for key, snapshot in entries:  # Once a replica has ended, any change to its files may be the user's.
-            is_known = name_of(key) in self._replicas or self._exits.is_reported(key)
+            is_tracked_or_reported = name_of(key) in self._replicas or self._exits.is_reported(key)
             may_be_running = snapshot.facts.has_started and not snapshot.facts.has_ended
-            if may_be_running and not is_known:
+            if may_be_running and not is_tracked_or_reported:
                 self._host.shared_files.restore(replica_path(self._root, *key))
         tracked = [replica.key for replica in self._replicas.values()]
-        known = (*started, *self._waiting, *tracked)
-        self._host.ports.keep_only({attempt for attempt, _ in known})
+        existing_keys = (*started, *self._waiting, *tracked)
+        self._host.ports.keep_only({attempt for attempt, _ in existing_keys})
         running: list[Found] = []
 
         def on_running(replica: Replica) -> None:
@@ -558,6 +589,10 @@ class LocalRuntime:
         self._has_reports.set()
 
     async def watch(self) -> AsyncIterator[Reports]:
+        """Yield the queued reports in batches.
+
+        Before yielding a failed exit, check for GPUs whose memory is filled, so that the next task can avoid them.
+        """
         while True:
             await self._has_reports.wait()
             has_failure = any(isinstance(report, ReplicaExited) and report.exit_code for report in self._reports)
@@ -617,6 +652,7 @@ def _unavailable(error: OSError) -> Unavailable:
 
 
 def _exit_time_ms(report: AnyReport) -> int:
+    """Return a sort key that orders exits by time, after all other reports."""
     if isinstance(report, ReplicaExited):
         return report.at_ms
     return 0

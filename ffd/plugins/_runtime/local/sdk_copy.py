@@ -56,7 +56,11 @@ class SdkCopy:
         return package
 
     def add_loader(self, root: str, launch: Launch, env: dict[str, str], has_image: bool) -> None:
-        """Let a task import ffd, unless it may depend on PYTHONPATH being unset."""
+        """Add the import shim to PYTHONPATH in `env`, so that the task can import ffd.
+
+        Skip this if `_may_set_python_path` forbids it. The shim is always added for a task with an image, for a
+        function that runs under Ray, and if ffd runs from a bundle.
+        """
         is_needed = has_image or self._is_bundle or (launch.launcher == "ray" and launch.function)
         if is_needed or _may_set_python_path(root, launch, env):
             self.extend_python_path(root, env)

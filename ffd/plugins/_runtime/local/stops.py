@@ -8,6 +8,9 @@ got the signal has exited, or when the daemon sends SIGKILL. A `tee` gets no sig
 Apptainer unmounts the image as soon as the container's first process exits. Its parent process is paused meanwhile.
 
 This module may import only the standard library and `process_tree`.
+
+An *orphan* is a process whose parent has exited, and which has become the supervisor's child. A replica's *stop file*
+is the path in its FFD_STOP_FILE variable. The file exists once the daemon has asked the replica to stop.
 """
 
 from __future__ import annotations
@@ -76,7 +79,11 @@ class Stops:
             self._stops.pop(replica, None)
 
     def _terminate(self, replica: int, tree: list[int]) -> None:
-        """Send SIGTERM to the replica's program, but not to `tee` or to Apptainer's own processes."""
+        """Send SIGTERM to the replica's program, but not to `tee` or to Apptainer's own processes.
+
+        Remember the program's processes, so that `is_stopping` can wait for them. Pause Apptainer's parent processes
+        first, to keep the image mounted. `resume_finished` lets them continue.
+        """
         parents, helpers = _apptainer_processes(tree)
         apptainer = (*parents, *helpers)
         program = [pid for pid in tree if pid not in apptainer and not process_tree.is_spared(pid)]
@@ -92,10 +99,15 @@ class Stops:
         _signal_each([pid for pid in program if pid not in tees], signal.SIGTERM)
 
     def expect_sigterm(self) -> None:
+        """Treat all replicas as stopping for `SIGTERM_WAIT_S`, because Slurm's SIGCONT is followed by SIGTERM."""
         self._expects_sigterm_until_s = time.monotonic() + SIGTERM_WAIT_S
 
     def note_sigterm(self, until_s: float) -> None:
-        """Note that Slurm or the system is sending SIGTERM to all processes."""
+        """Note that Slurm or the system is sending SIGTERM to all processes.
+
+        Replicas that were not stopping yet get until the monotonic time `until_s` to exit. A marker file beside each
+        stop file tells the replica's processes about the shutdown.
+        """
         for replica in self._stop_files.keys() - self._stops.keys():
             self._stops[replica] = Stop(self._tree(replica), until_s)
         self._expects_sigterm_until_s = 0.0
@@ -152,10 +164,10 @@ class Stops:
 
 def _signal_group(group: int, tree: list[int], number: int) -> None:
     """Signal a process group, and those processes of `tree` that are outside it."""
-    strays = [pid for pid in tree if group_of(pid) not in (group, 0)]
+    outside_group = [pid for pid in tree if group_of(pid) not in (group, 0)]
     with contextlib.suppress(OSError):
         os.killpg(group, number)
-    _signal_each(strays, number)
+    _signal_each(outside_group, number)
 
 
 def _signal_each(pids: list[int], number: int) -> None:

@@ -76,7 +76,7 @@ SET_CHILD_SUBREAPER = 36  # The prctl option that makes a process adopt its orph
 # A replica starts with the default action for these signals. posix_spawn queries each signal that is not listed.
 ALL_SIGNALS = tuple(map(int, signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}))
 
-children_of, descendants, group_of = stops.children_of, stops.descendants, stops.group_of  # released names
+children_of, descendants, group_of = stops.children_of, stops.descendants, stops.group_of  # public in old releases
 
 _decode = json.JSONDecoder().raw_decode
 _quote = json.encoder.encode_basestring_ascii
@@ -174,16 +174,21 @@ class Supervisor:
         self.poll.register(listener, select.POLLIN)
 
     def _on_sigterm(self, number: int, frame: object) -> None:
+        """Keep running, but treat the current replicas as interrupted if they exit within `_SHUTDOWN_S`."""
         self.interrupted_until_s = dict.fromkeys(self.pids, time.monotonic() + _SHUTDOWN_S)
         self._stops.note_sigterm(time.monotonic() + _SHUTDOWN_S)
 
     def run(self) -> None:
-        """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup."""
-        is_new = True
-        while is_new or self.connections or self.pids or self.ending:
-            timeout_ms = FIRST_CONNECTION_TIMEOUT_MS if is_new else self.poll_timeout_ms()
+        """Serve requests until no connections or replicas remain. Also return if no daemon connects after startup.
+
+        Each pass handles the descriptors that are ready, completes the exits that `reap_children` postponed, and sends
+        the messages that are due. A pass without events may create one spare file for the `FilePool`.
+        """
+        awaits_first_daemon = True
+        while awaits_first_daemon or self.connections or self.pids or self.ending:
+            timeout_ms = FIRST_CONNECTION_TIMEOUT_MS if awaits_first_daemon else self.poll_timeout_ms()
             events = self.poll.poll(timeout_ms)
-            if is_new and not events:
+            if awaits_first_daemon and not events:
                 return
             if not events and self.file_pool.needs_refill() and self.refill_at_s <= time.monotonic():
                 self.file_pool.make()
@@ -191,7 +196,7 @@ class Supervisor:
                 if fd in self._pipes.logs:
                     self._pipes.copy(fd)
                 elif fd == self.listener.fileno():
-                    is_new = False
+                    awaits_first_daemon = False
                     self.accept()
                 elif fd == self.wakeup:
                     self.reap_children()
@@ -213,7 +218,10 @@ class Supervisor:
             self.poll.register(sock, select.POLLIN)
 
     def serve(self, connection: Connection) -> None:
-        """Handle a connection's pending requests. A malformed request closes only that connection."""
+        """Handle a connection's pending requests. A malformed request closes only that connection.
+
+        A request's `do` key selects the method: `{"do": "start"}` calls `do_start`.
+        """
         try:
             requests = connection.receive()
             for request in requests:
@@ -352,6 +360,9 @@ class Supervisor:
 
         If `adopts` is set, the replica becomes a child subreaper: its orphaned descendants become its own children.
         posix_spawn cannot set this option.
+
+        If the child cannot execute the program, it sends its errno through a pipe, and this method raises OSError. A
+        successful exec closes the pipe without writing to it.
         """
         error_reader, original_writer = os.pipe()
         # Move the write end of the pipe so that it cannot collide with RECORD_FD.
@@ -428,6 +439,8 @@ class Supervisor:
 
         Reaping comes last so that the process group ID cannot be reused before the signal is sent. On macOS, the
         process was reaped a moment ago, and only the group's remaining processes keep the ID in use.
+
+        The replica then waits in `self.ending` until `kill_orphans` reports its exit.
         """
         try:
             os.killpg(ended.pid, signal.SIGKILL)
@@ -455,6 +468,8 @@ class Supervisor:
 
         A replica's `ended` message is held back until those processes have exited too, so that its GPUs are really free
         when the daemon reuses them. This method does not wait. It runs again whenever a child process exits.
+
+        A newly found orphan could come from any exited replica, so all unreported replicas wait for it.
         """
         if not self.ending:
             return
@@ -464,9 +479,9 @@ class Supervisor:
                 os.kill(pid, signal.SIGKILL)
             except OSError:  # The process exited or switched to another user.
                 orphans.remove(pid)
-        known = {pid for ending in self.ending.values() for pid in ending.rest}
+        killed_earlier = {pid for ending in self.ending.values() for pid in ending.rest}
         for name, ending in list(self.ending.items()):
-            ending.rest = (ending.rest & orphans) | (orphans - known)  # A killed process may leave new orphans.
+            ending.rest = (ending.rest & orphans) | (orphans - killed_earlier)  # A kill can create new orphans.
             if not ending.rest:
                 del self.ending[name]
                 self._report_exit(name, ending)
@@ -499,6 +514,9 @@ class Supervisor:
         """Return whether an orphaned process was left by a replica that has exited, so that it is safe to kill.
 
         Return False if the process may belong to a replica that is still running.
+
+        Running replicas that are subreapers keep their own orphans. `self.marks` has the `MARK` variables of the other
+        running replicas, and the orphan's variable is compared with them.
         """
         is_awaited = self._filters.waiting and group_of(pid) in self._filters.waiting
         if is_awaited or self._stops.owns(pid):
@@ -724,7 +742,10 @@ def close_descriptors() -> None:
 
 
 def main(root: str) -> int:
-    """Start the supervisor in a background process. The parent returns as soon as the socket accepts connections."""
+    """Start the supervisor in a background process. The parent returns as soon as the socket accepts connections.
+
+    Return the exit code, which is `IN_USE` if another supervisor already serves `root`.
+    """
     os.chdir(root)
     close_descriptors()
     lock = os.open(LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)

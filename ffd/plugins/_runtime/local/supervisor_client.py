@@ -84,7 +84,10 @@ class SupervisorClient(asyncio.Protocol):
         self._pipes_count = 0  # How many replicas' output the connected supervisor can copy.
 
     async def open(self) -> None:
-        """Connect to the supervisor unless already connected. Raises Unavailable if the connection fails."""
+        """Connect to the supervisor unless already connected. Raises Unavailable if the connection fails.
+
+        After connecting, send the unanswered queries of `ask` again.
+        """
         if self._transport is not None and not self._connect_lock.locked():
             return
         async with self._connect_lock:
@@ -109,14 +112,15 @@ class SupervisorClient(asyncio.Protocol):
     # --------------------------------------------------------------------------------------------------- requests
 
     def encode_start(self, name: str, prepared: Prepared, boot_id: str, running_count: int) -> bytes:
-        """Encode a request to start a replica that prints to a pipe, so that it cannot truncate its own log.
+        """Encode a request to start a replica. `name` is the file name of the replica's record.
 
-        The supervisor reads the pipe if it can, given that `running_count` replicas already exist. Otherwise the
-        replica runs under `mask_secrets`, which has its own pipe but costs a process.
+        The replica prints to a pipe, so that it cannot truncate its own log. The supervisor can read only a limited
+        number of pipes. If the `running_count` existing replicas have reached that limit, the new replica runs under
+        the script `mask_secrets`, which reads the pipe instead but costs an extra process.
         """
         if running_count < self._pipes_count:
             return start_request(name, prepared, boot_id, is_piped=True)
-        is_already_wrapped = mask_secrets.__file__ in prepared.argv[:4]
+        is_already_wrapped = mask_secrets.__file__ in prepared.argv[:4]  # python -I -S SCRIPT
         if is_already_wrapped:
             return start_request(name, prepared, boot_id)
         argv = (sys.executable, "-I", "-S", mask_secrets.__file__, prepared.program, *prepared.argv)
@@ -170,6 +174,7 @@ class SupervisorClient(asyncio.Protocol):
                 self._on_message(message)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Wake the callers of `drained`. Call the `lost` callback, unless `close` ended the connection."""
         self._transport = None
         self._writable.set()
         if self._closed is not None:
@@ -186,6 +191,7 @@ class SupervisorClient(asyncio.Protocol):
     # ------------------------------------------------------------------------------------------------- connecting
 
     async def _connect(self) -> None:
+        """Connect to the supervisor, and start it if nothing is listening. The last try raises its error."""
         for _ in range(TRIES_COUNT):
             with contextlib.suppress(ConnectionError, FileNotFoundError):
                 await self._connect_once()

@@ -69,7 +69,11 @@ class Job:
 
     @property
     def granted_size(self) -> protocol.Size:
-        """The requested size, without `takes_any_model` once the job is known to have the usual model."""
+        """The job's requested size, corrected for the GPU model that Slurm has granted.
+
+        A job may accept any GPU model. If all workers that have connected report the pool's own model,
+        `takes_any_model` is cleared, so that the job can also serve tasks that need this model.
+        """
         size = self.request.size
         nodes = [each.hello.node for each in self.workers.values() if each.hello]
         if nodes and not any(map(is_substitute, nodes)):

@@ -91,7 +91,11 @@ def key_of(waiting: _BatchWaiting) -> GroupKey:
 
 @dataclass
 class Refusals:
-    """The groups that get no job for now, and those that do not get their first choice."""
+    """The groups of pending gangs for which Slurm has refused or delayed a job.
+
+    A group in `groups` gets no job for now. A group in `crowded` or `oversized` asks for a smaller job. A group in
+    `any_model` asks for any GPU model instead of the pool's own ("usual") model.
+    """
 
     groups: set[GroupKey] = field(default_factory=set)
     crowded: set[GroupKey] = field(default_factory=set)  # a larger job had to wait
@@ -169,9 +173,13 @@ def _has_choice_of_model(waiting: _BatchWaiting, pool: Pool) -> bool:
 
 
 def _with_suitable_model(jobs: list[Holding], waiting: _BatchWaiting, has_choice: bool) -> list[Holding]:
-    """Return the jobs that a group may claim, best first.
+    """Return the jobs whose GPU model suits the pending gangs `waiting`, best first.
 
-    A group that has a choice does not wait for the usual model, except in an old job that no other group has submitted.
+    Gangs that need the pool's own ("usual") model can use only jobs that ask for it. Other gangs prefer jobs that
+    accept any model.
+
+    `has_choice` means that the gangs could get a new job for any model. They then ignore a queued job for the usual
+    model, unless that job `is_old` and was not submitted for another group.
     """
     usual = [job for job in jobs if not job.size.takes_any_model]
     if not waiting.accepts_substitutes:

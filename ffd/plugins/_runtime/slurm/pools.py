@@ -24,11 +24,12 @@ _MIG = re.compile(r"\d+g\.\d+gb")
 
 
 class AnyModel(NamedTuple):
-    """What a job can get if it names no GPU model.
+    """The hosts that a pool's job can get if it asks for GPUs without naming a model.
 
     Attributes:
-        excluded: The hosts with MIG slices or several models, on which Slurm could choose a slice or unlike GPUs.
-        total_nodes_count: The limit for all jobs together, which counts the hosts of every model.
+        groups: The usable hosts, grouped by hardware. Empty if the pool has no choice of models.
+        excluded: The hosts to avoid, because Slurm could assign a part of a GPU (a MIG slice) or mixed models there.
+        total_nodes_count: The most nodes that all jobs together may have, whatever their models.
     """
 
     groups: tuple[HostGroup, ...] = ()
@@ -36,7 +37,7 @@ class AnyModel(NamedTuple):
     total_nodes_count: int = 0
 
     def has_substitute_for(self, part: Node) -> bool:
-        """Return whether a host with another model is large enough for this part of a node."""
+        """Return whether a host with another GPU model than the pool's has the GPUs, CPUs and memory of `part`."""
         others = (group.node for group in self.groups if not group.is_usual)
         return any(
             node.gpu_count >= part.gpu_count
@@ -153,7 +154,15 @@ def _kinds(table: PoolSettings, partition: str, members: list[SlurmNode]) -> lis
 def _any_model(
     table: PoolSettings, pool: Pool, gpu_kinds: list[tuple[Pool, frozenset[str]]], gpu_hosts: frozenset[str]
 ) -> AnyModel:
-    """Work out `Pool.any_model`. `gpu_kinds` has each kind's hosts that have only whole GPUs of one model."""
+    """Find the hosts that a job of `pool` can get if it names no GPU model.
+
+    The result is empty if the settings fix the model, or if there is no choice of models.
+
+    Args:
+        table: The pool's settings.
+        gpu_kinds: For each kind of GPU node, its pool and its hosts that have only whole GPUs of one model.
+        gpu_hosts: All hosts with GPUs.
+    """
     if table.gpu_type or pool.gres == "gpu":
         return AnyModel()
     groups = [HostGroup(kind.offer.node, hosts, kind.gres == pool.gres) for kind, hosts in gpu_kinds if hosts]

@@ -63,7 +63,10 @@ class Size(msgspec.Struct, frozen=True):
 
 
 class HostGroup(msgspec.Struct, frozen=True):
-    """Identical hosts with one GPU model. `is_usual` says whether that is the model of the pool that lists them."""
+    """Hosts with identical hardware, which `node` describes.
+
+    `is_usual` is True if they have the GPU model that the job's pool normally asks for.
+    """
 
     node: Node
     hosts: frozenset[str]
@@ -87,7 +90,10 @@ class Request(msgspec.Struct, frozen=True):
     host_groups: tuple[HostGroup, ...] = ()
 
     def node_on(self, host: str) -> Node:
-        """Return the part of `host` that the job has, with the GPU model that Slurm lists for that host."""
+        """Return the job's resources on `host` as a `Node`, with that host's GPU model.
+
+        If the job may have got another model than its pool's, the label `SUBSTITUTE_LABEL` names the pool's model.
+        """
         node = self.size.node
         group = next((each for each in self.host_groups if host in each.hosts), None)
         if not self.size.takes_any_model or (group and group.is_usual):

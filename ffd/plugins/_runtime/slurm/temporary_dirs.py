@@ -38,7 +38,11 @@ class TemporaryDirs:
         self._attempts: dict[AttemptId, _Attempt] = {}
 
     def provide(self, launch: Launch, rank: int, inherited: Mapping[str, str]) -> dict[str, str]:
-        """Create a replica's directories unless they exist, and return the variables that replace inherited ones."""
+        """Create the attempt's temporary directories if necessary, and record that replica `rank` uses them.
+
+        `inherited` is the environment that the replica would get. Return the variables to override in it, such as
+        `{"SLURM_TMPDIR": "/job/7/ffd-x1"}`.
+        """
         attempt = self._attempts.setdefault(launch.attempt, _Attempt())
         attempt.ranks.add(rank)
         attempt.has_artifacts |= bool(launch.artifacts())
@@ -53,9 +57,10 @@ class TemporaryDirs:
         return variables
 
     def release(self, report: ReplicaExited | LaunchFailed) -> set[str]:
-        """Note the end of a replica, and return the directories that can now be deleted.
+        """Record that a replica has ended. After the attempt's last replica here, return the directories to delete.
 
-        A directory is left to the site if an output or artifact names it, or if it may hold an unstored artifact.
+        Omit a directory that an output or artifact refers to. Omit all directories if a task with artifacts has failed,
+        because the artifacts may not have been stored. The cluster's own cleanup handles the omitted directories.
         """
         attempt = self._attempts.get(report.attempt)
         if attempt is None:
@@ -74,7 +79,7 @@ class TemporaryDirs:
 
 
 def is_usable(directory: str) -> bool:
-    """Return whether a directory is writable, after creating it if the site has only named it."""
+    """Create a directory if it is missing, and return whether it is writable."""
     try:
         os.makedirs(directory, mode=0o700, exist_ok=True)
     except OSError:

@@ -9,6 +9,9 @@ The controller forgets each array element a few minutes after its end, so no sin
 
 A controller that loses its state gives IDs out again. A row therefore counts only if it has the job's submit time, or
 if a requeue explains a later one.
+
+Here, the *controller* is Slurm's controller, a *listing* is the output of one call of squeue, and a *row* is one parsed
+line from squeue or sacct.
 """
 
 from __future__ import annotations
@@ -99,7 +102,11 @@ class History(msgspec.Struct):
         return abs(row.submitted_s - self.submitted_s) <= self.tolerance_s
 
     def _add(self, rows: list[Row]) -> None:
-        """Update the elements. A row such as `12_[3-9]`, or `12` for an array, stands for all that never started."""
+        """Store `rows` as the latest state of their elements.
+
+        Slurm merges the array elements that have not started into one row, labelled `12_[3-9]` or just `12`. If such a
+        row has ended, mark all elements that were still pending as cancelled.
+        """
         self.rows = {label: row for label, row in self.rows.items() if row.has_ended or "[" not in label}
         if any(row.has_ended and (row.label == self.id or "[" in row.label) for row in rows):
             for label, known in self.rows.items():
@@ -115,7 +122,7 @@ class History(msgspec.Struct):
         return sorted(self.rows.values(), key=lambda row: (len(row.label), row.label))
 
     def waiting_text(self) -> str:
-        """Say why no element runs, or return "" if one does or none is left."""
+        """Explain why the job is waiting in Slurm's queue. Return "" if an element is running or all have ended."""
         active = [row for row in self.rows.values() if not row.has_ended]
         if not active or any(row.has_started for row in active):
             return ""

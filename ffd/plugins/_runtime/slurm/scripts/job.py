@@ -1,6 +1,8 @@
 """The steps of one attempt of an `sbatch` task: submit the job, follow it, and report its result.
 
 A later daemon continues at any step, from the attempt's `Record` and the files of its `Submission`.
+
+The *wrapper* is one helper process that unpacks the code and reads the metrics of all jobs (see `shared_wrapper`).
 """
 
 from __future__ import annotations
@@ -66,7 +68,13 @@ class Record(msgspec.Struct):
 
 @dataclass
 class Context:
-    """What all jobs share. `own_dir` is on the daemon's disk, and `writers` has the job of each output file."""
+    """The settings and objects that all `ScriptJob` instances share.
+
+    Attributes:
+        own_dir: The directory on the daemon's disk for each `Record` and for sbatch's output.
+        runs_dir: The directory on the shared file system for the attempts' files.
+        writers: For each output path, the record of the job that writes to it. This reveals jobs that share a file.
+    """
 
     own_dir: str
     runs_dir: str
@@ -80,7 +88,7 @@ class Context:
 
 
 class ScriptJob:
-    """One attempt. `exited` is its result, once that has been reported."""
+    """Runs one attempt of an `sbatch` task as a Slurm job. `exited` is its exit report, or None until it ends."""
 
     def __init__(self, record: Record, context: Context) -> None:
         attempt = record.attempt
@@ -126,7 +134,7 @@ class ScriptJob:
         return self._waiting_text
 
     def delete(self) -> None:
-        """Delete the files on the daemon's disk. Slurm's output files are the user's."""
+        """Delete the attempt's saved record and sbatch's output. Keep the job's output files, which the user owns."""
         with suppress(FileNotFoundError):
             os.unlink(self._own_prefix + RECORD)
         self._submission.clear()
@@ -163,7 +171,10 @@ class ScriptJob:
     # ------------------------------------------------------------------------------------------------------ submitting
 
     async def _submit(self) -> Exit | None:
-        """Find or submit the job, and set `record.history`. Return the attempt's result if there is no job."""
+        """Submit the job, unless an earlier daemon has done so, and set `record.history`.
+
+        Return None once the job exists. If the attempt fails or is stopped before that, return its result.
+        """
         turns = self._context.turns
         # This copy of the ID prevents a second submission after a restore to another state directory.
         self.record.history = await self._context.disk.run(read_job, f"{self._shared_prefix}.job")
@@ -199,7 +210,11 @@ class ScriptJob:
         return setup
 
     async def _take_answer(self) -> Exit | None:
-        """Handle sbatch's answer. Return the attempt's result, unless the job exists or sbatch can be tried again."""
+        """Wait for sbatch to answer, and act on the answer.
+
+        If Slurm accepted the job, set `record.history` and return None. After a temporary failure, pause all
+        submissions and return None, so that the caller tries again. Otherwise, return the attempt's failure.
+        """
         turns = self._context.turns
         answer = await self._submission.answer()
         if isinstance(answer, History):
@@ -254,7 +269,10 @@ class ScriptJob:
                 await self._log.note(f"warning: {record.doubt}")
 
     async def _read_metrics(self, history: History, result: Exit | None) -> dict[str, str]:
-        """Have the wrapper read the new points. Return the values of the outputs if `result` is a success."""
+        """Ask the wrapper to read the job's new metric values and send them to the daemon.
+
+        `result` is None while the job runs. If it is a success, return the task outputs that come from metrics.
+        """
         record = self.record
         if not record.metrics or not record.started_s or self._launch is None:
             return {}

@@ -47,7 +47,10 @@ class Disk:
 
 
 class JobLog:
-    """The log of one attempt. `positions` is updated in place, for the caller to save."""
+    """Writes the log of one attempt.
+
+    `positions` says how far each output file has been copied, by path. It is updated in place, and the caller saves it.
+    """
 
     def __init__(self, attempt: AttemptId, disk: Disk, positions: dict[str, Position]) -> None:
         self.path = f"{disk.logs_dir}/{attempt.replica_path(0)}.log"
@@ -65,7 +68,10 @@ class JobLog:
         await self._disk.append(self._attempt, self._log, data)
 
     async def copy(self, history: History, is_final: bool) -> None:
-        """Copy the new output of all elements."""
+        """Append the new lines of the job's output files to the log, for every element if the job is an array.
+
+        `is_final` marks the last call, which reads each file to its end.
+        """
         is_array = history.is_array
         for row in history.elements():
             if (row.label, row.restarts_count) in self._finished:

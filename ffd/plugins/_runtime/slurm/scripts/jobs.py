@@ -58,7 +58,11 @@ class ScriptJobs:
         self._context = Context("", "", task_settings, report, disk, Poller(poll_s), SharedWrapper(), turns, {})
 
     async def open(self, own_dir: str, store_dir: str) -> None:
-        """Take over the attempts of an earlier daemon. Each continues when the core repeats its request."""
+        """Load the attempts that an earlier daemon saved, and start polling Slurm.
+
+        A loaded attempt continues when the core repeats its launch or stop request. `own_dir` is on the daemon's disk,
+        and `store_dir` is on the shared file system.
+        """
         context = self._context
         context.own_dir = f"{own_dir}/scripts"
         context.runs_dir = f"{store_dir}/{layout.RUNS}"

@@ -18,14 +18,21 @@ MAX_WIDTH = 10
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """How far a file has been read. The checksum of the preceding bytes reveals that a requeue has rewritten it."""
+    """How far a file has been read.
+
+    `checksum` covers the bytes just before `offset`. If they change, the file was rewritten, for example by a requeued
+    job, and must be read from its start.
+    """
 
     offset: int = 0
     checksum: int = 0
 
 
 def paths_of(row: Row) -> list[str]:
-    """Return the output files of an element that has started. Slurm reports only patterns such as `%x-%j.out`."""
+    """Return the stdout and stderr paths of a job or array element, or [] if it has not started or they are unknown.
+
+    Slurm reports only patterns such as `%x-%j.out`, so this function expands them.
+    """
     description = row.description
     is_without_script = row.label.partition("+")[2] not in ("", "0")
     if description is None or not row.has_started or is_without_script:
@@ -60,7 +67,8 @@ def paths_of(row: Row) -> list[str]:
 def read_lines(path: str, position: Position, since_s: int, is_final: bool) -> tuple[bytes, Position]:
     """Return a file's next lines and the position after them. Raise OSError if it cannot be read.
 
-    While the job runs, an unfinished line is left for later, and so is a file that is older than `since_s`.
+    Unless `is_final` is set, leave an unfinished last line for a later call. Also skip a file that was last changed
+    before the Unix time `since_s`, because it still has an earlier job's output.
     """
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)  # Opening refreshes the size on NFS.
     try:

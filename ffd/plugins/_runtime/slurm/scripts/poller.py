@@ -43,7 +43,7 @@ class Followed:
 
 
 class Poller:
-    """The loop that polls. `problem` says why the latest poll failed, if it did."""
+    """Periodically updates the state of the submitted jobs from Slurm. `problem` is the latest poll's error, or ""."""
 
     def __init__(self, poll_s: float) -> None:
         self.problem = ""
@@ -54,7 +54,10 @@ class Poller:
         self._wakeup = asyncio.Event()
 
     def follow(self, job: Followed) -> None:
-        """Poll a job until its result is decided."""
+        """Include a job in every poll until its result is known or can no longer be found.
+
+        If another job has the same ID, Slurm has reused the ID, so mark the older job's result as lost.
+        """
         for other in self._jobs:
             if (other.history.id, other.history.cluster) == (job.history.id, job.history.cluster):
                 earlier = min(other.history, job.history, key=lambda history: history.submitted_s)
@@ -95,7 +98,11 @@ class Poller:
         self.problem = problem
 
     async def _poll_cluster(self, cluster: str, jobs: list[Followed]) -> None:
-        """Update the state of `jobs`. They were submitted before this call, so an unlisted job has left the queue."""
+        """Update `jobs` from squeue, and cancel the jobs whose tasks were stopped.
+
+        All `jobs` were submitted before this call, so a job that squeue omits has left the queue. If its result is
+        still unknown, ask sacct.
+        """
         rows = await status.queued_rows(cluster)
         cancelled, missing = [], []
         for job in jobs:

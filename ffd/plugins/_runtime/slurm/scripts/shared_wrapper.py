@@ -35,7 +35,7 @@ PARENT_CHECK_S = 1.0
 
 
 class JobEvents(EventDirectory):
-    """The event files that were begun since a job started, on any host."""
+    """Reads the TensorBoard event files that any host has created since the job started at the Unix time `since_s`."""
 
     def __init__(self, root: str, values: LastValues, since_s: int) -> None:
         super().__init__(root, Places("", "", None, 0), values)
@@ -50,7 +50,7 @@ class JobEvents(EventDirectory):
 
 
 class JobMetrics:
-    """The reader of one attempt."""
+    """Reads one attempt's metrics from its output files and TensorBoard files, and sends them to the daemon."""
 
     def __init__(self, request: ReadMetrics) -> None:
         metrics = request.metrics
@@ -66,7 +66,7 @@ class JobMetrics:
             self._events = JobEvents(metrics["tensorboard"], self._values, request.since_s)
 
     def read(self, request: ReadMetrics) -> dict[str, str]:
-        """Send the new points. Return the values of the outputs once the job has succeeded."""
+        """Send new metric values to the daemon. If the job has succeeded, return the outputs that come from metrics."""
         if self._lines:
             self._read_output(self._lines, request)
         if self._events:

@@ -97,7 +97,7 @@ def _queued_row(values: list[str]) -> Row:
 
 
 async def accounted_rows(cluster: str, job_ids: Iterable[str]) -> dict[str, list[Row]]:
-    """Return the accounting records with these IDs. A requeued job has several, and so has an ID that was reused."""
+    """Return sacct's rows for these jobs, by job ID. A requeue or the reuse of an ID adds further rows for that ID."""
     options = ("--noheader", "--parsable2", "--allocations", "--duplicates", f"--format={','.join(_SACCT_FIELDS)}")
     selection = (f"--user={os.getuid()}", f"--jobs={','.join(job_ids)}", *cluster_option(cluster))
     listing = await commands.run("sacct", *options, *selection, variables=_UNIX_TIMES)

@@ -40,7 +40,11 @@ _QUEUE_FULL = re.compile(
 
 
 class Failure(NamedTuple):
-    """An answer without a job ID. Unless it is `unclear`, no job exists."""
+    """The result of an sbatch call that printed no job ID.
+
+    If `kind` is `unclear`, Slurm may still have accepted the job. Otherwise no job exists: Slurm `refused` it, was
+    `unreachable` or had a full queue, or the user has reached the site's job `limit`.
+    """
 
     kind: Literal["refused", "unreachable", "limit", "unclear"]
     message: str
@@ -136,7 +140,7 @@ class Submission:
         return "; ".join(read_tail(self._stderr, MAX_MESSAGE_BYTES).splitlines())
 
     def clear(self) -> None:
-        """Delete the files, which allows another submission."""
+        """Delete the files with sbatch's output, so that the attempt can run sbatch again."""
         for path in (self.stdout, self._stderr):
             with suppress(FileNotFoundError):
                 os.unlink(path)

@@ -1,4 +1,7 @@
-"""Call the wrapper process, which all jobs share. Each request and each response is a line of JSON."""
+"""Call the wrapper process, which all jobs share. Each request and each response is a line of JSON.
+
+The wrapper process unpacks the code snapshots and reads the metrics of `sbatch` tasks (see `shared_wrapper`).
+"""
 
 from __future__ import annotations
 
@@ -22,13 +25,13 @@ class Unpack(msgspec.Struct, tag=True):
 
 
 class ReadMetrics(msgspec.Struct, tag=True):
-    """A request to read an attempt's new points, and to send them to the daemon.
+    """A request to read an attempt's new metric values, and to send them to the daemon.
 
     Attributes:
         metrics: As in `Staging.metrics`, but with `tensorboard` as an absolute path.
         paths: The job's output files.
         since_s: Files from before this Unix time belong to another job.
-        doubt: Why no output may take a metric's value, or "".
+        doubt: Why the files may contain another job's lines, or "". If set, their metrics must not become outputs.
         earlier_readers_count: How many wrapper processes have read these files before.
     """
 
@@ -60,9 +63,11 @@ class SharedWrapper:
         self._lock = asyncio.Lock()
 
     async def ask(self, request: Unpack | ReadMetrics) -> Response:
-        """Return the response. A wrapper that has died, for example of a site's CPU limit, is replaced once.
+        """Send a request to the wrapper process, and return its response.
 
-        Raise BlockingIOError at the limit on processes, so that the caller tries again instead of losing the result.
+        If the process has died, for example at a site's CPU limit, start a new one and try once more. A second failure
+        is returned in `Response.error`. Raise BlockingIOError if the system allows no more processes, so that the
+        caller can try again later.
         """
         async with self._lock:
             for _ in range(2):
