@@ -146,9 +146,10 @@ def by_node(ask: Resources, places: Sequence[Place]) -> dict[str, tuple[tuple[Pl
 
 
 def compact_models(models: tuple[str, ...], ask: Resources) -> tuple[str, ...]:
-    """Shorten a list of GPU models by rank to one entry if all replicas with GPUs use the same model.
+    """Shorten `models`, the GPU model of each replica's node, to one entry if all replicas with GPUs use one model.
 
-    Otherwise return one entry per rank, with "" for the replicas that have no GPUs.
+    For example, ("h100", "h100") becomes ("h100",). If the models differ, return one entry per replica, with "" for
+    each replica that needs no GPUs according to the gang's request `ask`.
     """
     used = models
     if type(ask) is RoleRequest:

@@ -12,7 +12,11 @@ from ffd.core.spec import Task
 
 
 def join_launches(task: Task, parts: Sequence[Launch]) -> Launch:
-    """Combine the launch requests of a task's gang roles into one. `parts` is in the order of `role_tasks`."""
+    """Combine the launch requests of a task's gang roles into one request for the whole gang.
+
+    `parts` has one request per role, in the order of `task.gang.roles`. The result lists the input artifacts of all
+    roles, once per path. Its other task-wide fields come from the role that `lead_index` selects.
+    """
     gang = task.gang
     lead = lead_index(task.gang)
     roles = []

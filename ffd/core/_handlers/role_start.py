@@ -1,4 +1,8 @@
-"""The start timeout of a gang with roles: how long it is, and which replica caused it to expire."""
+"""The start timeout of a gang with roles: how long it is, and which replica caused it to expire.
+
+A service is a gang role that serves the other roles. It can have a probe (`ready`), which checks a port. A replica with
+a probe counts as started only when the probe passes.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +14,10 @@ from ffd.core.spec import Task
 
 
 def start_timeout_ms(task: Task, attempt: Attempt) -> int:
-    """Return how long an attempt may be launching, or 0 for no limit.
+    """Return how long an attempt may take to start all of its replicas, or 0 for no limit.
 
-    Services already run during that time, so their project's maximum run time limits it too.
+    This is normally `timeout.start`. A service already runs while other replicas are starting, so a gang with services
+    gets at most the project's maximum run time.
     """
     own_ms = task.timeouts.start_ms
     if attempt.max_run_ms and any(role.is_service for role in task.gang.roles):
@@ -26,11 +31,11 @@ def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
     A service that never passes its probe is usually the task's own fault. Its cause is therefore `timeout`, which is
     not retried as an infrastructure failure, unless a replica without a probe is late too.
     """
-    known = {*attempt.started, *attempt.exited}
+    reported_ranks = {*attempt.started, *attempt.exited}
     late = []
     for role in task.gang.roles:
         for index, rank in enumerate(task.gang.ranks_of(role.name)):
-            if rank not in known:
+            if rank not in reported_ranks:
                 late.append((role.name, index, rank, task.role_programs[role.name].ready))
     name, index, rank, probe = min(late, key=lambda each: each[-1] is not None)  # Prefer a replica without a probe.
     replica = f"replica {index} of gang role {name}"
@@ -43,9 +48,10 @@ def start_timeout_cause(task: Task, attempt: Attempt) -> Cause:
 
 
 def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str) -> Cause | None:
-    """Add the end of a stopped replica's log to the `start_timeout_cause` that names it.
+    """Return the failure to record for the exited replica `rank`, given its own failure `cause`, if any.
 
-    `cause` is the replica's own failure. It is kept for any other replica, and if the stop does not explain it.
+    If the start timeout blamed this replica's probe, return the timeout's cause with `tail`, the end of the replica's
+    log. Otherwise return `cause`. A failure more specific than `error`, such as `oom`, is always kept.
     """
     stop = attempt.stop_cause
     if stop is None or stop.kind != "timeout" or stop.rank != rank or attempt.running_at_ms:
@@ -56,9 +62,10 @@ def with_unready_log(attempt: Attempt, rank: int, cause: Cause | None, tail: str
 
 
 def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
-    """Return the cause for a replica that was stopped before it started, if `start_timeout_cause` blamed a probe.
+    """Return a `launch` failure for a replica that never started, if the start timeout blamed a probe, or else None.
 
-    Only the stop reveals that nothing was probed, for example because the node was still pulling the service's image.
+    When the timeout expires, a service that fails its probe looks like a service that has not started, for example
+    because its image is still being pulled. ffd learns the difference only when it stops the replica.
     """
     role = task.gang.role_of(rank)
     stop = attempt.stop_cause
@@ -69,6 +76,7 @@ def unstarted_cause(task: Task, attempt: Attempt, rank: int) -> Cause | None:
 
 
 def _within_text(task: Task, attempt: Attempt) -> str:
+    """Describe the start timeout and the setting that it comes from, for an error message."""
     timeout_ms = start_timeout_ms(task, attempt)
-    whose = "`timeout.start`" if timeout_ms == task.timeouts.start_ms else "the project's maximum run time"
-    return f"within {duration_text(timeout_ms)} ({whose})"
+    setting = "`timeout.start`" if timeout_ms == task.timeouts.start_ms else "the project's maximum run time"
+    return f"within {duration_text(timeout_ms)} ({setting})"

@@ -33,13 +33,17 @@ def is_root_cause(cause: Cause, at_ms: int, attempt: Attempt) -> bool:
     """Return whether a replica's failure replaces the cause for which its attempt is already stopping.
 
     `at_ms` is the time of the failure, or 0 if it is unknown.
+
+    `cause` is the new failure. If ffd stopped the attempt for a reason of its own, that reason normally stays (see
+    `SYMPTOMS`). If another replica's failure stopped it, compare the two failures by `PRECEDENCE`, then by their
+    messages and logs, then by time, and last by rank.
     """
     known = attempt.stop_cause
     if known is None:
         return False
     if cause.tail and cause == replace(known, tail=cause.tail):
         return True  # The same cause now has its log.
-    if known.rank < 0 or known.kind not in PRECEDENCE:
+    if known.rank < 0 or known.kind not in PRECEDENCE:  # No replica's failure caused the stop.
         is_unstarted = known.kind == "timeout" and cause.kind == "launch" and not attempt.running_at_ms
         return is_unstarted or (known.kind in SYMPTOMS and cause.kind in INTERRUPTIONS)
     position = _position(cause)

@@ -33,6 +33,10 @@ def next_number(state: State, command: Submit) -> int | Refusal:
 
 
 def names_found(work: StepContext, report: _NamesFound) -> None:
+    """Raise the last run numbers in memory to the numbers in the report, which are keyed by `project/name`.
+
+    Respond with a `Refusal` if names have been unloaded since the daemon read the numbers.
+    """
     state = work.state
     if report.unload_count != state.unload_count:
         work.answer(Refusal("the last run numbers must be read again", code="conflict", field=OUTDATED_FIELD))
@@ -44,16 +48,17 @@ def names_found(work: StepContext, report: _NamesFound) -> None:
 
 
 def unload_names(work: StepContext, report: _TooManyNames) -> None:
-    """Unload the least recently used names, except the one with the highest run number of each project.
+    """Remove up to `report.count` of the least recently used workflow names from memory.
 
-    Memory then still knows every project, and the highest run number, which numbering skips after a data loss.
+    Among these names, each project keeps the name with the highest run number. The core therefore still knows every
+    project and the highest run number, which it needs to avoid reusing numbers after a data loss.
     """
     numbers = work.state.numbers
     oldest = list(islice(numbers, report.count))
-    kept = {label.rpartition("/")[0]: label for label in sorted(oldest, key=lambda label: numbers[label])}
-    for label in kept.values():
-        numbers[label] = numbers.pop(label)  # the order is not stored; this gives other names the next turn
-    labels = tuple(label for label in oldest if kept[label.rpartition("/")[0]] != label)
+    kept_by_project = {label.rpartition("/")[0]: label for label in sorted(oldest, key=lambda label: numbers[label])}
+    for label in kept_by_project.values():
+        numbers[label] = numbers.pop(label)  # Move it to the end, so that the next call looks at other names.
+    labels = tuple(label for label in oldest if kept_by_project[label.rpartition("/")[0]] != label)
     if labels:
         work.emit(NamesUnloaded(labels, work.state.unload_count + 1))
     work.answer(None)

@@ -54,6 +54,7 @@ class StepContext:
         self.events.append(event)
 
     def effect(self, effect: AnyEffect) -> None:
+        """Queue an action for the daemon to execute after it has committed this step."""
         self.effects.append(effect)
 
     def stop_grace_ms(self, task: Task) -> int:

@@ -34,10 +34,13 @@ WARNINGS_COUNT = 20  # maximum number of distinct resource requests checked for 
 
 
 def submit(work: StepContext, command: Submit) -> None:
-    """Create a workflow and respond with `Accepted`, or respond with a `Refusal` and change nothing."""
+    """Create a workflow and respond with `Accepted`, or respond with a `Refusal` and change nothing.
+
+    If the command repeats an earlier submission's idempotency key, respond with the earlier workflow instead.
+    """
     state = work.state
     spec = command.spec
-    scope = key_scope(command)
+    scope = key_scope(command)  # identifies the idempotency key; empty if the command has none
     if scope in state.keys:
         work.answer(_duplicate_response(state, command, scope))
         return
@@ -49,14 +52,14 @@ def submit(work: StepContext, command: Submit) -> None:
     if isinstance(number, Refusal):
         work.answer(number)
         return
-    state.prebuilt = command.draft
+    state.prebuilt = command.draft  # data built in advance, so that the next events are quicker to apply
     if command.spec_digest not in state.dags:
         work.emit(SpecAdded(command.spec_digest, spec))
     dag = state.dags[command.spec_digest]
     workflow = state.next_workflow
-    requested = spec.priority if command.priority is None else command.priority
+    requested_priority = spec.priority if command.priority is None else command.priority
     tenant = nearest(state.tenancy, command.project)
-    priority = min(requested, max_priority(tenant))
+    priority = min(requested_priority, max_priority(tenant))
     work.emit(
         WorkflowAccepted(
             workflow=workflow,
@@ -82,12 +85,15 @@ def submit(work: StepContext, command: Submit) -> None:
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, workflow, state.key_slot_for(scope)))
     work.emit(WorkflowStarted(workflow))
-    warnings = (*rule_warnings(tenant, dag, requested), *_warnings(state, dag, command.project))
+    warnings = (*rule_warnings(tenant, dag, requested_priority), *_warnings(state, dag, command.project))
     work.answer(Accepted(workflow, f"{spec.name}.{number}", command.project, warnings=warnings))
 
 
 def check_fit(state: State, command: Submit) -> None:
-    """Raise the `Refusal` that `submit` would give for gang roles that can never fit. A repeated key gets none."""
+    """Raise the `Refusal` that `submit` would give if a task's gang roles can never fit the cluster.
+
+    Skip the check if the idempotency key is already known, because `submit` then creates no workflow.
+    """
     if key_scope(command) in state.keys:
         return
     if refusal := refuse_roles(state, command.spec):
@@ -133,6 +139,7 @@ def _needs_filled_gpus(state: State, task: Task) -> bool:
 
 
 def _duplicate_response(state: State, command: Submit, scope: str) -> Accepted | Refusal:
+    """Return the workflow that the idempotency key `scope` created, or a refusal if the key was for another request."""
     conflict = refuse_reuse(state, command, scope)
     if conflict is not None:
         return conflict
@@ -143,9 +150,10 @@ def _duplicate_response(state: State, command: Submit, scope: str) -> Accepted |
 
 
 def _refuse(state: State, command: Submit) -> Refusal | None:
+    """Check a submission's priority, the daemon's limits, the tenant and the gang roles. Return the first refusal."""
     if command.priority is not None and not 0 <= command.priority <= 1000:
         return Refusal(f"priority must be from 0 to 1000, got {command.priority}", field="priority")
     full = refuse_if_full(state, len(command.spec.tasks) + len(command.spec.finally_tasks), command.project)
-    charged = user_tenant(state.tenancy, command.project, command.by)
-    refusal = full or refuse_by_tenant(state, command.project) or refuse_if_too_many_tenants(state, charged)
+    charged_tenant = user_tenant(state.tenancy, command.project, command.by)
+    refusal = full or refuse_by_tenant(state, command.project) or refuse_if_too_many_tenants(state, charged_tenant)
     return refusal or refuse_roles(state, command.spec)

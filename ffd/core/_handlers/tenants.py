@@ -38,6 +38,10 @@ FIELDS = ("nominal", "borrow_max", "lend_max")
 
 
 def set_tenant(work: StepContext, command: SetTenant) -> None:
+    """Create a tenant or change its settings. A setting that is None in the command keeps its value.
+
+    A new `max_priority` or parent can also lower the priority of active workflows.
+    """
     if _answered_before(work, command):
         return
     refusal = _refuse_tenant(work, command)
@@ -67,6 +71,7 @@ def set_tenant(work: StepContext, command: SetTenant) -> None:
 
 
 def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
+    """Return a refusal if the command has an invalid value or would create too many tenants, or else None."""
     weight = command.weight_millis
     parent = command.parent
     refusal = refuse_path(command.tenant)
@@ -87,6 +92,7 @@ def _refuse_tenant(work: StepContext, command: SetTenant) -> Refusal | None:
 
 
 def _refuse_loop(work: StepContext, path: str, parent: str) -> Refusal | None:
+    """Return a refusal if moving the tenant `path` under `parent` would create a cycle, or else None."""
     if path == "":
         return Refusal("the root tenant / cannot have a parent", field="parent")
     if work.state.tenancy.is_below(parent, path):
@@ -102,6 +108,7 @@ def _parent(work: StepContext, path: str) -> str | None:
 
 
 def set_quota(work: StepContext, command: SetQuota) -> None:
+    """Change a tenant's quotas, with one event for each resource whose quota is added, changed or removed."""
     if _answered_before(work, command):
         return
     state = work.state
@@ -149,6 +156,7 @@ def _unknown(resource: str) -> Refusal:
 
 
 def _quota(resource: str, fields: dict[str, int | None]) -> Quota:
+    """Build the quota for a resource from its `FIELDS`. Raise `Refusal` if they are invalid."""
     for name, value in fields.items():
         if name not in FIELDS:
             hint = f"use one of {', '.join(FIELDS)}"
@@ -182,6 +190,7 @@ def remove_tenant(work: StepContext, command: RemoveTenant) -> None:
 
 
 def _refuse_removal(work: StepContext, path: str) -> Refusal | None:
+    """Return a refusal if the tenant is the root, is unknown, is in use or has configured descendants."""
     nodes = work.state.tenancy.nodes
     node = nodes.get(path)
     if path == "":
@@ -229,6 +238,7 @@ def refuse_path(path: str, field: str = "tenant") -> Refusal | None:
 
 
 def _answered_before(work: StepContext, command: AnyTenantCommand) -> bool:
+    """Return whether the command's idempotency key was used before. If so, also respond to the command."""
     scope = key_scope(command)
     if scope not in work.state.keys:
         return False
@@ -237,6 +247,7 @@ def _answered_before(work: StepContext, command: AnyTenantCommand) -> bool:
 
 
 def _done(work: StepContext, command: AnyTenantCommand) -> None:
+    """Remember the command's idempotency key, if it has one, and respond with success."""
     scope = key_scope(command)
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, 0, work.state.key_slot_for(scope)))

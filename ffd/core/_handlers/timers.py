@@ -32,6 +32,7 @@ def timer_fired(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _queue_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Fail an item that is still pending after `timeout.queue`."""
     attempt = report.timer.attempt
     current = work.state.find(attempt)
     if current is None:
@@ -73,20 +74,22 @@ def _wait_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _run_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Stop an attempt that has exceeded its run timeout or its project's maximum run time."""
     current = work.state.current(report.timer.attempt)
     if current is None:
         return
     live, task, item, running = current
     if item.state == "running":
         timeout_ms = run_timeout_ms(task.vertex.spec, running)
-        whose = ""
+        limit_note = ""
         if timeout_ms != task.vertex.spec.timeouts.run_ms:
-            whose = ", the project's maximum run time"
-        cause = Cause("timeout", f"ran longer than {duration_text(timeout_ms)}{whose}")
+            limit_note = ", the project's maximum run time"
+        cause = Cause("timeout", f"ran longer than {duration_text(timeout_ms)}{limit_note}")
         _time_out(work, report.timer.attempt, live, cause)
 
 
 def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Stop an attempt whose replicas have not all started within the start timeout."""
     current = work.state.current(report.timer.attempt)
     if current is None:
         return
@@ -100,6 +103,7 @@ def _start_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Stop a running attempt that has shown no activity for `timeout.idle`."""
     current = work.state.current(report.timer.attempt)
     if current is None:
         return
@@ -113,7 +117,11 @@ def _idle_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _step_timer(work: StepContext, report: reports.TimerFired) -> None:
-    """Stop an attempt whose step has not changed for `timeout.step`. Before its first step, check again later."""
+    """Stop an attempt whose program has reported no new training step for `timeout.step`.
+
+    `report.active_at_ms` is when the training step last changed, or 0 if the program has not reported any. In that
+    case, the attempt keeps running and the timer is set again.
+    """
     current = work.state.current(report.timer.attempt)
     if current is None:
         return
@@ -133,6 +141,11 @@ def _time_out(work: StepContext, attempt: AttemptId, live: LiveWorkflow, cause: 
 
 
 def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Fail a workflow that has exceeded its timeout. Its `finally` tasks still run.
+
+    Do nothing if it has reached its `finally` tasks, or if its result (`verdict`) is decided and it has no tasks that
+    are meant to run after a failure.
+    """
     live = work.state.workflows.get(report.timer.attempt.workflow)
     if live is None or live.row.finalizing or (live.row.verdict and not live.failure_handlers):
         return
@@ -145,6 +158,7 @@ def _workflow_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
+    """Put an item back in the queue when the delay before its retry is over."""
     current = work.state.find(report.timer.attempt)
     if current is None:
         return
@@ -154,7 +168,8 @@ def _backoff_timer(work: StepContext, report: reports.TimerFired) -> None:
 
 
 def _quarantine_timer(work: StepContext, report: reports.TimerFired) -> None:
-    node = report.timer.attempt.task
+    """Let a quarantined node take work again, on probation, when its quarantine period is over."""
+    node = report.timer.attempt.task  # A node's timer stores the node name in this field.
     mark = work.state.health.mark(node)
     if mark.quarantine == "closed" and _is_due(work, report.timer, end_at_ms(mark, work.state.policy, work.now_ms)):
         work.emit(ev.NodeOnProbation(node))

@@ -272,7 +272,11 @@ class ReadyQueue:
                 lane.branch.offer()
 
     def is_reviewed(self, allocations_version: int) -> bool:
-        """Return whether the queue and the allocations are unchanged since the last review."""
+        """Return whether the queue and the allocations are unchanged since `mark_reviewed` was last called.
+
+        A review is the scheduler's periodic check of all lanes (see `_scheduler.review`). `allocations_version` is the
+        current `Allocations.version`. The result is also False if a new review has been requested.
+        """
         return self.reviewed_version == allocations_version and self.reviewed_stamp == self.stamp
 
     def mark_reviewed(self, allocations_version: int) -> None:

@@ -13,6 +13,9 @@ For example, `research` has a limit of 64 GPUs, and its children `llm` and `visi
 This model follows Kueue's hierarchical cohorts (https://kueue.sigs.k8s.io/docs/concepts/cohort), with one difference.
 The size of a pool is the parent's own quota, not the sum of its children's quotas. A parent without a quota is an
 unlimited pool.
+
+In function arguments, `ask` is the resource request of each replica. If a gang's roles need different resources
+(unequal roles), it is a `RoleRequest`, which describes all roles. GPU amounts are in thousandths of a GPU (millis).
 """
 
 from __future__ import annotations
@@ -89,27 +92,31 @@ def check_quota(tenant: Tenant, asked: Amounts) -> QuotaBlock | None:
 
 
 def _check_resource(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
-    """Return the first quota, from the tenant up to the root, that has no room for the `requested` amount."""
+    """Return the first quota, from the tenant up to the root, that has no room for the `requested` amount.
+
+    Withheld quota is idle quota that a tenant does not lend, and a tenant's `reserve` is the total that its children
+    withhold. The reserve counts as used only if the request comes through a child that would borrow.
+    """
     if resource not in tenant.quota_resources:
         return None
     # Both values describe the child visited before: whether it would borrow, and how much its withheld quota would
     # change if the request were admitted.
     borrows = True
-    change = 0
+    withheld_change = 0
     for node in tenant.chain():
         used = node.usage.get(resource, 0)
         quota = node.row.quotas.get(resource)
-        reserve = node.reserve.get(resource, 0) + change
+        reserve = node.reserve.get(resource, 0) + withheld_change
         if quota is None:
             borrows = True
-            change = reserve - node.withheld(resource)
+            withheld_change = reserve - node.withheld(resource)
             continue
         bound = quota.bound
         withheld = reserve if borrows else 0
         if bound is not None and used + requested + withheld > bound:
             return QuotaBlock(node.path, resource, used, quota.nominal, bound, requested, withheld, node is not tenant)
         borrows = used + requested > quota.nominal
-        change = max(reserve, quota.unlent - used - requested) - node.withheld(resource)
+        withheld_change = max(reserve, quota.unlent - used - requested) - node.withheld(resource)
     return None
 
 
@@ -151,26 +158,29 @@ def _quota_left(tenant: Tenant, resource: str, most: int) -> int:
 def model_combinations(
     tenancy: TenantTree, ask: Resources, replicas: int, check: Callable[[str, int], QuotaBlock | None] | None = None
 ) -> tuple[list[dict[str, int]], QuotaBlock | None]:
-    """List the ways to give each group of equal replicas one GPU model, as thousandths of a GPU by model.
+    """List the ways to choose one GPU model for each group of replicas that have the same resource request.
 
-    `check` returns the quota that forbids an amount of a resource. If it leaves no way, also return such a quota.
+    Each combination maps models to the amounts used, such as {"h100": 8000, "l4": 1000}. `check(resource, amount)`
+    returns the quota that forbids an amount, or None. Forbidden combinations are left out.
+
+    Return (combinations, None), or ([], a blocking quota) if every combination is forbidden.
     """
     found: list[dict[str, int]] = [{}]
     for group in groups_of(ask, replicas):
         if not group.ask.gpu_count:
             continue
-        longer: dict[tuple[tuple[str, int], ...], dict[str, int]] = {}
+        extended: dict[tuple[tuple[str, int], ...], dict[str, int]] = {}
         first_block: QuotaBlock | None = None
-        for start in found:
+        for partial in found:
             for model in tenancy.models_for(group.ask) or ("",):
-                millis = {**start, model: start.get(model, 0) + group.ask.held_gpu_millis * len(group.ranks)}
+                millis = {**partial, model: partial.get(model, 0) + group.ask.held_gpu_millis * len(group.ranks)}
                 block = check(MODEL_PREFIX + model, millis[model]) if check is not None else None
                 first_block = first_block or block
                 if block is None:
-                    longer[tuple(sorted(millis.items()))] = millis
-        if not longer:
+                    extended[tuple(sorted(millis.items()))] = millis
+        if not extended:
             return [], first_block
-        found = list(longer.values())[:_MAX_MODEL_COMBINATIONS]
+        found = list(extended.values())[:_MAX_MODEL_COMBINATIONS]
     return found, None
 
 
@@ -234,6 +244,7 @@ def permanent_quota_block(tenancy: TenantTree, tenant: Tenant, ask: Resources, r
 
 
 def exceeded_limit(tenant: Tenant, resource: str, requested: int) -> QuotaBlock | None:
+    """Return a quota of the tenant or an ancestor that `requested` would exceed even at zero usage, or None."""
     for node in tenant.chain():
         quota = node.row.quotas.get(resource)
         if quota is not None and quota.bound is not None and requested > quota.bound:
@@ -255,7 +266,11 @@ def disabled_by(tenant: Tenant) -> Tenant | None:
 def other_models(
     tenancy: TenantTree, ask: Resources, allowed: tuple[str, ...] | None, blocked: str
 ) -> list[tuple[str, ...]]:
-    """List the choices of GPU models that may remain if part of the quota for the model `blocked` is reserved."""
+    """List the GPU models to try next for a gang that could not get quota for the model `blocked`.
+
+    `allowed` is the result of `allowed_models`. Each entry of the list is a `models` argument for one placement search.
+    A gang with unequal roles may still use some of `blocked`, and the entries that use the least come first.
+    """
     if type(ask) is not RoleRequest:
         return [(model,) for model in allowed or tenancy.models_for(ask) if model != blocked]
     limits = allowed.millis if isinstance(allowed, ModelLimits) else None

@@ -80,7 +80,11 @@ def common_ancestor(first: Tenant, second: Tenant) -> Tenant:
 
 
 def _is_within_gpu_quota(project: Tenant, top: Tenant, usage: Amounts, *, is_pending: bool) -> bool:
-    """Return whether the tenants from `project` up to `top` would cover a gang if they had only their GPU quotas."""
+    """Return whether a gang that needs the resources `usage` is within nominal GPU quota, ignoring other quotas.
+
+    Among the tenants from `project` up to its ancestor `top`, the highest with a quota for the gang's GPUs decides.
+    Return False if none has such a quota. `is_pending` means that the tenants' usage does not include the gang yet.
+    """
     is_within = False
     for level in project.chain():
         for resource, quota in level.row.quotas.items():
@@ -100,7 +104,12 @@ def _is_within_gpu_quota(project: Tenant, top: Tenant, usage: Amounts, *, is_pen
 def _strength_at(
     project: Tenant, level: Tenant, used: Amounts, usage: Amounts, inherited: int, *, is_pending: bool
 ) -> int:
-    """Return the guarantee that `level` gives to a gang of `project`, given the one `inherited` from its child."""
+    """Return the strength, from `NONE` to `FULL`, of the guarantee that the tenant `level` gives to a gang.
+
+    `level` is the gang's `project` or an ancestor of it. `usage` is what the gang needs. `used` is what `level` uses,
+    which includes the gang unless `is_pending` is set. `inherited` is the strength computed for the level below, and is
+    returned unchanged if no quota of `level` applies to the gang.
+    """
     strength = inherited
     for resource, quota in level.row.quotas.items():
         amount = usage.get(resource, 0)

@@ -30,9 +30,10 @@ def team_of(path: str) -> str:
 
 
 def key_slot_to_evict(team_keys: Mapping[str, Mapping[str, tuple[int, int]]], adding_team: str) -> int:
-    """Choose the idempotency key to evict, and return its row. It is the oldest key of the team with the most keys.
+    """Return the slot (the number of the stored row) of the idempotency key to evict to make room for a new key.
 
-    `team_keys` holds the (sequence number, row) of each team's keys, oldest first.
+    Choose the oldest key of the team with the most keys, counting the new key for `adding_team`. `team_keys` maps each
+    team to its keys, oldest first, and each key to (sequence number, slot).
     """
     candidates = []
     for team, keys in team_keys.items():

@@ -19,6 +19,9 @@ A reservation with `victims` is a preemption reservation. It protects both the c
 release, and it allows no backfill into them.
 
 Reservations are not stored. The scheduler recomputes them after a restart.
+
+Terms: an *ordinary* reservation has no victims. A reservation is *enforced* once it has taken effect, so that other
+gangs must not delay it. Changes made inside a `trial()` block are simulated, and are undone when the block ends.
 """
 
 from __future__ import annotations
@@ -93,7 +96,7 @@ def reserve(
     gang would not fit even after all of them have ended. `domains` and `models` restrict the nodes as in `find_places`.
     """
     candidates = ReleaseCandidates(state, shape.ask)
-    size = shape.sizes()[-1]
+    size = shape.sizes()[-1]  # the fewest replicas that the gang accepts
     ends = sorted_end_times(state, now_ms, with_gpus=candidates.is_gpu_only)
     # End times of the attempts visited so far. If an attempt is listed twice, its first entry applies.
     end_times: dict[AttemptId, int] = {}
@@ -258,11 +261,11 @@ def conflicts(
                     trial.release(*allocation_of(state, attempt))
             trial.allocate(places, ask)
             for reservation in group:
-                shared, request = on_nodes(reservation.ask, reservation.places, nodes)
-                if not fits_on_same_nodes(state.capacity, shared, request):
+                places_on_shared_nodes, request = on_nodes(reservation.ask, reservation.places, nodes)
+                if not fits_on_same_nodes(state.capacity, places_on_shared_nodes, request):
                     conflicting.append(reservation)
-                elif reservation is not group[-1]:
-                    trial.allocate(places_on_same_nodes(state.capacity, shared, request) or (), request)
+                elif reservation is not group[-1]:  # The rest of the group must fit beside this gang.
+                    trial.allocate(places_on_same_nodes(state.capacity, places_on_shared_nodes, request) or (), request)
     return conflicting
 
 

@@ -24,6 +24,11 @@ cycle.
 
 `core._step` verifies and applies each proposal before it asks for the next one, and every proposal must pass `verify`.
 The cycle itself changes only reservations and cached scheduling results. It never changes stored rows.
+
+Terms: a *candidate* is a pending gang with its lane. A *proposal* is a decision to start a gang or to preempt for it.
+Resources that are *set aside* temporarily count as used. `shape.sizes()` lists the replica counts that a gang accepts,
+largest first, so `sizes()[-1]` is its minimum. `shape.owner` is set only for a gang with a recovery hold. If
+`blocked_at` equals `capacity.version`, the request is known not to fit. A `name` argument is the gang's task name.
 """
 
 from __future__ import annotations
@@ -136,7 +141,7 @@ class Cycle:
         for shape, reservation in state.reservations.items():
             if reservation.victims:
                 self._enforced[shape] = reservation
-        self._ahead = Obligations(state, self._enforced, now_ms)
+        self._ahead = Obligations(state, self._enforced, now_ms)  # the reservations and holds to respect
         state.ready_queue.begin_cycle(state.reservations, state.capacity.version, now_ms)
         # These lists are reversed, so that `pop` returns their entries in order.
         self._preemption_checks = self._search_budget.lanes_to_check()[::-1]
@@ -180,15 +185,20 @@ class Cycle:
             self._has_proposed = True
             self.needs_rerun = self.needs_rerun or self._has_held_back
             self._placement_cache.clear()
-            if proposal.lane.kind.shape.owner is not None:
+            if proposal.lane.kind.shape.owner is not None:  # The gang has a recovery hold.
                 proposal.changes_holds = True
             if not proposal.victims:
                 self._before_admission(proposal)
-            self._ahead.is_insisting = False
+            self._ahead.is_insisting = False  # `_insist` leaves this set for `_before_admission`.
         return proposal
 
     def _next_around_holds(self) -> Proposal | None:
-        """Return the next proposal while there are recovery holds, which most gangs must see as resources in use."""
+        """Return the next proposal while there are recovery holds, which most gangs must see as resources in use.
+
+        First try the gangs whose victims have ended and the recovering gangs. Then go through the queue with the held
+        resources set aside. Last, try the recovering gangs that need more replicas than they had, and the gangs that
+        may override a hold.
+        """
         proposal = self._admit_preemptor() or self._recover(self._recovering)
         if proposal is not None:
             return proposal
@@ -270,9 +280,11 @@ class Cycle:
         return None
 
     def _insist(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Proposal | None:
-        """Make room for a gang that is within its nominal quota but is held back, once `patience_ms` has passed.
+        """Propose a start or a preemption for a gang that is within its nominal quota but is held back.
 
-        See `precedence` for the reservations and holds that it then overrides.
+        Return None until the gang has waited for `patience_ms`. Then, if it must respect holds, first try to preempt,
+        which may spare them. Otherwise, or if that fails, try to start it despite the reservations and holds of gangs
+        that would be borrowing (see `precedence`).
         """
         lane = candidate.lane
         own = self._enforced.get(lane.kind.shape)
@@ -327,7 +339,11 @@ class Cycle:
         return None
 
     def _recover(self, keys: list[QueueKey]) -> Proposal | None:
-        """Propose starting the next recovering gang in `keys`, or preempting for it. Remove each key that is tried."""
+        """Propose starting the next recovering gang in `keys`, or preempting for it. Remove each key that is tried.
+
+        First try to start the gang without the nodes of the recovery holds that come after its own, then with those
+        nodes, and only then by preemption.
+        """
         state = self._state
         while keys:
             key = keys.pop()
@@ -427,7 +443,11 @@ class Cycle:
         self._refused_shapes.add(proposal.lane.kind.shape)
 
     def _schedule(self, candidate: Candidate) -> tuple[Proposal | None, bool]:
-        """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue."""
+        """Try to schedule one gang. Return the proposal, if any, and whether the cycle should continue.
+
+        A retry may be moved to other hardware (see `retry_placement`). A gang that cannot start may preempt or reserve
+        nodes instead (see `_handle_blocked`).
+        """
         state = self._state
         is_retry = candidate.entry[ENTRY_ATTEMPT] > 0 or item_of(state, candidate).avoided is not None
         may_exclude_nodes = is_retry or len(state.capacity.expiring) > 0
@@ -473,6 +493,9 @@ class Cycle:
         Return (proposal, blocking quota, whether capacity is lacking). If there is no proposal, the other two values
         say why the gang cannot start even at its smallest size. The result (None, None, False) means that the gang fits
         but would delay another gang's reservation.
+
+        If even the smallest size does not fit, mark the shape as blocked until capacity is released. Mark only the lane
+        if the search left out GPU models or nodes that other gangs of the shape could use.
         """
         state = self._state
         lane = candidate.lane
@@ -527,6 +550,7 @@ class Cycle:
         return None, block
 
     def _task_of(self, candidate: Candidate) -> tuple[LiveWorkflow, str]:
+        """Return a pending gang's workflow and the name of its task."""
         workflow = self._state.workflows[candidate.entry[ENTRY_WORKFLOW]]
         return workflow, workflow.dag.names[candidate.entry[ENTRY_TASK]]
 
@@ -558,7 +582,11 @@ class Cycle:
     def _search_placement(
         self, candidate: Candidate, size: int, models: tuple[str, ...] | None
     ) -> BackfillPlacement | None:
-        """Find the gang's best placement and, if it conflicts with a reservation, an alternative on other nodes."""
+        """Find the gang's best placement and, if it conflicts with a reservation, an alternative on other nodes.
+
+        `size` is the number of replicas, and `models` holds the GPU models that quotas allow, or None for all. Return
+        None if the gang does not fit now. The searches count against the cycle's work budget.
+        """
         state = self._state
         shape = candidate.lane.kind.shape
         workflow, name = self._task_of(candidate)
@@ -596,9 +624,9 @@ class Cycle:
         if block is not None:
             if not close(state, candidate.lane, block):
                 self._heads.drop()  # All projects share one lane, so the items behind this gang wait too.
-        elif shape.blocked_at == state.capacity.version:
+        elif shape.blocked_at == state.capacity.version:  # No gang with this request fits.
             self._skipped_shapes.add(shape)
-        elif candidate.lane.blocked_at != state.capacity.version:
+        elif candidate.lane.blocked_at != state.capacity.version:  # The gang fits, but is held back.
             if self._has_proposed:
                 self.needs_rerun = True  # Earlier proposals may have moved this gang ahead of the reservation.
             else:
@@ -631,7 +659,10 @@ class Cycle:
             self._placement_cache.clear()
 
     def _forecast(self, candidate: Candidate, workflow: LiveWorkflow, name: str) -> Reservation | None:
-        """Predict where and when the gang can start without preemption. Return None if it can never fit."""
+        """Predict where and when the gang can start without preemption. Return None if it can never fit.
+
+        If the search fails although it could use every node, mark the shape as infeasible until the nodes change.
+        """
         state = self._state
         shape = candidate.lane.kind.shape
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
@@ -664,14 +695,20 @@ class Cycle:
         """Propose a preemption if the gang is entitled to the resources and would otherwise wait too long.
 
         While the victims are stopping, the gang holds a reservation and cannot preempt again (invariant L7).
+
+        `block` is the quota that blocks the gang, or None. If a preemption is already in progress for the lane, a later
+        gang of the lane takes the place of `candidate` (see `parallel_preemption`).
+
+        If running attempts should free enough resources before the gang's `patience_ms` ends, wait for them and return
+        None. Otherwise search for victims. Record a failed search, so that it is not repeated needlessly.
         """
         state = self._state
         lane = candidate.lane
         shape = lane.kind.shape
         forecast = state.reservations.get(shape)
-        preemptor, until_ms = next_preemptor(state, candidate, self._now_ms)
+        preemptor, wait_until_ms = next_preemptor(state, candidate, self._now_ms)
         if preemptor is None:
-            self._search_budget.check_again(lane, workflow, until_ms)
+            self._search_budget.check_again(lane, workflow, wait_until_ms)
             return None
         is_parallel = preemptor is not candidate
         candidate = preemptor
@@ -682,16 +719,16 @@ class Cycle:
         self._work_left -= len(state.allocations) // ALLOCATIONS_PER_UNIT
         deadline_ms = patience_deadline_ms(state, lane, candidate.entry, self._now_ms)
         if deadline_ms > self._now_ms and (block is not None or is_parallel):
-            until_ms = defer_preemption_until_ms(
+            wait_until_ms = defer_preemption_until_ms(
                 state, shape, workflow.tenant, domains, block, self._now_ms, deadline_ms
             )
         elif deadline_ms > self._now_ms:
             forecast = forecast or self._forecast(candidate, workflow, name)
             if forecast is None:
                 return None
-            until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
-        if until_ms:
-            self._search_budget.wait(lane, workflow, until_ms)
+            wait_until_ms = forecast.start_at_ms if forecast.start_at_ms <= deadline_ms else 0
+        if wait_until_ms:
+            self._search_budget.wait(lane, workflow, wait_until_ms)
             return None
         with quota_set_aside(state, self._ahead.recovery_holds(lane)):
             reservation, yields_to = plan_preemption(state, candidate, domains, block, self._now_ms)
@@ -709,7 +746,7 @@ class Cycle:
         self.needs_rerun = self.needs_rerun or shape in state.reservations
         reservation = with_storage_key(state, reservation, shape)
         self._enforced[reservation.key or shape] = reservation
-        if lane.count > 1:
+        if lane.count > 1:  # The lane's other gangs may need to preempt too.
             self._search_budget.check_again(lane, workflow, self._now_ms + 1)
         return Proposal(_next_attempt_id(workflow, name, candidate), (), lane, reservation)
 

@@ -49,6 +49,7 @@ def sorted_end_times(state: State, now_ms: int, *, with_gpus: bool) -> list[End]
     else:
         for sequence, attempt in added:
             insort(entries, _end(state, sequence, attempt, now_ms))
+    # Attempts that should have ended by now get a new estimate. `1 << 62` is above every sequence number.
     overdue_count = bisect_right(entries, (now_ms, 1 << 62))
     overdue = entries[:overdue_count]
     del entries[:overdue_count]
@@ -63,7 +64,11 @@ def _end(state: State, sequence: int, attempt: AttemptId, now_ms: int) -> End:
 
 
 def end_at_ms(state: State, attempt: AttemptId, now_ms: int) -> int:
-    """Estimate when an attempt will end. The result is after `now_ms`, or `FOREVER_MS` if there is no estimate."""
+    """Estimate when an attempt will end. The result is after `now_ms`, or `FOREVER_MS` if there is no estimate.
+
+    A stopping attempt is expected to use its whole grace period. An attempt that has outlasted its estimate is expected
+    to continue for a quarter of its elapsed time, and at least a minute, unless its timeout comes first.
+    """
     live = state.workflows[attempt.workflow]
     task = live.dag.tasks[attempt.task]
     item = live.tasks[attempt.task].items[attempt.item]

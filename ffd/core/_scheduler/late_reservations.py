@@ -57,7 +57,7 @@ def expire_reservations(state: State, now_ms: int) -> dict[Shape, Reservation]:
             place.node not in capacity.nodes or place.node in capacity.closed for place in reservation.places
         )
         is_expired = has_lost_node or reservation.start_at_ms <= now_ms or can_estimate_start(state, reservation)
-        is_wanted = bool(shape.kinds_count)
+        is_wanted = bool(shape.kinds_count)  # whether the queue still has gangs with this request
         if reservation.victims:
             is_expired = not any(map(state.is_live, reservation.counts_on))
             is_wanted = has_pending_gang(state, reservation)
@@ -79,6 +79,7 @@ def expire_reservations(state: State, now_ms: int) -> dict[Shape, Reservation]:
 
 
 def has_pending_gang(state: State, reservation: Reservation) -> bool:
+    """Return whether a gang still waits in the lane of a preemption reservation. Other reservations give False."""
     return reservation.lane is not None and head_of(state, reservation.lane) is not None
 
 
@@ -88,6 +89,9 @@ def postpone(state: State, shape: Shape, found: Reservation, now_ms: int) -> Res
     If possible, additional nodes are reserved, so that the gang can start on whichever nodes become free first.
 
     Return None if the reservation should be dropped, because the gang fits now or an earlier gang took its capacity.
+
+    `found` is the overdue reservation, and `shape` is its gang's request. The result keeps `made_at_count`, so the
+    gangs that have already overtaken the reservation still count toward `overtakes_count`.
     """
     nodes = by_node(found.ask, found.places)
     busy_nodes = [node for node, (places, ask) in nodes.items() if not fits_on_same_nodes(state.capacity, places, ask)]

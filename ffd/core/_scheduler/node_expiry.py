@@ -41,7 +41,12 @@ SHORT_MS = 60_000  # A single task that ends within this time may use an allocat
 
 
 class NodeNeeds(NamedTuple):
-    """What a task requires of an expiring node, and its pool if there is a batch system."""
+    """What a task requires of a node that expires.
+
+    `left_ms` is the time that the node must have left. `max_gpus_count` is the most GPUs that the node may have, so
+    that the task does not keep unused GPUs billed, or None for no limit. `fit` says which pool of a batch system, such
+    as Slurm, the task would use, if any.
+    """
 
     left_ms: int
     max_gpus_count: int | None = None
@@ -58,28 +63,36 @@ def node_needs(state: State, live: LiveWorkflow, task: Task) -> NodeNeeds:
     if fit is None:
         return NodeNeeds(duration_ms)
     live_task = live.tasks[task.name]
-    follows = bool(task.gang.topology_with)
-    is_held = any(key[0] == live.row.id and key[1] == live_task.vertex.order for key in state.recovering)
+    must_run_near_task = bool(task.gang.topology_with)
+    is_recovering = any(key[0] == live.row.id and key[1] == live_task.vertex.order for key in state.recovering)
     is_short = 0 < task.timeouts.run_ms <= SHORT_MS and len(live_task.items) <= 1  # an estimate may be from a trial run
     gpus_count: int | None = None
-    if not follows and not is_short:
+    if not must_run_near_task and not is_short:
         gpus_count = max_gpus_count(fit.pool, ask_of(task), fit.gang)
-    left_ms = needed_ms(capacity, fit.pool, task, duration_ms, follows or is_held)
+    left_ms = needed_ms(capacity, fit.pool, task, duration_ms, must_run_near_task or is_recovering)
     return NodeNeeds(left_ms, gpus_count, fit)
 
 
 def estimate_ms(state: State, live: LiveWorkflow, task: Task) -> int:
+    """Return a task's expected duration, limited by its project's maximum run time, or 0 if it is unknown."""
     return capped_duration_ms(live.tenant, state.duration_estimates.duration_ms(live.series, task))
 
 
 def accepts_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
-    """Return whether a task's job may have any GPU model (see `_cluster.substitute_gpus`)."""
+    """Return whether a task's batch job may now use a substitute: a GPU model other than the task's usual model.
+
+    See `_cluster.substitute_gpus`.
+    """
     return not live.tasks[task.name].row.needs_usual_model and is_eligible_for_substitutes(live, task, fit)
 
 
 def is_eligible_for_substitutes(live: LiveWorkflow, task: Task, fit: BatchFit) -> bool:
-    """Return whether a task accepts any GPU model for as long as it has not failed on one."""
-    if task.gang.topology_with or live.dag.followers.get(task.name):  # One of them could not return alone.
+    """Return whether a task could use a GPU model other than its usual model, ignoring any earlier failure there.
+
+    The task must leave the model unspecified and fit in a one-node job. Its tenant must have no quotas by GPU model. It
+    must not have to run near another task, because neither task could move back to the usual model alone.
+    """
+    if task.gang.topology_with or live.dag.followers.get(task.name):
         return False
     if any(resource.startswith(MODEL_PREFIX) for resource in live.tenant.quota_resources):
         return False
@@ -97,7 +110,10 @@ def _has_wrong_model(node: Node, live: LiveWorkflow, task: Task, fit: BatchFit) 
 
 @contextmanager
 def exclude_expiring_nodes(state: State, live: LiveWorkflow, task: Task, now_ms: int) -> Iterator[bool]:
-    """Temporarily close the expiring nodes that do not meet the task's needs, and yield whether there are any."""
+    """Keep placement searches in the `with` block off the expiring nodes that do not meet the task's needs.
+
+    Yield whether any node was excluded.
+    """
     capacity = state.capacity
     needs = node_needs(state, live, task)
     needs_login_node = needs.fit is not None and needs.fit.pool.name == LOGIN_POOL

@@ -21,21 +21,25 @@ SLOW_STOP_MS: Final = 1_000
 
 
 def is_preempting(state: State, shape: Shape) -> bool:
+    """Return whether a preemption is in progress under the reservation that is stored for `shape`."""
     reservation: Reservation | None = state.reservations.get(shape)
     return reservation is not None and bool(reservation.victims)
 
 
 def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidate | None, int]:
-    """Find the next gang that may preempt in the lane of `head`. Skip one gang for each preemption in progress.
+    """Find the next gang that may preempt in the lane whose first gang is `head`.
 
-    Return (gang, 0) if it may preempt now, (None, time) if it must wait until then, and otherwise (None, 0).
+    Each preemption in progress for the lane already makes room for one gang. With two in progress, for example, the
+    third gang is next.
+
+    Return (gang, 0) if a gang may preempt now, (None, time) to ask again at that time, and otherwise (None, 0).
     """
     lane = head.lane
     preemptions: list[Reservation] = [found for found in state.reservations.values() if found.victims]
-    own = [found for found in preemptions if found.lane is lane]
-    if not own and not is_preempting(state, lane.kind.shape):
+    lane_preemptions = [found for found in preemptions if found.lane is lane]
+    if not lane_preemptions and not is_preempting(state, lane.kind.shape):
         return head, 0
-    if len(preemptions) >= MAX_PARALLEL_PREEMPTIONS or not state.is_fair or lane.count <= len(own):
+    if len(preemptions) >= MAX_PARALLEL_PREEMPTIONS or not state.is_fair or lane.count <= len(lane_preemptions):
         return None, 0
     stop_times_ms: list[int] = []
     for preemption in preemptions:
@@ -51,14 +55,17 @@ def next_preemptor(state: State, head: Candidate, now_ms: int) -> tuple[Candidat
     front = (entry for heap in lane.levels.values() for entry in islice(heap, 4 * MAX_PARALLEL_PREEMPTIONS))
     by_item = {item_key(entry): entry for entry in front if state.is_eligible(entry, lane)}
     pending = sorted(by_item.values())
-    if len(pending) <= len(own):
+    if len(pending) <= len(lane_preemptions):
         return None, 0
-    chosen = pending[len(own)]
+    chosen = pending[len(lane_preemptions)]
     return Candidate(path=(), rank=chosen[0], entry=chosen, order=0, lane=lane), 0
 
 
 def with_storage_key(state: State, found: Reservation, shape: Shape) -> Reservation:
-    """Give a new preemption reservation the key under which it is stored, without replacing another preemption."""
+    """Return the new preemption reservation `found` with the `key` under which to store it in `State.reservations`.
+
+    The key is normally `shape`. If another preemption has that key, use a copy of `shape`, which is a distinct key.
+    """
     if not is_preempting(state, shape):
         return found._replace(key=shape)
     copy = Shape(shape.task_resources, shape.gang, shape.follows, shape.is_small)

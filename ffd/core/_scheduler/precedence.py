@@ -3,6 +3,9 @@
 A gang that has waited for `patience_ms` within its nominal quota overrides the reservations and holds of gangs that
 would be borrowing, because it could preempt them as soon as they started. It still leaves a hold alone if it can
 preempt borrowers on other nodes.
+
+To *reclaim* is to preempt a gang that has a weaker quota guarantee (see `_quota.guarantee`). An *ordinary* reservation
+was not created by preemption. `lane` and `live` are the queue and the workflow of the gang that wants to start.
 """
 
 from __future__ import annotations
@@ -72,7 +75,10 @@ class Obligations:
         return ahead + [hold.reservation for hold in self.holds(lane, live)]
 
     def quota_block(self, candidate: Candidate, places: tuple[Place, ...]) -> QuotaBlock | None:
-        """Return the quota that would block a placement once the gangs with reserved quota have started."""
+        """Return the quota that keeps a gang from starting at `places` because other gangs need it, or None.
+
+        Quota is set aside for gangs that are preempting, recovering from a failure or starving.
+        """
         state = self._state
         kind = candidate.lane.kind
         live = state.workflows[candidate.entry[ENTRY_WORKFLOW]]
@@ -95,19 +101,23 @@ def overrides_reservation(state: State, lane: Lane, live: LiveWorkflow, reservat
 
 
 def overrides_hold(state: State, lane: Lane, live: LiveWorkflow, hold: Hold) -> bool:
+    """Return whether a gang in `lane` may ignore a hold, because it could reclaim from the hold's gang anyway."""
     return _could_reclaim(state, lane, live, hold.tenant, hold.usage)
 
 
 def is_any_reserved_to_borrow(state: State) -> bool:
-    """Return whether any ordinary reservation or hold could be overridden, because its gang is not fully guaranteed."""
+    """Return whether any ordinary reservation or hold could be overridden, because its gang is not fully guaranteed.
+
+    This is a quick check that can give a false positive. For example, a gang whose tenant has children always counts.
+    """
     owners = [_owner_of(state, reservation) for reservation in state.reservations.values()]
     owners += [(hold.tenant, hold.usage) for hold in state.ready_queue.holds.values()]
     for owner in owners:
         if owner is None:
             continue
         tenant, usage = owner
-        claims = claims_of(tenant, usage)
-        would_borrow = any(claims.get(ancestor, NONE) < FULL for ancestor in tenant.chain()[1:])
+        guarantees = claims_of(tenant, usage)
+        would_borrow = any(guarantees.get(ancestor, NONE) < FULL for ancestor in tenant.chain()[1:])
         if would_borrow or tenant.children:
             return True
     return False
@@ -142,10 +152,10 @@ def choose_victims_around_holds(
     If there are no victims elsewhere, the gang may use the nodes of the holds that it overrides.
     """
     holds = binding_holds(state, candidate.lane, live.row.priority)
-    firm = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
+    firm_holds = [hold for hold in holds if not overrides_hold(state, candidate.lane, live, hold)]
     holds_to_avoid = [holds]
-    if len(firm) < len(holds):
-        holds_to_avoid.append(firm)
+    if len(firm_holds) < len(holds):
+        holds_to_avoid.append(firm_holds)
     for avoided in holds_to_avoid:
         held_nodes = dict.fromkeys(place.node for hold in avoided for place in hold.reservation.places)
         with state.capacity.trial() as trial:
@@ -154,7 +164,7 @@ def choose_victims_around_holds(
             found = choose_victims(state, candidate, live, domains, block, now_ms)
         if found is not None:
             requested = amounts_on(found.ask, len(found.places), state.models_of(found.places, found.ask))
-            if held_quota_block(state, firm, live.tenant, requested, FOREVER_MS) is not None:
+            if held_quota_block(state, firm_holds, live.tenant, requested, FOREVER_MS) is not None:
                 return None
             return found
     return None

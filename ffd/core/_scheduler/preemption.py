@@ -12,6 +12,11 @@ of 4 nodes and a gang that accepts 4 to 8 nodes. The gang of `a` is running on a
 3. The gang of `a` restarts on the other 4 nodes, and neither tenant has anything left to reclaim.
 
 This module only selects the victims. `core._step` stops them.
+
+Terms: a gang's *guarantee*, or *claim*, says how firmly nominal quotas cover it (see `_quota.guarantee`). To *reclaim*
+is to preempt a gang with a weaker guarantee. A `Victim` tuple starts with the rule that allows its preemption, which is
+`LENT` for reclaim, and ends with its attempt. A `Solution` is (victims, placement of the pending gang). `runs_count` is
+how often the pending gang has run before.
 """
 
 from __future__ import annotations
@@ -87,7 +92,7 @@ def choose_victims(
     candidates = _release_candidates(state, shape, live.tenant)
     # Other projects cannot help with the project's own quota, unless the gang can switch to another GPU model.
     is_local = block is not None and not block.is_pool and not block.resource.startswith(MODEL_PREFIX)
-    staying = stopping_to_recover(state)
+    staying = stopping_to_recover(state)  # These attempts free nothing, because their retries keep the nodes.
     for models in _model_groups(state, shape, live.tenant, domains):
         with SimulatedEviction(state, shape, live.tenant, domains, models, staying) as simulation:
             if simulation.fits() is not None:
@@ -120,9 +125,10 @@ def choose_victims(
 def _search_uncovered_first(
     simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int
 ) -> Solution | None:
-    """Reclaim only from gangs without a guarantee if they suffice, and otherwise search all `victims`.
+    """Search for a solution among the borrowers that have no guarantee, and then, if that fails, among all `victims`.
 
-    A victim with a partial guarantee would reclaim from those gangs in order to restart, so both would lose their work.
+    The order avoids a second preemption. A victim with a partial guarantee would restart by reclaiming from a gang
+    without a guarantee, so two gangs would lose their work.
     """
     borrowers = [victim for victim in victims if victim[0] == LENT]
     uncovered: list[Victim] = []
@@ -140,10 +146,10 @@ def _search_uncovered_first(
 
 
 def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count: int) -> Solution | None:
-    """Return the cheapest acceptable solution that the search finds among `victims`, or None.
+    """Return the cheapest solution among `victims` that the search finds and `_is_acceptable` allows, or None.
 
-    Stopping a large victim can take its tenant so far below its quota that the tenant's pending gangs could reclaim
-    from a gang with a weaker guarantee. The search is then repeated without the tenant's victims of at least that size.
+    Stopping a large victim can leave its tenant so far below its quota that the tenant could reclaim from the
+    preempting gang in turn. In that case, search again without that tenant's victims that have as many GPUs or more.
     """
     for _ in range(_MAX_SEARCHES):
         if not victims or not may_free_enough(simulation, victims):
@@ -166,7 +172,10 @@ def _search(simulation: SimulatedEviction, victims: list[Victim], *, runs_count:
 
 
 def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> AttemptId | None:
-    """Return the first victim whose end would let another gang reclaim from the preempting gang, or None."""
+    """Return the first victim whose end would let another gang reclaim from the preempting gang, or None.
+
+    Also return None if the preempting gang would be open to reclaim before any victim ends, as no victim is to blame.
+    """
     state = simulation.state
     tenant = simulation.tenant
     ask = simulation.shape.ask
@@ -183,7 +192,10 @@ def _first_unsafe_victim(simulation: SimulatedEviction, solution: Solution) -> A
 
 
 def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset[str]) -> list[Models]:
-    """Return the sets of GPU models that need separate searches, because the gang's quotas differ between them."""
+    """Return the sets of GPU models that need separate searches, because the gang's quotas differ between them.
+
+    The result [None] means one search that may use any model.
+    """
     models = quota_models(state, shape, tenant)
     if not models:
         return [None]
@@ -194,7 +206,7 @@ def _model_groups(state: State, shape: Shape, tenant: Tenant, domains: frozenset
         if is_spread:
             combinations.append(models)
         return combinations
-    size = shape.sizes()[-1]
+    size = shape.sizes()[-1]  # the fewest replicas that the gang accepts
     groups = fit_index_of(state.capacity).groups
     gpus = amounts(shape.ask, size)["gpus"]
     possible = tuple(model for model in models if exceeded_limit(tenant, MODEL_PREFIX + model, gpus) is None)
@@ -236,7 +248,7 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
         if not is_safe_from_reclaim(state, tenant, ask, len(places), models):
             return False
         usage = amounts_on(ask, len(places), models)
-        own = claims_of(tenant, usage)
+        preemptor_claims = claims_of(tenant, usage)
         state.tenancy.charge(tenant, usage)
         for rule, _, _, _, attempt in victims:
             if rule in (FAIR_SHARE, RECOVERY) or runs_count:
@@ -246,7 +258,7 @@ def _is_acceptable(simulation: SimulatedEviction, solution: Solution, *, runs_co
                     levels = [common_ancestor(tenant, workflow.tenant)]
                 else:
                     levels = list(claims)
-                if any(claims.get(level, NONE) > own.get(level, NONE) for level in levels):
+                if any(claims.get(level, NONE) > preemptor_claims.get(level, NONE) for level in levels):
                     return False
         return True
 
@@ -318,19 +330,20 @@ def _has_borrower(state: State, parent: Tenant) -> bool:
         queue.borrowers_at = versions
     if parent not in queue.borrowers:
         # `lent` includes all usage of a child without quotas, even if the quotas of its own children cover it.
-        found = False
+        has_borrower = False
         for child in parent.children.values():
             if child.row.quotas:
-                found = any(child.above_nominal(name) for name in parent.lent)
+                has_borrower = any(child.above_nominal(name) for name in parent.lent)
             else:
-                found = _has_borrower(state, child)
-            if found:
+                has_borrower = _has_borrower(state, child)
+            if has_borrower:
                 break
-        queue.borrowers[parent] = found
+        queue.borrowers[parent] = has_borrower
     return queue.borrowers[parent]
 
 
 def _may_be_blocked_by_cpu_tasks(state: State, shape: Shape) -> bool:
+    """Return whether tasks without GPUs may hold other resources that a GPU gang needs. Cache the result in `shape`."""
     if len(state.allocations) == len(state.allocations.with_gpus):
         return False
     versions = state.allocations.version, state.capacity.version

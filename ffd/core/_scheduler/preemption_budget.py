@@ -11,6 +11,9 @@ needs no search in the next cycle, which leaves the budget to the other two.
 On a busy cluster, allocations change in every step, so the cache does not help. Searches that lead to no preemption
 therefore also have two rate limits (see `SearchRate`): one for the front of the queue, and one for the postponed lanes,
 which take turns. Neither can use up the other's searches, so every postponed lane gets its search.
+
+A lane is *postponed* if it needed a search when none was left. A *check* examines a lane after the cycle has gone
+through the queue, and may lead to a search. `lane` and `live` are the queue and the workflow of the pending gang.
 """
 
 from __future__ import annotations
@@ -54,6 +57,10 @@ class VictimSearchBudget:
         """Return whether to search for preemption victims now, for a gang of the workflow `live` in the queue `lane`.
 
         If so, deduct one search from the budget.
+
+        Return False if a similar search has failed, has run in this cycle or is deferred, or if the gang may not
+        preempt. If only the budget is lacking, also record the lane as postponed. This call starts the lane's
+        `patience_ms` period when its gang may preempt, and can reset the period when it may not.
         """
         state = self._state
         shape = lane.kind.shape
@@ -104,11 +111,13 @@ class VictimSearchBudget:
     def lanes_to_check(self) -> list[Lane]:
         """List the lanes that are due for a preemption check, oldest first.
 
-        Lanes whose last search succeeded go before all others, so that a sweep does not wait a whole turn per gang.
+        Lanes whose last search succeeded go before all others. Otherwise, a lane with many gangs would wait for all
+        other lanes after each preemption.
         """
         return sorted(self._state.ready_queue.preemption_checks, key=attrgetter("has_preempted"), reverse=True)
 
     def _has_search_left(self) -> bool:
+        """Return whether the budget and the rate limit allow a search. Remember if only the rate limit forbids it."""
         is_allowed = self._rate.allows(self._state.now_ms, has_backlog=self._state.ready_queue.has_input_backlog)
         if self.left_count and self._uses_cache and not is_allowed:
             self._was_rate_limited = True
@@ -116,11 +125,14 @@ class VictimSearchBudget:
         return bool(self.left_count)
 
     def is_postponed(self, lane: Lane, unchecked: Container[Lane]) -> bool:
-        """Return whether a lane must wait for its search because of a rate limit. `unchecked` lanes await a check."""
+        """Return whether a rate limit has kept `lane` from getting its search in this cycle.
+
+        `unchecked` holds the lanes that are due for a check that the cycle has not reached.
+        """
         return self._was_rate_limited and (lane in self._postponed or lane in unchecked)
 
     def note_entitled(self, lane: Lane, now_ms: int) -> None:
-        """Start the period of `patience_ms` for a lane's gangs, unless it is already running."""
+        """Record when a lane's gangs first had the right to preempt, which starts their `patience_ms` period."""
         if self._uses_cache and lane.entitled_at_ms == NEVER:
             lane.entitled_at_ms = now_ms
 
@@ -129,6 +141,8 @@ class VictimSearchBudget:
 
         These lanes get at least one search and have their own rate limit, so that the front of the queue cannot use up
         every cycle's budget.
+
+        Each call counts as one check, and makes the cycle's remaining searches use the rate limit for checks.
         """
         self._rate = self._state.ready_queue.check_search_rate
         if not self._checks_count and self._state.policy.preempt != "off":
@@ -242,6 +256,7 @@ class FailedVictimSearches:
         self._has_recovering = False  # whether one of the gangs may preempt to replace a failed node
 
     def add(self, tenant: Tenant, shape: Shape, priority: int) -> None:
+        """Record that a gang with this tenant, request and priority found nothing to preempt."""
         if shape.owner is not None and self._state.policy.recovery_preemption != "off":
             self._has_recovering = True
         self._priorities[tenant] = max(priority, self._priorities.get(tenant, priority))
@@ -265,8 +280,8 @@ class FailedVictimSearches:
         if not self._claims:
             return False
         for usage in possible_usages(state.tenancy, ask, replicas, state.tenancy.models_for(ask)):
-            own = claims_of(live.tenant, usage)
-            if any(own.get(level, NONE) < self._claims.get(level, NONE) for level in live.tenant.chain()):
+            new_claims = claims_of(live.tenant, usage)
+            if any(new_claims.get(level, NONE) < self._claims.get(level, NONE) for level in live.tenant.chain()):
                 return True
         return False
 

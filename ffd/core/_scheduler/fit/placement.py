@@ -58,6 +58,9 @@ def find_places(
 
     A nonempty `domains` restricts the gang to those topology domains, such as the rack of a task that it must run near.
     `models` restricts the gang to the GPU models for which it has quota, and None allows all models.
+
+    `space` is the cluster's capacity. `ask` is the request of each replica, or a `RoleRequest` if the gang's roles need
+    different resources. `replicas` is the size to try, which can be below `gang.replicas` for an elastic gang.
     """
     by_role = type(ask) is RoleRequest
     if not by_role and gang.roles and replicas == gang.replicas:
@@ -67,19 +70,19 @@ def find_places(
             return RolePlacement(space, ask, gang, domains, models).find()
     fit_index = fit_index_of(space)
     preferences = fit_index.groups.accepted(ask, models) if ask.gpu_types else (models,)
-    for accepted in preferences:
-        places = _place(fit_index.vectors(ask, accepted), gang, replicas, domains)
+    for accepted_models in preferences:
+        places = _place(fit_index.vectors(ask, accepted_models), gang, replicas, domains)
         if places is None:
             continue
         if replicas == 1 or fit_index.groups.is_uniform or _is_uniform(space, ask, places):
             return places
         # This placement mixes GPU models or networks. Keep it only if no better choice of models fits.
         for choice in model_choices(space, ask, gang, replicas, domains, models):
-            if choice == accepted:
+            if choice == accepted_models:
                 return places
-            found = _place(fit_index.vectors(ask, choice), gang, replicas, domains)
-            if found is not None:
-                return found
+            better_places = _place(fit_index.vectors(ask, choice), gang, replicas, domains)
+            if better_places is not None:
+                return better_places
     return None
 
 
@@ -88,11 +91,11 @@ def _is_uniform(space: ClusterCapacity, ask: Resources, places: tuple[Place, ...
     fit_index = fit_index_of(space)
     groups = fit_index.groups
     kind_of = fit_index.arrays.kind_of
-    kinds = list({kind_of[space.nodes[place.node].index] for place in places})
-    if len(kinds) == 1 and groups.is_known[kinds[0]]:
+    node_kinds = list({kind_of[space.nodes[place.node].index] for place in places})
+    if len(node_kinds) == 1 and groups.is_known[node_kinds[0]]:
         return True
-    has_equal_gpus = not ask.has_gpus or groups.are_equal(kinds)
-    if has_equal_gpus and (not ask.rdma or groups.share_network(kinds)):
+    has_equal_gpus = not ask.has_gpus or groups.are_equal(node_kinds)
+    if has_equal_gpus and (not ask.rdma or groups.share_network(node_kinds)):
         return True
     return all(place.node == places[0].node for place in places)
 
@@ -109,7 +112,11 @@ def places_on(space: ClusterCapacity, ask: Resources, counts: Mapping[str, int])
 
 
 def _place(vectors: FitVectors, gang: Gang, replicas: int, domains: frozenset[str]) -> tuple[Place, ...] | None:
-    """Place equal replicas in the gang's topology, or anywhere if it is only preferred. Return None if neither fits."""
+    """Place replicas that all have the same request, or return None if they do not fit.
+
+    `vectors` says how many replicas fit on each node. Try the gang's topology constraint first. If that fails and the
+    constraint is only a preference, use any nodes.
+    """
     if vectors.total < replicas:
         return None
     if replicas == 1 and (not domains or gang.topology in (ANY, COMPACT)):
@@ -144,5 +151,6 @@ def _place_in_topology(vectors: FitVectors, gang: Gang, replicas: int, domains: 
         enough &= np.array([name in domains for name in level.names], bool)
     if not enough.any():
         return None
+    # Among the domains with enough room, take the domain with the least.
     tightest = int(np.where(enough, available, np.iinfo(np.int64).max).argmin())
     return on_fewest_nodes(vectors, level.members(tightest), replicas)
