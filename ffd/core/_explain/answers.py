@@ -193,7 +193,10 @@ def workflow_answer(live: LiveWorkflow) -> AnswerPage | None:
 
 
 def _paused_on_nan(live: LiveWorkflow) -> str:
-    """Name the first item that `metrics.pause_on_nan` has paused and that may have checkpoints, or return ""."""
+    """Return the label of the first item that `metrics.pause_on_nan` has paused, or "" if there is none.
+
+    Tasks without a `checkpoint` field are ignored.
+    """
     for name, task in live.tasks.items():
         if not task.vertex.spec.pause_on_nan or task.vertex.spec.checkpoint is None:
             continue

@@ -107,10 +107,11 @@ def _held(exam: Examination, why: str, **facts: int) -> Check:
 
 
 def _is_before(exam: Examination, reservation: Reservation, candidate: Candidate) -> bool:
-    """Return whether the pending gang `candidate` must avoid delaying this reservation.
+    """Return whether the examined item, given as `candidate`, must avoid delaying this reservation.
 
-    It must if the gang with the reservation is ahead of it in the queue and the reservation is in force (see
-    `backfill.is_enforced`). A recovering gang is ahead of all others, but behind them if it needs more replicas.
+    It must if the reservation's gang is ahead of it in the queue, unless the scheduler does not protect the reservation
+    yet (see `backfill.is_enforced`). An item with a recovery hold counts as first in the queue, or as last if it now
+    needs more replicas than it had.
     """
     state = exam.state
     if not is_enforced(state, reservation):

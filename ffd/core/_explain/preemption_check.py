@@ -101,7 +101,10 @@ def _why_no_victims(exam: Examination) -> str:
 
 
 def _starts_soon(exam: Examination) -> bool:
-    """Return whether the item is expected to start without preemption before its patience runs out."""
+    """Return whether the item is expected to start so soon that it need not preempt other gangs.
+
+    "Soon" means before it has waited for the scheduling setting `patience_ms` (see `patience_deadline_ms`).
+    """
     state = exam.state
     deadline_ms = patience_deadline_ms(state, exam.lane, exam.entry, exam.now_ms)
     if exam.block is None or deadline_ms <= exam.now_ms:

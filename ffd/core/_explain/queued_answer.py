@@ -256,7 +256,11 @@ def _batch_when(state: State, results: CheckResults, now_ms: int) -> str:
 
 
 def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int) -> str:
-    """Say when the item starts. A forecast ignores the queue, so give a time only if it is next or is preempting."""
+    """Return the sentence that tells the user when the item is expected to start.
+
+    The estimated start time ignores the work ahead in the queue. It is therefore left out if the item is behind other
+    work, unless gangs are already being preempted for the item.
+    """
     ahead = results.ahead
     has_time = bool(results.start_at_ms) or _fits_smaller(it, results)
     if has_time and results.reason != "preemption" and ahead is not None and ahead.position != 1:
@@ -279,7 +283,10 @@ def _when(it: PendingItem, results: CheckResults, blocker: Blocker, now_ms: int)
 
 
 def _ahead_count_text(ahead: QueuePosition) -> str:
-    """Count the work ahead. Other tenants' gangs are not counted, because fair share reorders them at every start."""
+    """Describe the work ahead of the item in the queue, e.g. "2 gangs and the work of 1 other tenant".
+
+    Other tenants are counted instead of their gangs, because the order of tenants can change whenever a gang starts.
+    """
     if not ahead.is_exact:
         return "other work in a long queue"
     gang_count = ahead.urgent + ahead.older + ahead.aged

@@ -77,7 +77,11 @@ def reservation_check(exam: Examination) -> Check:
 
 
 def with_start(exam: Examination, check: Check) -> Check:
-    """Add the start time to the reservation check. A gang that preempts others need not wait for their end."""
+    """Return the reservation check with the item's expected start time added, and record that time in `exam`.
+
+    Return `check` unchanged if there is no reliable estimate. For example, an item that can preempt other gangs later
+    may start well before they would have finished.
+    """
     if exam.reservation is None or exam.can_preempt_later:
         return check
     if not exam.reservation.victims and (exam.kept or stopping_to_recover(exam.state)):
@@ -105,7 +109,10 @@ def with_start(exam: Examination, check: Check) -> Check:
 
 
 def _own_hold(exam: Examination) -> Hold | None:
-    """Return the hold that protects the item from starvation, unless it is already preempting other gangs."""
+    """Return the hold that the scheduler has made for this item because it has waited too long, or None.
+
+    Also return None if other gangs are already being preempted for the item.
+    """
     hold: Hold | None = exam.state.ready_queue.holds.get(exam.lane)
     if hold is None:
         return None

@@ -38,7 +38,7 @@ def reserved_for(state: State, found: Reservation, shape: Shape) -> Entry | None
 
 
 def own_preemption(exam: Examination) -> Reservation | None:
-    """Return the reservation of the preemption that makes room for the item, if there is one."""
+    """Return the item's reservation if other gangs are being preempted to make room for the item, or else None."""
     own: list[Reservation] = [found for found in exam.state.reservations.values() if found.lane is exam.lane]
     for found in own:  # The first reservation goes to the first gang in the lane, and the others to their owners.
         owner = reserved_for(exam.state, found, exam.shape) if found is own[0] else found.entry

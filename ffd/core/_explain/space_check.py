@@ -59,7 +59,10 @@ def free_places(exam: Examination) -> tuple[Place, ...] | None:
 
 
 def _elastic_text(exam: Examination) -> str:
-    """Describe when an elastic gang will accept its minimum size, or return "" if that does not apply."""
+    """Describe when an elastic gang will accept its minimum size, or return "" if that does not apply.
+
+    Also record that time in `exam.findings`.
+    """
     gang = exam.subject.task.gang
     since_ms = exam.live.waits_since_ms(exam.subject.name, exam.subject.number)
     if not gang.min_replicas or exam.subject.is_small or since_ms is None:

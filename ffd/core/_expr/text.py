@@ -87,7 +87,10 @@ def render_text(text: Text, evaluate: Callable[[str], Any], *, limit_bytes: int 
 
 
 def render_content(text: Text, evaluate: Callable[[str], Any]) -> str:
-    """Render a template as file contents, which may have any characters and at most `files_bytes` of them."""
+    """Render a template as the contents of a file, in which any character is allowed.
+
+    Raise `ExprError` if the rendered template has more than `LIMITS.files_bytes` characters.
+    """
     if isinstance(text, str):
         return text
     content = _render_up_to(text, evaluate, LIMITS.files_bytes)
@@ -97,7 +100,10 @@ def render_content(text: Text, evaluate: Callable[[str], Any]) -> str:
 
 
 def _render_up_to(text: Template, evaluate: Callable[[str], Any], limit_chars: int) -> str:
-    """Join a template's pieces, but stop after the one that exceeds the limit. The caller must refuse such a result."""
+    """Render a template, but stop as soon as the result is longer than `limit_chars`.
+
+    A result over the limit may be incomplete, so the caller must check the length and reject it.
+    """
     pieces: list[str] = []
     length = 0
     for index, part in enumerate(text.parts):

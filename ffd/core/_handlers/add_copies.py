@@ -1,4 +1,8 @@
-"""Add the copies of sub-workflows whose lists have become known. See `_workflow.computed_copies`."""
+"""Add the copies of sub-workflows whose lists have become known. See `_workflow.computed_copies`.
+
+A sub-workflow with `foreach` gets one *copy* of its tasks for each element of the list. Its *join* is the task that
+represents the whole sub-workflow and waits for all copies.
+"""
 
 from __future__ import annotations
 
@@ -39,5 +43,5 @@ def add_copies(work: StepContext, live: LiveWorkflow, deferred: DeferredWork) ->
         return
     work.emit(ev.CopiesAdded(live.row.id, evaluator.expansions, tuple(evaluator.tasks)))
     work.budget -= len(evaluator.tasks) + len(live.tasks) // TASKS_PER_WORK_UNIT
-    if live.row.verdict:  # The join handles a failure, but not each of the new tasks must.
+    if live.row.verdict:  # The workflow is being aborted, so repeat the abort to cover the new tasks.
         deferred.finalize_from = (0, 0)

@@ -72,7 +72,10 @@ def _ago(ms: int) -> str:
 
 
 def check_weakened_gates(live: LiveWorkflow, gates: Sequence[str], command: Retry) -> None:
-    """Raise `Refusal` unless the sender of a retry could approve each task whose approval the retry weakens."""
+    """Raise `Refusal` unless the user who retries the workflow may approve every task in `gates`.
+
+    `gates` names the tasks whose approval requirement the retry would remove or weaken.
+    """
     for name in gates:
         approvers = live.dag.with_templates().tasks[name].approve
         if not may_approve(approvers, command):
@@ -101,6 +104,7 @@ def standing_rejections(live: LiveWorkflow, rerun: Sequence[str], command: Retry
 
 
 def _refuse_by_state(live: LiveWorkflow, task: LiveTask, command: Approve) -> Refusal | None:
+    """Return an error if the task's state does not allow this approval or rejection, or else None."""
     row = task.row
     ref = f"{live.handle}/{command.task}"
     if row.approval is not None:

@@ -1,4 +1,8 @@
-"""Begin and end the episodes in which an item needs attention (see `_workflow.attention`)."""
+"""Add and clear the warnings that an item needs its owner's attention (see `_workflow.attention`).
+
+An item has at most one warning of each kind, such as `nan` or `no_progress`. In this module, a *step* is a training
+step that the task's program reports.
+"""
 
 from __future__ import annotations
 
@@ -29,6 +33,7 @@ def _end(work: StepContext, attempt: AttemptId, item: Item, kind: str) -> None:
 
 
 def attention_checked(work: StepContext, report: reports._AttentionChecked) -> None:
+    """Apply the result of a check by the daemon: clear the warning, add it, or pause the item because of a NaN."""
     found = work.state.find(report.attempt)
     if found is None:
         return
@@ -50,7 +55,10 @@ def pauses_on_nan(live: LiveWorkflow, name: str, item: Item) -> bool:
 
 
 def _pause(work: StepContext, live: LiveWorkflow, attempt: AttemptId, attention: _Attention) -> None:
-    """Do what `ffd restart --pause` does. Each pause is announced, because the task waits for its owner."""
+    """Stop the attempt and suspend its workflow, as `ffd restart --pause` does.
+
+    Emit the warning even if the item already has it, because the owner must learn of every pause to resume the run.
+    """
     task = live.dag.tasks[attempt.task]
     work.emit(ev.AttentionNeeded(attempt, attention, is_paused=True))
     hold_for_restart(work, attempt)
@@ -96,11 +104,15 @@ def is_new_first_step(item: Item, step: int) -> bool:
         return True
     if known.step == STEP_UNKNOWN:
         return step != STEP_UNKNOWN
+    # `STEP_NOT_COMPARABLE`, which is negative, replaces a step number that was recorded earlier.
     return step < 0 < known.step
 
 
 def check_first_step(work: StepContext, attempt: AttemptId, item: Item, step_ms: int) -> None:
-    """Warn if `timeout.step` has passed without any step. The start-up time of an earlier attempt is added to it."""
+    """Warn if the attempt has reported no training step within `step_ms`, the task's `timeout.step`.
+
+    If an earlier attempt reported steps, also allow the time that it took to reach its first step.
+    """
     known = item.first_step
     allowed_ms = step_ms
     if known is not None:
@@ -128,6 +140,7 @@ def check_ended_attempt(work: StepContext, live: LiveWorkflow, attempt: AttemptI
 
 
 def progress_seen(work: StepContext, event: ev.ProgressSeen) -> None:
+    """Clear the item's `no_progress` warning, because its attempt has saved a checkpoint."""
     found = work.state.find(event.attempt)
     assert found is not None
     _, _, item = found

@@ -125,7 +125,11 @@ def _cached_result(work: StepContext, live: LiveWorkflow, task: LiveTask, number
 def _find(
     work: StepContext, live: LiveWorkflow, fingerprint: TaskFingerprint, name: str, number: int
 ) -> tuple[Result, int] | None:
-    """Look up an item's result, which has a longer key if its program read its inputs through the SDK."""
+    """Return an item's cached result and its size in bytes, or None.
+
+    Two keys are tried. If the program read its parameters and upstream outputs through the SDK, its result was stored
+    under a second key that also covers these values.
+    """
     results = work.state.result_cache
     shared_files = work.contents.setdefault((live.row.id, name), {})
     key = item_cache_key(live, fingerprint, name, number, shared_files)
@@ -133,7 +137,10 @@ def _find(
 
 
 def _fits_outputs(spec: Task, result: Result) -> bool:
-    """Return whether a result has the outputs that the task declares now. A custom `cache.key` does not cover them."""
+    """Return whether a cached result has the output names and types that the task declares now.
+
+    A matching key does not guarantee this, because a custom `cache.key` stays the same when the declarations change.
+    """
     outputs = result.outputs
     for name, kind in spec.outputs.items():
         if name not in outputs:

@@ -29,7 +29,7 @@ def cancel_item(work: StepContext, command: CancelItem) -> None:
         work.answer(refusal)
         return
     task = live.tasks[command.task]
-    number = max(command.item, 0)
+    number = max(command.item, 0)  # A negative index means that the user named only the task.
     item = task.items[number]
     attempt = AttemptId(live.row.id, command.task, number, item.number)
     cause = Cause("item-cancelled", f"cancelled by {command.by or 'an unnamed user'}")
@@ -45,6 +45,7 @@ def cancel_item(work: StepContext, command: CancelItem) -> None:
 
 
 def _refuse(live: LiveWorkflow, command: CancelItem) -> Refusal | None:
+    """Return an error if the command does not name exactly one item that can be cancelled, or else None."""
     if command.task not in live.tasks:
         return no_task(live.handle, command.task, live.dag.names)
     task = live.tasks[command.task]

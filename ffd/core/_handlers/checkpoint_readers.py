@@ -1,4 +1,9 @@
-"""Record the checkpoints of `checkpoint.each`, and give their readers items (see `_workflow.kept_checkpoints`)."""
+"""Record the checkpoints that a task saves, and create items that process them (see `_workflow.kept_checkpoints`).
+
+The *producer* is a task with `checkpoint.each`, such as training. A *reader* is a task that runs for each of the
+producer's checkpoints, such as an evaluation. ffd keeps a checkpoint for the readers, and *releases* it once it is no
+longer needed.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +26,7 @@ RELEASED = "the checkpoint was released before this task started over"
 
 
 def checkpoints_scanned(work: StepContext, report: reports._CheckpointsScanned) -> None:
-    """Add the report's checkpoint unless it is known, and release those that are no longer needed."""
+    """Record the reported checkpoint if it is new, and release the checkpoints that are no longer needed."""
     current = work.state.current(report.attempt)
     if current is None or not current[1].vertex.spec._lists_checkpoints:
         work.answer(None)
@@ -81,9 +86,10 @@ def _add_checkpoint(
 
 
 def open_early(work: StepContext, live: LiveWorkflow, reader: LiveTask) -> None:
-    """Open a reader that has a checkpoint to read and that waits only for its producer.
+    """Create a reader's items before its producer ends, if a checkpoint exists and all other dependencies are met.
 
-    If its `when` is false or invalid, it keeps waiting, because its end would tell later tasks that training is over.
+    A reader whose `when` is false or invalid keeps waiting. Ending it now could start its downstream tasks while the
+    producer is still running.
     """
     spec = reader.vertex.spec
     if reader.row.state != "waiting" or reader.unmet != 1 or not kept.awaits_checkpoints(live, reader):
@@ -102,7 +108,10 @@ def open_early(work: StepContext, live: LiveWorkflow, reader: LiveTask) -> None:
 
 
 def skip_unavailable(work: StepContext, live: LiveWorkflow, reader: LiveTask, positions: Iterable[int]) -> None:
-    """Skip the items of those checkpoints that were superseded or are not kept. A running item is stopped first."""
+    """Skip the reader's items whose checkpoints cannot be read, e.g. because a rollback replaced them.
+
+    `positions` are the indices to check in the producer's list of checkpoints. A running item is stopped first.
+    """
     spec = reader.vertex.spec
     checkpoints = live.tasks[reader.vertex.producer].row.checkpoints
     for position in positions:

@@ -1,4 +1,8 @@
-"""Find the paths that the writers of a task's inputs claimed, where those differ from the registered paths.
+"""Find the paths under which upstream tasks claimed the artifacts that a task reads.
+
+An attempt *claims* a path to keep other attempts from overwriting it. The task that writes an artifact (the producer)
+claims the path before the runtime expands variables such as `$HOME`, but registers the artifact under the expanded
+path. A task that reads the artifact needs both forms to detect a conflict:
 
 declared            claimed by the writer (see `path_claims`)    registered
 $HOME/m-${{ x }}    $HOME/m-3                                    /home/me/m-3
@@ -26,7 +30,10 @@ _RUNTIME_VARIABLE: Final = re.compile(rf"\$\{{?({'|'.join(SAME_EVERYWHERE)})\b")
 
 
 def with_claimed_paths(live: LiveWorkflow, reader: Launch) -> tuple[Artifact, ...]:
-    """Return a launch request's inputs, noting in `claimed_as` each path that its producer wrote with a variable."""
+    """Return the input artifacts of the launch request `reader`, with `claimed_as` set where it is needed.
+
+    It is set to the path that the producer claimed, if that path contains a variable such as `$HOME`.
+    """
     paths = {artifact.path for artifact in reader.inputs}
     claimed: dict[str, str] = {}
     for name in dict.fromkeys(artifact.task for artifact in reader.inputs):
@@ -57,12 +64,15 @@ def _uses_runtime_variable(task: Task) -> bool:
         if isinstance(text, str):
             literals.append(text)
         else:
-            literals.extend(text.parts[::2])
+            literals.extend(text.parts[::2])  # The parts alternate between literal text and expressions.
     return any(_RUNTIME_VARIABLE.search(literal) for literal in literals)
 
 
 def _writer(live: LiveWorkflow, producer: LiveTask, number: int, reader: Launch) -> Launch:
-    """Return a launch request with those fields of the producer's item that determine the paths of its artifacts."""
+    """Rebuild enough of the launch request of the producer's item `number` to compute its artifact paths.
+
+    All other fields are copied from `reader`, so the result must not be launched.
+    """
     task = producer.vertex_of(number).spec
     has_expressions = producer.vertex.has_expressions
     _, _, env, _, workdir, checkpoint_path = render_task_or_role(

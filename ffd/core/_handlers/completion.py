@@ -3,6 +3,9 @@
 These handlers implement automatic retries with backoff, dependency resolution, fail-fast, `finally` tasks and workflow
 completion. To "open" a task means to create its items and make them ready to run. The handlers react to events, never
 directly to commands or reports.
+
+`work.budget` is the amount of work that the current step of the state machine may still do. `vertex.producer` is set on
+a task that runs for each checkpoint of another task, and names that other task (see `checkpoint_readers`).
 """
 
 from __future__ import annotations
@@ -77,7 +80,10 @@ def reopen_workflow(work: StepContext, event: ev.WorkflowReopened) -> None:
 
 
 def items_requeued(work: StepContext, event: ev.ItemsRequeued) -> None:
-    """Skip again the downstream tasks that another dependency still keeps from running."""
+    """Re-evaluate the downstream tasks that a manual retry has set back to `waiting`.
+
+    Such a task is skipped again if another of its dependencies can no longer be met.
+    """
     _evaluate_tasks(work, work.state.workflows[event.workflow], event.waiting)
 
 
@@ -196,7 +202,11 @@ def _item_limits(work: StepContext, project: str = "default") -> dict[str, int]:
 
 
 def attempt_ended(work: StepContext, event: ev.AttemptEnded) -> None:
-    """Decide whether a task instance is finished or must be retried, after its current attempt has ended."""
+    """Decide whether a task instance is finished or must be retried, after its current attempt has ended.
+
+    Some failures do not count against the retry limits: a preemption, a failure on a GPU model that ffd substituted for
+    the usual one, and a failure on a node that was already suspected (see `recovery`).
+    """
     attempt = event.attempt
     cause = event.cause
     located = work.state.find(attempt)
@@ -295,10 +305,11 @@ def item_ended(work: StepContext, event: ev.ItemEnded) -> None:
 
 
 def _end_task_if_complete(work: StepContext, live: LiveWorkflow, task: LiveTask) -> None:
+    """End an open task if all its items have ended and no further checkpoint can add items to it."""
     if task.left or task.row.state != "open" or awaits_checkpoints(live, task):
         return
     outcome, cause = _task_result(task)
-    if task.unmet:  # Later tasks must not take the checkpoints so far for all of them.
+    if task.unmet:  # The producer did not succeed, so this task may have seen only some of the checkpoints.
         producer = task.vertex.producer
         outcome, cause = "cancelled", Cause("need", f"{producer} did not succeed", task=producer)
     elif outcome == "succeeded":
@@ -342,8 +353,8 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
     if event.state == "failed" and not live.is_finally(event.task):
         _fail_fast(work, live, event.task)
     ended = event.task
-    end = live.tasks[event.task].outcome
-    for child, ends in live.tasks[ended].vertex.children:
+    outcome = live.tasks[event.task].outcome
+    for child, accepted_outcomes in live.tasks[ended].vertex.children:
         task = live.tasks[child]
         if task.vertex.producer:
             open_early(work, live, task)
@@ -351,7 +362,7 @@ def task_ended(work: StepContext, event: ev.TaskEnded) -> None:
         if task.vertex.awaits_all_needs:
             if not task.unfinished_needs:
                 _evaluate_task(work, live, child, task.vertex.spec.needs)
-        elif end not in ends:
+        elif outcome not in accepted_outcomes:
             _evaluate_task(work, live, child, [need for need in task.vertex.spec.needs if need.task == ended])
         elif not task.unmet:  # otherwise the task still has unmet dependencies
             _evaluate_task(work, live, child, ())
@@ -423,7 +434,7 @@ def abort_workflow(work: StepContext, event: ev.WorkflowDoomed) -> None:
     """
     live = work.state.workflows[event.workflow]
     _abort_remaining(work, live, 0, 0)
-    if event.workflow in work.state.deferred_work:
+    if event.workflow in work.state.deferred_work:  # The first batch may not have reached all running attempts.
         cause = _abort_cause(event.cause)
         active = [attempt for _, attempt, holder in work.state.allocations.of(live.tenant.path) if holder is live]
         for attempt in active[: work.state.limits.portion_count]:  # the deferred pass reaches the others soon
@@ -478,6 +489,7 @@ def _abort_cause(cause: Cause) -> Cause:
 
 
 def _stop_item(work: StepContext, attempt: AttemptId, item: Item, cause: Cause) -> None:
+    """Cancel an item that is waiting to run, or stop its attempt if it is launching or running."""
     if item.state in ("ready", "backoff"):
         work.emit(ev.ItemEnded(attempt, "cancelled", cause))
     elif item.state in ("launching", "running"):

@@ -1,6 +1,9 @@
 """Handle commands on an existing workflow: cancel, suspend, resume, approve, retry and set priority.
 
 Each handler responds with `Done` or with an error. A rejected command changes nothing.
+
+A workflow's *round* increases each time it is retried after it has ended. A command with `if_round` applies only to
+that round. `Retry.mended` is the updated workflow file, if the user gave one.
 """
 
 from __future__ import annotations
@@ -196,7 +199,10 @@ def _requeue(work: StepContext, live: LiveWorkflow, command: Retry) -> None:
 
 
 def check_retry_fits(state: State, updated: Spec, again: Container[str]) -> None:
-    """Raise `Refusal` if the updated workflow has gang roles that can never fit. Check only the tasks in `again`."""
+    """Raise `Refusal` if a task of the updated workflow has gang roles that can never fit on the cluster.
+
+    `again` names the tasks that will still run. Other tasks are not checked.
+    """
     if refusal := refuse_roles(state, updated, again):
         raise refusal
 
@@ -268,7 +274,8 @@ def _first_items(
     later: list[str] = []
     for name, _ in partly:
         task_items = live.tasks[name].items
-        if len(task_items) > budget or live.tasks[name].vertex.producer:  # A reader may reopen without such items.
+        # A task that reads checkpoints is always left for later, because it may have no unsuccessful items.
+        if len(task_items) > budget or live.tasks[name].vertex.producer:
             later.append(name)
         else:
             budget -= len(task_items)
@@ -312,11 +319,13 @@ def answered_before(work: StepContext, command: AnyCommand, workflow: int) -> bo
 
 
 def respond_done(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
+    """Record the command's idempotency key, and respond with the workflow's current state."""
     remember_key(work, command, live)
     work.answer(Done(live.row.id, live.row.handle, live.row.state))
 
 
 def remember_key(work: StepContext, command: AnyCommand, live: LiveWorkflow) -> None:
+    """Record the command's idempotency key, if it has one, so that a repeated command has no effect."""
     scope = key_scope(command)
     if scope:
         work.emit(KeyRemembered(scope, command.payload_digest, live.row.id, work.state.key_slot_for(scope)))

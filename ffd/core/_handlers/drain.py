@@ -23,7 +23,7 @@ from ffd.core.reports import TimerFired
 
 def drain_timer_fired(work: StepContext, report: TimerFired) -> None:
     """Begin the scheduled drains that are due. Nodes with the same plan are drained together, in one pass."""
-    node = report.timer.attempt.task
+    node = report.timer.attempt.task  # A node's timer stores the node name in this field.
     marks = work.state.health.marks
     plan = work.state.health.mark(node).planned_drain
     if plan is not None and plan.at_ms <= work.now_ms:

@@ -19,6 +19,7 @@ from ffd.errors import Refusal, Unavailable
 
 
 def set_ttl(work: StepContext, command: SetTtl) -> None:
+    """Change how long a workflow is kept after it ends. Refuse a ttl that would make it expire immediately."""
     live = _load_target(work, command)
     if live is None:
         return
@@ -35,6 +36,7 @@ def set_ttl(work: StepContext, command: SetTtl) -> None:
 
 
 def remove(work: StepContext, command: Remove) -> None:
+    """Mark a finished workflow for deletion."""
     live = _load_target(work, command)
     if live is None:
         return
@@ -59,7 +61,11 @@ def unfinished_error(handle: str) -> Refusal:
 
 
 def _shortens(live: LiveWorkflow, command: SetTtl) -> bool:
-    """Return whether the new period is shorter than the current one for any outcome that the workflow can have."""
+    """Return whether the new ttl could make the workflow expire sooner than it would now.
+
+    Successful and unsuccessful workflows can be kept for different periods. For an unfinished workflow, compare with
+    the longer period.
+    """
     success_ms = own_period_ms(live, "succeeded") or command.success_ms or NEVER_MS
     failure_ms = own_period_ms(live, "failed") or command.failure_ms or NEVER_MS
     if live.row.state == "succeeded":
@@ -91,12 +97,14 @@ def _load_target(work: StepContext, command: SetTtl | Remove) -> LiveWorkflow | 
 
 
 def _accept(work: StepContext, live: LiveWorkflow, command: SetTtl | Remove) -> None:
+    """Respond with success, and remove the workflow from memory again if it has finished."""
     respond_done(work, command, live)
     if live.row.state in TERMINAL:
         work.emit(WorkflowForgotten(live.row.id))
 
 
 def _refuse(work: StepContext, live: LiveWorkflow, refusal: Refusal) -> None:
+    """Respond with the error, and remove the workflow from memory again if it has finished."""
     work.answer(refusal)
     if live.row.state in TERMINAL:
         work.state.unload_workflow(live.row.id)

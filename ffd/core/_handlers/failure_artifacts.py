@@ -64,10 +64,11 @@ def would_retry(state: State, attempt: AttemptId) -> bool:
 
 
 def completed_cause(attempt: Attempt, cause: Cause | None) -> Cause | None:
-    """Complete the failure that `program_failed` recorded with `cause`, the later exit of the same replica.
+    """Combine the failure that `program_failed` recorded with `cause`, which describes a replica's later exit.
 
-    An exit with the same status replaces the failure, because it can add details, such as that memory ran out. An exit
-    with another status describes the artifact upload, so only its log is used. Return None for any other replica.
+    If both have the same exit status, return `cause`, because it can add details, such as that memory ran out. A
+    different status comes from the artifact upload, so return the recorded failure with the log tail of `cause`. Return
+    None unless both are failures of the same replica.
     """
     known = attempt.stop_cause
     if known is None or cause is None or known.kind != "error" or known.rank != cause.rank:
@@ -78,6 +79,7 @@ def completed_cause(attempt: Attempt, cause: Cause | None) -> Cause | None:
 
 
 def _shell_status(cause: Cause) -> int:
+    """Return the exit status as a shell reports it: the exit code, or 128 plus the signal number."""
     return 128 + cause.signal if cause.signal else cause.exit_code
 
 

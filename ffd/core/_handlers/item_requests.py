@@ -40,7 +40,7 @@ def prepare_items(work: StepContext, live: LiveWorkflow, left: DeferredWork) -> 
     if spec.request_fields:
         batch = numbers[: work.budget] if is_cached else numbers
         count = _compute_requests(work, live, name, batch)
-        if count < len(numbers):
+        if count < len(numbers):  # Split the entry, so that only the items with computed requests continue below.
             left.cache_lookups[0] = (name, numbers[count:])
             left.cache_lookups.appendleft((name, numbers[:count]))
         if is_cached:
@@ -75,9 +75,9 @@ def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers:
 
     requests = list(task.row.requests)
     known: dict[tuple[int, int, bytes], int | str] = {}  # an item's variables -> its request number or an error
-    changed: dict[int, int] = {}
+    changed: dict[int, int] = {}  # item index -> its new request number
     count = 0
-    while count < len(numbers) and (work.budget > 0 or not count):
+    while count < len(numbers) and (work.budget > 0 or not count):  # Always handle at least one item.
         number = numbers[count]
         count += 1
         if count % ITEMS_PER_WORK_UNIT == 0:
@@ -85,9 +85,9 @@ def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers:
         item = task.items[number]
         if item.state != "ready" or live.is_aborted(name):
             continue
-        position = 0
-        for step, length in used_axes:
-            position += number // step % length * step
+        position = 0  # the item's index in the matrix, as if each unused key had its first value
+        for axis_stride, length in used_axes:
+            position += number // axis_stride % length * axis_stride
         # As JSON, 1 and true differ, although Python considers them equal.
         element = msgspec.json.encode(foreach[number // stride]) if foreach else b""
         key = (item.oom_count, position, element)
@@ -104,6 +104,7 @@ def _compute_requests(work: StepContext, live: LiveWorkflow, name: str, numbers:
     if changed:
         first = min(changed)
         added = tuple(requests[len(task.row.requests) :])
+        # One byte per item, starting at the item `first`. 0 means that the item's request is unchanged.
         chosen = bytes([changed.get(number, 0) for number in range(first, max(changed) + 1)])
         work.emit(ev.RequestsComputed(live.row.id, name, added, first, chosen))
     update_feasibility(work, live, name)
@@ -119,7 +120,11 @@ def item_request(live: LiveWorkflow, name: str, number: int) -> Request:
 
 
 def _request_number(live: LiveWorkflow, name: str, number: int, requests: list[Request]) -> int | str:
-    """Return the position (from 1) of an item's request in `requests`, adding it if it is new, or an error message."""
+    """Evaluate an item's resource request, and return its position in `requests`, counting from 1.
+
+    A new request is appended to `requests`. Return an error message instead if the request is invalid or the list is
+    full.
+    """
     try:
         request = item_request(live, name, number)
     except (ExprError, InvalidScalar) as error:

@@ -2,6 +2,9 @@
 
 When a task is scheduled, `begin` evaluates the task's expressions to build its launch request. After a restart or
 failover, `recovered` repeats the outstanding effects. The runtime's reports are handled in `report_handlers`.
+
+*Staging* is the work that the task wrapper does around the program, such as fetching inputs and storing artifacts. An
+attempt *claims* the shared paths that it uses, so that no other attempt overwrites them (see `path_waits`).
 """
 
 from __future__ import annotations
@@ -65,14 +68,14 @@ def begin(work: StepContext, event: ev.ItemAdmitted) -> None:
         if message:
             work.emit(ev.AttemptEnded(event.attempt, "failed", Cause("error", message), {}))
             return
-    work.orders[event.attempt] = request
+    work.orders[event.attempt] = request  # `start` sends it when it handles the following event.
     work.emit(ev.AttemptLaunching(event.attempt))
 
 
 def start(work: StepContext, event: ev.AttemptLaunching) -> None:
     """Send the attempt's launch request, cancel the timers that limited its wait, and set its start timeout."""
     request = work.orders.pop(event.attempt)
-    if event.attempt not in work.state.path_claims.waiting:
+    if event.attempt not in work.state.path_claims.waiting:  # Otherwise, `launch_waiting` sends the request later.
         work.effect(request)
     task = _timed_task(work, event.attempt)
     if task is None:
@@ -119,7 +122,10 @@ def stop(work: StepContext, event: ev.AttemptStopping) -> None:
 
 
 def acknowledge_exit(work: StepContext, event: ev.AttemptEnded) -> None:
-    """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded."""
+    """Clear a finished attempt's timers and notify the runtime that its outcome has been recorded.
+
+    Also release its paths, launch the attempts that waited for them, and record the artifact changes that it reported.
+    """
     task = _timed_task(work, event.attempt)
     has_timers = False
     if work.state.tenancy.rules_count > 0:
@@ -222,6 +228,7 @@ def _request_for(
     )
     if files and task.volumes:
         templates = zip(files, task.files.values(), strict=True)
+        # Keep only the literal text. A template's parts alternate between literal text and expressions.
         pieces = {path: text.parts[::2] for path, text in templates if not isinstance(text, str)}
         request = replace(request, file_pieces=pieces)
     if live.dag.spec.subworkflows:
@@ -332,6 +339,7 @@ def recovered(work: StepContext, report: Recovered) -> None:
         if vertex.has_expressions or spec.env or spec.files or spec.needs or spec.role_programs:
             with contextlib.suppress(ExprError):
                 request = build_launch_request(work, attempt)
+                # `claim_paths` returns an error on a conflict. The attempt may have started, so claim them anyway.
                 if not _may_be_waiting(live, attempt) or claim_paths(work, request):
                     work.state.path_claims.hold(attempt, claims_of(request))
         _resend_effects(work, attempt, item, running, live)
@@ -372,6 +380,7 @@ def _may_be_waiting(live: LiveWorkflow, attempt: AttemptId) -> bool:
 
 
 def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
+    """Set the backoff timers of the workflow's items again after a daemon restart."""
     for name, task in live.tasks.items():
         for number, item in enumerate(task.items):
             if item.state == "backoff":
@@ -381,6 +390,7 @@ def _wait_backoffs(work: StepContext, live: LiveWorkflow) -> None:
 
 
 def _resend_effects(work: StepContext, attempt: AttemptId, item: Item, running: Attempt, live: LiveWorkflow) -> None:
+    """Repeat the requests and timers of one active attempt after a daemon restart."""
     task = live.dag.tasks[attempt.task]
     if item.state == "launching":
         _launch_again(work, attempt, item, running, task)
@@ -412,6 +422,7 @@ def _launch_again(work: StepContext, attempt: AttemptId, item: Item, running: At
 
 
 def _workflow_timer(work: StepContext, live: LiveWorkflow) -> None:
+    """Set the timer for the workflow's own timeout, if it has one."""
     if live.dag.spec.timeout_ms:
         timer = Timer("workflow", AttemptId(live.row.id, "", -1, 0))
         _set_timer(work, timer, live.row.started_at_ms, live.dag.spec.timeout_ms)

@@ -15,6 +15,7 @@ from ffd.core.model import CANCELLATION_CAUSES, Attempt, Item
 
 
 def progress_unsaved(work: StepContext, report: reports._ProgressUnsaved) -> None:
+    """Add the warning to the attempt, unless it is being cancelled or its item has a checkpoint from the SDK."""
     work.answer(None)  # The wrapper waits for this before it exits.
     current = work.state.current(report.attempt)
     if current is None:

@@ -43,6 +43,7 @@ def uncordon(work: StepContext, command: Uncordon) -> None:
 
 
 def drain(work: StepContext, command: Drain) -> None:
+    """Drain the selected nodes now, or schedule the drain if `command.at_ms` is in the future."""
     names = _target_nodes(work, command, command.why)
     if names and command.at_ms and not -CLOCK_SKEW_MS <= command.at_ms - work.now_ms <= MAX_NOTICE_MS:
         problem = "is in the past" if command.at_ms < work.now_ms else "is more than 10 years away"
@@ -103,6 +104,7 @@ def _target_nodes(work: StepContext, command: OfNodes, why: str = "") -> tuple[s
 
 
 def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
+    """Record the idempotency key and respond. If `names` is empty, `_target_nodes` has already responded."""
     if not names:
         return
     scope = key_scope(command)
@@ -112,6 +114,7 @@ def _done(work: StepContext, command: OfNodes, names: tuple[str, ...]) -> None:
 
 
 def _response(work: StepContext, command: OfNodes, names: tuple[str, ...], is_again: bool = False) -> NodesMarked:
+    """Build the response to a node command. `is_again` means that the command is a duplicate."""
     nodes = frozenset(names)
     stopping = 0
     for _, running, _ in work.state.active_attempts():
@@ -133,6 +136,7 @@ def node_failed(work: StepContext, event: ev.NodeFailed) -> None:
 
 
 def watch_quarantine(work: StepContext, event: ev.NodeQuarantined) -> None:
+    """Set the timer that ends the quarantine of a node or of some of its GPUs."""
     if event.gpus:
         set_node_timer(work, event.node)
         return

@@ -23,7 +23,7 @@ def nvlink_unavailable(work: StepContext, report: reports._NvlinkUnavailable) ->
 
 
 def nvlink_warning(attempt: Attempt) -> dict[str, str]:
-    """Return the attempt's warning as an entry of `Item.warnings`, or nothing."""
+    """Return a dict with only the attempt's NVLink warning, or an empty dict if it has no such warning."""
     if attempt.warnings and NO_NVLINK in attempt.warnings:
         return {NO_NVLINK: attempt.warnings[NO_NVLINK]}
     return {}

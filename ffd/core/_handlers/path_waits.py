@@ -15,7 +15,11 @@ from ffd.core.model import CANCELLATION_CAUSES, AttemptId, Cause
 
 
 def claim_paths(work: StepContext, request: effects.Launch) -> str:
-    """Give an attempt its paths, or make it wait for them. Return an error message if it can do neither."""
+    """Reserve the shared paths that a launch request uses. Return an error message on a conflict, or else "".
+
+    If every conflicting attempt has ended or is being cancelled, add the request to `path_claims.waiting` and return
+    "". The caller must not send a waiting request.
+    """
     paths = work.state.path_claims
     claims = claims_of(request)
     if not paths.conflict(claims):

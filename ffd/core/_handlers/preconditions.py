@@ -39,7 +39,10 @@ def refuse_reuse(state: State, command: Command, scope: str) -> Refusal | None:
 
 
 def refuse_other_round(row: Workflow, if_round: int) -> Refusal | None:
-    """Return a conflict error if a command is meant for another round than the workflow's. 0 stands for any round."""
+    """Return a conflict error unless `if_round` is the workflow's current round, or 0 for any round.
+
+    The round increases each time a finished workflow is retried, so this detects a command that is out of date.
+    """
     if if_round in (0, row.round):
         return None
     if if_round < row.round:

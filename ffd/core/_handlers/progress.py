@@ -15,7 +15,10 @@ from ffd.core.spec import Task
 
 
 def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> None:
-    """Count a new file as progress, unless the program reports its checkpoints itself or has already failed."""
+    """Count a checkpoint file that the task wrapper has found as progress.
+
+    Ignore the file if the program reports its checkpoints through the SDK, or if the attempt is not running.
+    """
     work.answer(None)
     current = work.state.current(report.attempt)
     if current is None:
@@ -26,7 +29,10 @@ def checkpoint_found(work: StepContext, report: reports._CheckpointFound) -> Non
 
 
 def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
-    """Count a reported checkpoint as progress, unless a new attempt only repeats the one that it was given."""
+    """Count a checkpoint that the program reported through the SDK as progress.
+
+    A value equal to the checkpoint that the attempt resumed from counts only after it has run for `PROGRESS_MS`.
+    """
     current = work.state.current(event.attempt)
     now_ms = work.state.now_ms
     assert current is not None
@@ -37,7 +43,11 @@ def checkpoint_saved(work: StepContext, event: ev.CheckpointSaved) -> None:
 
 
 def _record_save(work: StepContext, attempt_id: AttemptId, attempt: Attempt, at_ms: int) -> None:
-    """Record a checkpoint's time. A gang's first save also counts against the nodes on which it failed before."""
+    """Record that the attempt saved a checkpoint at `at_ms`.
+
+    The first checkpoint of a multi-node attempt shows that the program works. The item's earlier failures may then be
+    the fault of their nodes, so consider these nodes for quarantine.
+    """
     last_at_ms = attempt.saves.last_at_ms if attempt.saves else 0
     if at_ms <= last_at_ms:
         return

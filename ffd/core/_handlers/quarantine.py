@@ -2,6 +2,9 @@
 
 `_cluster.failure_history` says which failures count and which hardware they point to. `_cluster.node_health` has the
 states and durations of a quarantine.
+
+Hardware in quarantine (the state `closed`) gets no new work. Afterwards, it is on *probation*: one success clears it,
+and one failure quarantines it again. A node's *mark* is its health record.
 """
 
 from __future__ import annotations
@@ -21,7 +24,10 @@ from ffd.core.reports import TimerFired
 def review_hardware(
     work: StepContext, attempt_id: AttemptId, attempt: Attempt, outcome: Outcome, cause: Cause | None
 ) -> None:
-    """Review the node on which an attempt has failed or, after a success, the nodes on which its item failed before.
+    """Consider nodes for quarantine after an attempt has ended.
+
+    After a failure, check the node that failed. After a success, check the nodes on which the item failed before,
+    because the success suggests that the program was not at fault.
 
     A success also ends the probation of the attempt's GPUs.
     """
@@ -78,9 +84,10 @@ def _find_culprit(state: State, node: str, now_ms: int) -> Culprit | None:
 
 
 def _is_working_again(state: State, node: str, found: Culprit) -> bool:
-    """Return whether an attempt has started on the hardware since its last ordinary failure, and is still running.
+    """Return whether an attempt has started on the blamed hardware since its last failure, and is still running.
 
-    After a brief outage of a shared service, retries succeed on other nodes although no node was at fault.
+    This prevents a quarantine after a brief outage of a shared service, when retries succeed on other nodes although no
+    node was at fault. Always return False if the last failure was a lost node or a GPU error.
     """
     last = found.failures[-1]
     if last.kind in HARDWARE_CAUSES:
@@ -97,7 +104,10 @@ def _is_working_again(state: State, node: str, found: Culprit) -> bool:
 
 
 def _is_within_gpu_limit(state: State, node: str, gpus: tuple[int, ...]) -> bool:
-    """Return whether at most `quarantine_nodes_percent` of all GPUs would be in quarantine after this one begins."""
+    """Return whether quarantining `gpus` leaves at most `quarantine_nodes_percent` of all GPUs in quarantine.
+
+    An empty `gpus` stands for the whole node.
+    """
     total = closed = 0
     for other in state.nodes:
         mark = state.health.mark(other.name)
@@ -133,8 +143,9 @@ def set_node_timer(work: StepContext, node: str) -> None:
 
 
 def node_timer_fired(work: StepContext, report: TimerFired) -> None:
+    """Put the GPUs whose quarantine is over on probation, and let the scheduler reconsider the pending items."""
     state = work.state
-    node = report.timer.attempt.task
+    node = report.timer.attempt.task  # A node's timer stores the node name in this field.
     mark = state.health.mark(node)
     due = tuple(gpu for gpu in mark.quarantined_gpus if _gpu_end_at_ms(work, mark.gpus[gpu].until_at_ms) <= work.now_ms)
     if due:

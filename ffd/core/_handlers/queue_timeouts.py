@@ -87,9 +87,9 @@ def mark_queued_items(work: StepContext) -> None:
     instances that started immediately need no event.
     """
     state = work.state
-    turns = state.slot_grants
+    grants = state.slot_grants
     state.slot_grants = []
-    for workflow, name, numbers in turns:
+    for workflow, name, numbers in grants:
         live = state.workflows.get(workflow)
         if live is None:
             continue
@@ -162,6 +162,7 @@ def recheck_feasibility(work: StepContext, cause: object) -> None:
 
 
 def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
+    """Record the runtime's quotas and the nodes that it can add. If these nodes changed, recheck which tasks fit."""
     capacity = work.state.capacity
     capacity.runtime_quotas = report.quotas
     if (capacity.pools, capacity.spare_nodes) != (report.pools, report.spare_nodes):
@@ -173,6 +174,7 @@ def node_pools_reported(work: StepContext, report: NodePoolsReported) -> None:
 
 
 def batch_pools_reported(work: StepContext, report: _BatchPoolsReported) -> None:
+    """Record the node pools of a batch system such as Slurm. If they changed, recheck which tasks can ever fit."""
     capacity = work.state.capacity
     capacity.batch_note = report.note
     if capacity.batch_pools != report.pools:
@@ -192,7 +194,10 @@ def check_workflow_feasibility(work: StepContext, live: LiveWorkflow) -> None:
 
 
 def update_feasibility(work: StepContext, live: LiveWorkflow, name: str) -> None:
-    """Exempt work that can never be scheduled from `max_parallel`. Check each per-item request separately."""
+    """Record whether a task can ever be scheduled. A task that cannot is exempt from `max_parallel`.
+
+    If the task's items have their own resource requests, decide this for each distinct request.
+    """
     task = live.tasks[name]
     vertex = live.dag.vertices[name]
     if task.row.state != "open" or not live.dag.has_bound(name):

@@ -1,4 +1,8 @@
-"""Start and end recovery holds, with which failed gangs keep their place (see `_scheduler.recovery_holds`)."""
+"""Start and end recovery holds, which keep a failed gang's nodes for its retry (see `_scheduler.recovery_holds`).
+
+A gang's *suspect* is a node that was the first to fail in two attempts, with no progress in between. The gang tries to
+replace that node (see `_workflow.avoided_nodes`).
+"""
 
 from __future__ import annotations
 
@@ -59,7 +63,10 @@ def start_recovery(work: StepContext, attempt_id: AttemptId, item: Item, cause: 
 
 
 def is_free_retry(state: State, task: Task, item: Item, attempt: Attempt, cause: Cause) -> bool:
-    """Return whether a failure uses no retry, because the gang ran on a suspect node that another could replace."""
+    """Return whether a failure is exempt from the retry limit, because the gang had to reuse its suspect node.
+
+    The attempt must have made no progress, and the cluster must be able to run the gang without that node.
+    """
     if item.avoided is None or not has_failed_on_suspect(task, item, attempt, cause, state.now_ms):
         return False
     if progress_at_ms(item, attempt, state.policy, state.now_ms):
@@ -109,7 +116,10 @@ def _suspect_until_ms(state: State, task: Task, item: Item, delay_ms: int) -> in
 
 
 def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence[str] = ()) -> None:
-    """Let an unfinished item keep its nodes during a restart, forget its suspect, and avoid the nodes in `without`.
+    """Prepare an unfinished item for `ffd restart`, so that it can keep its nodes.
+
+    Record its current resource request, which later shows whether the nodes still suit the updated task. Also clear its
+    suspect node, and make it avoid the nodes in `without`.
 
     Call this before stopping the item, suspending its workflow or changing its definition.
     """
@@ -130,7 +140,10 @@ def hold_for_restart(work: StepContext, attempt_id: AttemptId, without: Sequence
 
 
 def review_recoveries(work: StepContext) -> None:
-    """End the holds that have expired or cannot be used, and plan the others again if anything has changed."""
+    """End the holds that have expired or cannot be used, and set the time of the next review.
+
+    Choose the nodes of the remaining holds again if a review is due, or if the capacity or the queue has changed.
+    """
     state = work.state
     queue = state.ready_queue
     for workflow, order, number in list(state.recovering):
@@ -154,7 +167,10 @@ def review_recoveries(work: StepContext) -> None:
 
 
 def update_after(work: StepContext, proposal: Proposal) -> None:
-    """Update the holds after a proposal was applied, so that the rest of the scheduling cycle sees the right ones."""
+    """End the holds that a scheduler decision (`proposal`) has overridden, and plan the remaining holds again.
+
+    Call this right after applying the proposal, so that the rest of the scheduling cycle sees the current holds.
+    """
     for attempt in proposal.ended_holds:
         work.emit(ev.RecoveryEnded(attempt, "a gang that could have preempted it needs them"))
     plan_holds(work.state)

@@ -67,11 +67,13 @@ def replica_started(work: StepContext, report: reports.ReplicaStarted) -> None:
     if not _is_active_rank(attempt, report.rank):
         return
     _correct_place(work, report.attempt, current, report.rank, report.place)
+    # A replica that the task wrapper must still set up counts as started only in `replica_set_up`.
     if not (report.precedes_setup and needs_staging(live, task)):
         _count_start(work, report.attempt, item, attempt, report.rank)
 
 
 def replica_set_up(work: StepContext, report: reports.ReplicaSetUp) -> None:
+    """Count a replica as started, now that the task wrapper has prepared its code and inputs."""
     current = work.state.current(report.attempt)
     if current is None:
         _refuse_stale(work)
@@ -143,12 +145,12 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
     gang = spec.gang
     cause = _cause_of(report, attempt, limits.tail_bytes)
     if gang.roles:
-        late: Cause | None = None
+        start_failure: Cause | None = None
         if cause is None and report.exit_code < 0:
-            late = unstarted_cause(spec, attempt, report.rank)
+            start_failure = unstarted_cause(spec, attempt, report.rank)
         spec = role_task(spec, gang.role_of(report.rank))
         tail = _truncate_tail(report.tail, limits.tail_bytes)
-        cause = late or failure_of(gang, attempt, report.rank, cause, report.at_ms, tail)
+        cause = start_failure or failure_of(gang, attempt, report.rank, cause, report.at_ms, tail)
         cause = with_unready_log(attempt, report.rank, cause, tail)
     may_leak = bool(spec.secrets) and not report.masks_secrets
     if cause is not None:
@@ -165,7 +167,7 @@ def replica_exited(work: StepContext, report: reports.ReplicaExited) -> None:
         pairs, values = split_metric_values(spec, report.outputs, report.rank, attempt.metric_values)
         outputs, errors = read_outputs(spec, pairs, attempt.outputs, limits, is_text=is_text)
         warnings = _warnings(errors)
-        if may_leak:
+        if may_leak:  # Cut off the rejected value, which may contain a secret.
             warnings = {name: text.partition(", got ")[0] for name, text in warnings.items()}
     if cause is None:
         warnings.update(report.artifact_warnings)
@@ -205,6 +207,7 @@ def _warnings(errors: Mapping[str, OutputError]) -> dict[str, str]:
 
 
 def launch_failed(work: StepContext, report: reports.LaunchFailed) -> None:
+    """Record a replica that the runtime could not start as having exited with code -1."""
     current = work.state.current(report.attempt)
     if current is None:
         _stale(work, report.attempt)
@@ -237,6 +240,9 @@ def _replica_ended(
 
     The first failure stops the rest of the gang, a later one may turn out to be the root cause (see `root_cause`), and
     the last exit ends the attempt. `outputs`, `warnings` and `values` come from the replica's output file.
+
+    `code` is the exit status, and `cause` is None unless the replica failed. `values` holds the metric values that can
+    become outputs if the attempt succeeds.
     """
     _, task, item, attempt = current
     attempt_id = report.attempt
@@ -254,11 +260,12 @@ def _replica_ended(
     if len(attempt.places) > 1:
         if outputs or warnings or values:
             work.emit(ev.OutputsSet(attempt_id, outputs, warnings or None, values or None))
+            # The attempt now holds these, so `AttemptEnded` need not repeat them.
             outputs = {}
             warnings = {}
         is_first_failure = cause is not None and attempt.stop_cause is None
         if root is None and not is_first_failure:
-            at_ms = 0
+            at_ms = 0  # Record the time only for the exit that becomes the attempt's cause.
         work.emit(ev.ReplicaEnded(attempt_id, rank, code, root, at_ms))
         if len(attempt.exited) < len(attempt.places):
             _stop_rest(work, attempt_id, item, attempt, rank, cause, spec)
@@ -272,9 +279,9 @@ def _replica_ended(
         if values:
             given = {**attempt.outputs, **outputs}
             rejected = {*warnings, *(attempt.warnings or ())}
-            taken, problems = outputs_from_metrics(spec, values, given, rejected, work.state.limits)
-            outputs = {**outputs, **taken}
-            warnings = {**warnings, **problems}
+            metric_outputs, metric_warnings = outputs_from_metrics(spec, values, given, rejected, work.state.limits)
+            outputs = {**outputs, **metric_outputs}
+            warnings = {**warnings, **metric_warnings}
         all_warnings = with_lost_progress(_all_warnings(attempt, spec, outputs, warnings), item, attempt, outcome)
         is_full_run = spec.checkpoint is None or attempt_id.attempt == 1
         work.emit(ev.AttemptEnded(attempt_id, outcome, cause, outputs, all_warnings, is_full_run, metrics, use))
@@ -431,6 +438,7 @@ def checkpoint_reported(work: StepContext, report: reports.CheckpointReported) -
 
 
 def inputs_read(work: StepContext, report: reports.InputsRead) -> None:
+    """Record that the program read its parameters and upstream outputs through the SDK, which affects its cache key."""
     current = work.state.current(report.attempt)
     if current is None:
         _refuse_stale(work)
@@ -454,9 +462,11 @@ def poked(work: StepContext, report: reports.Poke) -> None:
 
 
 def records_queued(work: StepContext, report: reports.RecordsQueued) -> None:
+    """Respond without changing the state. The daemon sends this empty input to get its records committed."""
     work.answer(None)
 
 
 def _stale(work: StepContext, attempt: AttemptId) -> None:
+    """Count a stale report of a replica's end, and tell the runtime that the attempt's outcome is already recorded."""
     work.state.stale_count += 1
     work.effect(effects.Settled(attempt))

@@ -3,8 +3,9 @@
     TaskRestarted ─► WorkflowUpdated ─► AttemptStopping ┄ grace period ┄► AttemptEnded ─► recovery hold ─► next attempt
                      (with a new file)
 
-The stop is that of a drain, so it uses no retry. The first three events share a commit, and all checks precede them. A
-refused restart therefore stops nothing, and a new leader has nothing to complete but an ordinary stop.
+The attempt is stopped as if it were preempted, so the restart does not count against the retry limit. All checks run
+before the first event, so a refused restart stops nothing. The first three events are committed together, so after a
+failover, the new leader only has to finish stopping the attempt.
 """
 
 from __future__ import annotations
@@ -142,7 +143,7 @@ def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: Res
             expansions=diff.dag.computed.expansions,
         )
     )
-    work.contents.clear()
+    work.contents.clear()  # The cached contents of `files` were rendered from the old definition.
     check_workflow_feasibility(work, live)
     watch_all(work, live)
 
@@ -151,6 +152,7 @@ def _update(work: StepContext, live: LiveWorkflow, command: Restart, review: Res
 
 
 def _only_active_task(live: LiveWorkflow) -> str:
+    """Return the name of the only task that is queued or running. Raise `Refusal` if there are none or several."""
     names = [name for name, task in live.tasks.items() if task.row.state == "open"]
     if not names:
         raise Refusal(f"{live.handle} has no running task", code="conflict", hint=f"run `ffd why {live.handle}`")
@@ -161,7 +163,11 @@ def _only_active_task(live: LiveWorkflow) -> str:
 
 
 def _select_items(live: LiveWorkflow, command: Restart) -> Items:
-    """Return the items to restart: those that have had an attempt and will have another. Raise `Refusal` if none do."""
+    """Return the selected items that have had an attempt and have not ended. A `command.item` of -1 selects all.
+
+    Raise `Refusal` if the task cannot be restarted now. The result is empty only when the command updates a task that
+    reads another task's checkpoints, because such a task can be idle between two checkpoints.
+    """
     name = command.task
     handle = live.handle
     if name not in live.tasks:
@@ -212,7 +218,8 @@ def _check_update(state: State, live: LiveWorkflow, command: Restart, review: Re
             )
     unfinished = [name for name, task in live.tasks.items() if task.row.state not in TERMINAL]
     check_retry_fits(state, review.diff.dag.spec, frozenset(unfinished))
-    # A new leader must be able to repeat a launch request exactly, and a pending cache hit belongs to the old key.
+    # Refuse while another task is launching, because a new leader must be able to rebuild the same launch request.
+    # Also refuse while a cached result is being verified, because it was found with the old definition's cache key.
     starting = [name for name, _ in live.artifact_checks]
     for name in unfinished:
         if name != command.task and any(item.state == "launching" for item in live.tasks[name].items):
@@ -270,6 +277,7 @@ def _update_warnings(old: Task, new: Task) -> Iterator[str]:
 
 
 def _warnings(work: StepContext, live: LiveWorkflow, command: Restart, items: Items) -> Iterator[str]:
+    """Yield warnings about what the user may not expect of this restart, such as starting over without a checkpoint."""
     name = command.task
     attempts = [item.live for item in items.values() if item.live is not None]
     if live.dag.tasks[name].checkpoint is None and all(item.checkpoint is None for item in items.values()):

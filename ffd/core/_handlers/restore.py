@@ -32,7 +32,7 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
     if report.store_id and state.store_identity is None:
         work.emit(ev.StoreIdentified(report.store_id, state.next_workflow))
     active = list(state.active_attempts())
-    held = set(report.held)
+    known_to_runtime = set(report.held)
     next_workflow = max(state.next_workflow, report.next_workflow)
     run_number = max(report.run_number, state.first_number - 1, *state.numbers.values())
     attempt_number = max(report.attempt_number, state.attempt_floor, *[each.attempt for each, _, _ in active], 0)
@@ -48,11 +48,12 @@ def commits_lost(work: StepContext, report: _CommitsLost) -> None:
     for attempt, running, live in active:
         if running.stop_cause is not None:
             continue
-        if attempt not in held:
+        if attempt not in known_to_runtime:
             work.emit(ev.AttemptEnded(attempt, "failed", RESTORED, {}))
         elif running.outputs:  # a lost commit may have had newer values
             work.emit(ev.AttemptStopping(attempt, RESTORED, work.stop_grace_ms(live.dag.tasks[attempt.task])))
 
 
 def _next_block(highest: int) -> int:
+    """Return the first multiple of `BLOCK_COUNT` above `highest` plus the margin, e.g. 1000 for 7 and 2000 for 600."""
     return ((highest + MARGIN_COUNT) // BLOCK_COUNT + 1) * BLOCK_COUNT

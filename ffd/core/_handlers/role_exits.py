@@ -8,6 +8,8 @@
 
 Only the first replica of a role with `launcher: mpi` or `ray` runs the program. The others are stopped with the
 services. All of this follows from the stored attempt, so it holds across a daemon restart.
+
+A *service* is a gang role that only supports the other roles, and runs until ffd stops it.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ def failure_of(gang: Gang, attempt: Attempt, rank: int, cause: Cause | None, at_
     stop = attempt.stop_cause
     if role is None or (role.is_service and stop is not None and stop.kind == "leader-done"):
         return None
+    # Reports can arrive out of order, so this exit may have happened before the failure that stopped the gang.
     precedes_stop = stop is None or 0 < at_ms < attempt.failed_at_ms
     if cause is None and role.is_service and precedes_stop:
         message = "the service exited with code 0 while the task still needed it"
