@@ -154,7 +154,10 @@ class Engine(Protocol):
         ...
 
     def has_retention_policy(self) -> bool:
-        """Return whether runs without a `ttl` expire, or the operator has explicitly chosen to keep them forever."""
+        """Return whether a retention policy exists for runs without a `ttl`.
+
+        It exists if such runs expire, or if the settings explicitly say to keep them forever.
+        """
         ...
 
     async def disk_usage(self, project: str = "", workflow: int = 0) -> DiskUsage:
@@ -162,7 +165,10 @@ class Engine(Protocol):
         ...
 
     async def plan_removal(self, workflow: int, may_use: Callable[[str], bool]) -> Removal:
-        """Report what would remain if a workflow were deleted. `may_use` says which projects the caller can see."""
+        """Preview the deletion of a workflow: report what would remain, such as files that other runs use.
+
+        `may_use(project)` returns whether the caller can see that project.
+        """
 
     async def finish_removal(self, plan: Removal, may_use: Callable[[str], bool]) -> Removal:
         """Run the retention job after a `Remove` command, and report what happened to the workflow."""

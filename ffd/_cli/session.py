@@ -111,16 +111,20 @@ class Session:
         return run_async(lambda: routing.send(self, work, lambda: routing.read_saved_state(self, work, saved_notice)))
 
     def change(self, work: Callable[[Client], Awaitable[T]], may_create: bool = False) -> T:
-        """Call `work` with a client. If no daemon is running, use one that starts no tasks.
+        """Call `work` with a client, for a command that changes state.
 
-        That requires a saved state, unless `may_create` is set.
+        If no daemon is running, start a maintenance daemon, which saves the change but starts no tasks. The state
+        directory must then contain a database already, unless `may_create` is set.
         """
         from ffd._cli.lifecycle import routing
 
         return run_async(lambda: routing.send(self, work, lambda: routing.change_saved_state(self, work, may_create)))
 
     def browse(self, work: Callable[[Client, contexts.Config], Awaitable[T]]) -> T:
-        """Call `work` with a client and its configuration, which show the saved state whenever no daemon runs."""
+        """Call `work` with a client and its configuration, for a long-running viewer such as `ffd tui`.
+
+        The client talks to the daemon while one is running, and reads the saved state at other times.
+        """
         from ffd._cli.lifecycle import routing
 
         return run_async(lambda: routing.browse(self, work))

@@ -45,7 +45,7 @@ class BlobSpace:
         self._is_full.set()
 
     async def run(self) -> None:
-        """Clear each problem when it has passed, until cancelled."""
+        """After an upload did not fit, poll the free space until `problem` can be cleared. Repeat until cancelled."""
         while await self._is_full.wait():
             await self._deps.clock.sleep_ms(POLL_MS)
             with suppress(FfdError):

@@ -105,7 +105,10 @@ async def run(settings: Settings) -> int:
 
 @asynccontextmanager
 async def serving(settings: Settings, lifetime: Lifetime) -> AsyncIterator[Running]:
-    """Set up this process for a daemon, and run one during the block. Only a lasting daemon runs schedules."""
+    """Set up this process for a daemon, and run the daemon during the block.
+
+    Schedules run only if `lifetime` is "lasting", which means that the daemon runs until someone stops it.
+    """
     faulthandler.enable()
     slow_imports.preload()
     tune()

@@ -62,7 +62,10 @@ class LeaseGuard:
         return f"cannot renew the leader lease in time: {reason}" if reason else ""
 
     def own_pause(self) -> str:
-        """Return `OWN_PAUSE` if the renewal is late and the daemon did not run for most of the time, or else ""."""
+        """Return the message `OWN_PAUSE` if the lease expired because this process was paused, or else "".
+
+        A pause counts as the cause if it took at least half of the time since the last renewal.
+        """
         if self._paused_ms is None or self.is_valid():
             return ""
         if self._paused_ms(self._renewed_at_ms) < self._age_ms() / 2:

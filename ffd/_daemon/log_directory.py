@@ -33,7 +33,10 @@ class LogDirectory:
         return []
 
     async def _probe(self, logs: FileLogs) -> None:
-        """Use the directory regularly, so that a hang shows while no task prints. NFS does not cache `statvfs`."""
+        """Access the directory regularly, to detect a hang even while no task writes logs.
+
+        The probe calls `statvfs`, because NFS sends that call to the server instead of answering from its cache.
+        """
         while True:
             await self._deps.clock.sleep_ms(POLL_MS)
             try:

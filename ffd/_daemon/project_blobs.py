@@ -254,7 +254,10 @@ class StoredProjectBlobs:
         return StoragePage(project, count, size, unused_size, self._quota_bytes)
 
     async def free_quota(self, project: str, wanted_bytes: int) -> int | None:
-        """Return what is left of a project's quota, or None if there is no quota."""
+        """Return the bytes left in a project's quota, or None if there is no quota.
+
+        `wanted_bytes` is the size of the planned upload. If it does not seem to fit, an old usage count is refreshed.
+        """
         if not self._quota_bytes:
             return None
         async with self._counting:
@@ -332,9 +335,9 @@ class StoredProjectBlobs:
             self._stored_bytes.pop(outdated, None)
 
     async def _count(self, project: str, size: int) -> int:
-        """Return a project's stored bytes, without the bytes that its upload grants already cover.
+        """Return a project's stored bytes, except those already counted as quota reserved for uploads (grants).
 
-        The result is cached. It is counted again if it is old and leaves no room for `size` more bytes.
+        The result is cached. The blobs are counted again if the result is old and leaves no room for `size` more bytes.
         """
         quota = self._quota_bytes
         now_ms = self._deps.clock.wall_ms()

@@ -1,6 +1,10 @@
 """Handle submissions: check the request, resolve its parameters and send a `Submit` command to the engine.
 
 `submission_compiler` compiles the workflow file.
+
+A spec is the compiled definition of a workflow. In this module, `code` is the digest of a code snapshot, or "" for
+none. A dry run can send `PENDING_CODE` for a snapshot that it has not uploaded. `base_dir` is the directory from which
+the user submits.
 """
 
 from __future__ import annotations
@@ -96,6 +100,7 @@ class Submitter:
         params = resolve_params(compiled.spec, _submitted_params(compiled.spec, submission))
         project = access.check_project(submitted_project(submission, compiled.spec))
         secret_warnings = await self._check_policy(access, compiled, project)
+        # A workflow can use code (`has_code`) without an uploaded snapshot (`has_snapshot`), but only in a dry run.
         has_code = bool(submission.code) or compiled.spec.code is not None
         if has_code and not submission.code and not submission.dry_run:
             raise missing_snapshot_error()
@@ -113,6 +118,7 @@ class Submitter:
         # Examine the tasks' files, which are in a code snapshot, in the submit directory, or nowhere.
         digests: dict[str, str] = {}
         modules: tuple[str, ...] = ()
+        # Requirements files cannot be read from a snapshot that has not been uploaded yet.
         if compiled.has_python and (has_snapshot or not has_code):
             compiled = await self._with_python_files(access, compiled, project, submission.code)
         if has_snapshot:
@@ -136,6 +142,7 @@ class Submitter:
         if compiled.staging.has_roles:  # The core checks this too, but never sees a dry run or a new schedule.
             await access.engine.check_fit(command)
         if submission.dry_run:
+            # Tell the client which files belong in the snapshot.
             code = code_request(compiled.spec, self._limits) if has_code else None
             return msgspec.structs.replace(result, code=code), None
         return result, command
@@ -151,12 +158,13 @@ class Submitter:
         """
         self._check(submission)
         await inherited_env.check_workflow(access, await access.locate(ref, project, to_change=True))
+        # New values override the existing parameters, whether they are typed (`params`) or text (`params_text`).
         existing = await access.non_default_params(ref, project)
         existing = {name: value for name, value in existing.items() if name not in submission.params_text}
-        owner = await access.project_of(ref, project)
-        merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=owner)
+        run_project = await access.project_of(ref, project)
+        merged = msgspec.structs.replace(submission, params={**existing, **submission.params}, project=run_project)
         compiled = await self._compiler.compile(merged, access.team)
-        warnings = await self._check_policy(access, compiled, owner)
+        warnings = await self._check_policy(access, compiled, run_project)
         params = _submitted_params(compiled.spec, submission)
         warnings += number_warnings(compiled.spec, submission.params_text)
         warnings += subject_warnings(self._auth, compiled.approvers)
@@ -165,16 +173,19 @@ class Submitter:
         if not code and compiled.spec.code is not None:
             raise missing_snapshot_error()
         if not code:
+            # No new snapshot was sent, so the workflow keeps its current snapshot, if it has one.
             page = await access.workflow(ref, project)
             if page.code:
                 code, commit = page.code, page.code_commit
                 warnings += (SAME_CODE_WARNING,)
         if compiled.has_python:
-            compiled = await self._with_python_files(access, compiled, owner, code)
+            compiled = await self._with_python_files(access, compiled, run_project, code)
         digests: dict[str, str] = {}
         if code:
-            digests = await self._snapshots.digests(access.engine, owner, code, compiled.cache_files)
-        warnings += await check_staging(access.engine, self._capabilities, compiled.staging, owner, params, bool(code))
+            digests = await self._snapshots.digests(access.engine, run_project, code, compiled.cache_files)
+        warnings += await check_staging(
+            access.engine, self._capabilities, compiled.staging, run_project, params, bool(code)
+        )
         compiled = await self._with_image_ids(compiled)
         return Change(compiled.spec, params, warnings, code, commit, digests)
 
@@ -199,6 +210,7 @@ class Submitter:
         return Change(spec, code=submission.code, code_commit=submission.code_commit, file_digests=digests)
 
     async def _with_image_ids(self, compiled: CompiledFile) -> CompiledFile:
+        """Add the IDs of container images to the spec, if the runtime can identify images."""
         identify = self._capabilities.identify_image
         if identify is None:
             return compiled
@@ -207,7 +219,10 @@ class Submitter:
     async def _script_warnings(
         self, access: Access, compiled: CompiledFile, project: str, code: str, base_dir: str
     ) -> tuple[str, ...]:
-        """Check the tasks' job scripts. The daemon reads files on its machine only for its own user."""
+        """Return warnings about the tasks' job scripts, which are inline, in the snapshot or in `base_dir`.
+
+        Files on the daemon's machine are read only if the caller is the user who runs the daemon.
+        """
         scripts = compiled.scripts
         warnings = scripts.inline
         if not scripts.paths:
@@ -227,7 +242,7 @@ class Submitter:
         return warnings
 
     async def _with_python_files(self, access: Access, compiled: CompiledFile, project: str, code: str) -> CompiledFile:
-        """Add the files of the snapshot `code`, if any, that the workflow's Python requirements refer to."""
+        """Add to the spec the files that its Python requirements refer to, reading them from the snapshot `code`."""
         from ffd._api.submit.python_files import with_python_files  # imported lazily because it loads the SDK
 
         def complete(snapshot: Archive | None) -> CompiledFile:
@@ -261,6 +276,7 @@ class Submitter:
         if compiled.inherits_env:
             inherited_env.require_daemon_user(access, project)
         try:
+            # Secrets are left out here, because `check_secrets` checks them below.
             tenant_policy.check(
                 msgspec.structs.replace(compiled.asked, secrets=frozenset()), project, self._capabilities
             )
@@ -306,6 +322,8 @@ class Submitter:
 
         All submissions are validated first and then queued together, in order, so that they can share a commit. Raises
         `Refusal` (`limit`) if the batch has too many entries.
+
+        An entry of `submissions` that is already an error is returned unchanged, in the same position.
         """
         if len(submissions) > self._limits.submits_count:
             raise limit_exceeded(
@@ -336,6 +354,7 @@ class Submitter:
     async def _submit_into(
         self, access: Access, command: Submit, results: list[SubmitResult | FfdError], index: int
     ) -> None:
+        """Send one command of a batch, and replace the prepared `results[index]` with the final result or the error."""
         prepared = results[index]
         assert isinstance(prepared, SubmitResult)
         try:
@@ -389,7 +408,9 @@ async def _build_command(
 
 
 def _with_spec(compiled: CompiledFile, spec: Spec) -> CompiledFile:
+    """Return a copy of `compiled` with a new spec, and with its digest, encoding and `cache.files` paths updated."""
     row = msgspec.msgpack.encode(spec)
+    # An empty `compiled.row` stays empty, because the encoded form of a small spec is not kept.
     changes = {"spec": spec, "spec_digest": sha256(row).hexdigest(), "row": compiled.row and row}
     return msgspec.structs.replace(compiled, cache_files=cache_file_paths(spec), **changes)
 
@@ -404,6 +425,7 @@ def _submitted_params(spec: Spec, submission: Submission) -> dict[str, Any]:
     declared = tuple(param for param in spec.params if param.name in submission.params_text)
     texts = {param.name: submission.params_text[param.name] for param in declared}
     typed = resolve_params(msgspec.structs.replace(spec, params=declared), texts, from_text=True)
+    # Undeclared names stay in the result as text, so that later validation can reject them.
     return {**submission.params_text, **submission.params, **typed}
 
 

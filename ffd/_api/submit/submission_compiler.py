@@ -45,6 +45,8 @@ SMALL_SPEC_BYTES = 32 << 10  # a larger spec is always submitted with its encode
 
 
 class CompiledFile(msgspec.Struct, frozen=True):
+    """A compiled workflow definition (spec), with the facts about it that each submission needs to check."""
+
     spec: Spec
     spec_digest: str
     source_digest: str
@@ -67,7 +69,8 @@ class CompiledFile(msgspec.Struct, frozen=True):
 class SubmissionCompiler:
     """A server's cache of compiled workflows, and the threads and subprocesses that fill it.
 
-    Very large files have their own concurrency limit. An ordinary file therefore never waits for a very large one.
+    Very large files (over `compile_thread_bytes`) have their own concurrency limit, so smaller files never wait for
+    them.
     """
 
     def __init__(self, limits: ApiLimits, capabilities: Capabilities) -> None:
@@ -103,7 +106,7 @@ class SubmissionCompiler:
 
     @asynccontextmanager
     async def _compile_slot(self, is_huge: bool, team: str) -> AsyncIterator[None]:
-        """Wait for a turn to compile. Each team compiles one ordinary and one very large file at a time."""
+        """Wait for a turn to compile. Each team can compile one very large file and one smaller file at a time."""
         lock = self._team_locks.get((is_huge, team))
         if lock is None:
             lock = self._team_locks[is_huge, team] = anyio.Lock()
@@ -111,6 +114,10 @@ class SubmissionCompiler:
             yield
 
     def _cache_get(self, submission: Submission, digest: str) -> CompiledFile | None:
+        """Return the cached result for a submission and mark it as recently used, or return None.
+
+        Only compiling shows whether a file depends on its parameter values, so both forms of the key are tried.
+        """
         for by_params in (False, True):
             key = _cache_key(submission, digest, by_params)
             if key in self._compiled:
@@ -134,6 +141,7 @@ class SubmissionCompiler:
 
 
 def submitted_project(submission: Submission, spec: Spec) -> str:
+    """Return the workflow's project. The request overrides the file, which overrides the client's default."""
     return submission.project or spec.project or submission.default_project or DEFAULT_PROJECT
 
 
@@ -152,6 +160,7 @@ def _cache_key(submission: Submission, source_digest: str, by_params: bool) -> t
 
 
 def source_bytes(submission: Submission) -> int:
+    """Return the total size of the workflow file and its sub-workflow files."""
     return len(submission.source) + sum(map(len, submission.documents.values()))
 
 
@@ -185,7 +194,11 @@ async def _compile_in_subprocess(submission: Submission) -> bytes:
 async def _compile_in_thread(
     submission: Submission, source_digest: str, capabilities: Capabilities, worker_output: bytes | None
 ) -> CompiledFile:
-    """Compile the workflow file in a thread, which stops early if the request is cancelled or times out."""
+    """Compile the workflow file in a thread, which stops early if the request is cancelled or times out.
+
+    If a subprocess has already compiled the file, pass its result as `worker_output`. The thread then decodes that
+    result and builds the cache entry.
+    """
     has_ended = False
 
     def checkpoint() -> None:
@@ -210,6 +223,8 @@ def _compile(
     checkpoint: Callable[[], None] | None = None,
 ) -> CompiledFile:
     """Compile a submission and build its entry for the cache of compiled workflows.
+
+    The compiled spec is adjusted to the runtime and the project, and is encoded again only if that changes it.
 
     Args:
         worker_output: The result from a compiler subprocess. If given, it is decoded instead of compiling again.
@@ -239,20 +254,21 @@ def _compile(
         row = result.row
     if spec is None:
         raise DocumentRefusal(faults, submission.filename)
-    needed_files = local_files(spec, capabilities.runs_images)  # A default template does not bring the user's files.
+    # Find the needed files before pod templates are applied, because a default template does not supply them.
+    needed_files = local_files(spec, capabilities.runs_images)
     project = submitted_project(submission, spec)
-    templated = tenant_policy.with_adjusted_tasks(spec, project, capabilities)
-    templated = tenant_policy.with_templates(templated, capabilities)
-    templated = tenant_policy.with_adjusted_resources(templated, project, capabilities)
-    lacking = capability_warnings(templated, capabilities) + recovery_hints(templated)
+    adjusted = tenant_policy.with_adjusted_tasks(spec, project, capabilities)
+    adjusted = tenant_policy.with_templates(adjusted, capabilities)
+    adjusted = tenant_policy.with_adjusted_resources(adjusted, project, capabilities)
+    lacking = capability_warnings(adjusted, capabilities) + recovery_hints(adjusted)
     tasks = all_role_tasks(spec.tasks + spec.finally_tasks)
     inherits_env = any(task.env.get(_INHERIT_ENV) == "1" for task in tasks)
     if inherits_env and not capabilities.inherits_env:
-        templated = without_inherit_env(templated)
+        adjusted = without_inherit_env(adjusted)
         inherits_env = False
-    if templated is not spec:
-        spec = templated
-        row = msgspec.msgpack.encode(templated)
+    if adjusted is not spec:
+        spec = adjusted
+        row = msgspec.msgpack.encode(adjusted)
     if len(row) > STORED_BYTES:
         message = (
             f"the compiled workflow takes {len(row)} bytes, but the maximum is {STORED_BYTES} (limit stored_bytes)"

@@ -108,7 +108,10 @@ def start(session: Session, /, config: str | None, **options: Any) -> None:
 
 
 def _given_flags(session: Session, options: dict[str, Any]) -> dict[str, Any]:
-    """Return the `[daemon]` settings that the options of `run` set, and point the session at their state directory."""
+    """Return the `[daemon]` settings that were given as command-line options.
+
+    As side effects, rename `state` to `state_dir` in `options`, and make the session use that state directory.
+    """
     session.flags["state"] = options["state_dir"] = options.pop("state") or ""
     return {name: value for name, value in options.items() if value}
 

@@ -147,7 +147,7 @@ def _check_quotas(session: Session, config: Config) -> list[Finding]:
 
 
 def _check_periods(settings: Settings) -> list[Finding]:
-    """Report the retention periods that apply although the settings do not state them."""
+    """Warn about each retention period that can delete runs even though it is not written in the settings."""
     from ffd._daemon.write_path.periods import PERIOD_NAMES, implied_warning, source_of, stated_periods
 
     source = source_of(settings, previous=None)

@@ -75,9 +75,10 @@ def _minimal_settings(state_dir: str, listen: tuple[str, ...], pretend: str) -> 
 
 
 def sockets_of(state_dir: str, address: str) -> tuple[str, ...]:
-    """Return `address`, and then the socket in the state directory, which tasks use.
+    """Return the addresses that a daemon listens on: `address`, then a socket in the state directory.
 
-    The default socket is in XDG_RUNTIME_DIR, which is deleted at logout. Commands then find the other one.
+    The default `address` is in XDG_RUNTIME_DIR, which is deleted at logout. The second socket survives a logout, so
+    tasks use it and commands fall back to it. It is omitted if it equals `address` or its path is too long.
     """
     lasting = state_address(state_dir)
     if lasting == address or len(os.fsencode(lasting.removeprefix("unix:"))) > SOCKET_PATH_BYTES:
@@ -88,9 +89,10 @@ def sockets_of(state_dir: str, address: str) -> tuple[str, ...]:
 def own_settings(
     state_dir: str, address: str, runtime: str, containers: bool, *, pretend: str = "", is_saved: bool = False
 ) -> Settings:
-    """Build the settings of a daemon that a command starts by itself.
+    """Build the settings of a daemon that the CLI starts automatically (temporary, background or maintenance).
 
-    With `is_saved`, Slurm's settings are those of the last daemon, whatever FFD_CONFIG says.
+    With `is_saved`, reuse the Slurm settings that the previous daemon saved, instead of reading FFD_CONFIG. See
+    `daemon` for `runtime`, `containers` and `pretend`.
     """
     from msgspec.structs import replace
 
@@ -106,10 +108,11 @@ def own_settings(
 async def daemon(
     config: Config, pretend: str, runtime: str = "local", containers: bool = False, change: Change | None = None
 ) -> AsyncIterator[None]:
-    """Run a temporary daemon during the block, and then hand its work over, however the block ends.
+    """Run a temporary daemon during the block. Then pass unfinished work to a background daemon, even after an error.
 
     `pretend` describes the GPU nodes to simulate, e.g. `16x8:H100`, or is "" for none. `runtime` is local or slurm.
-    `containers` turns on `local.containers`. `change` is that of `bootstrap.running`.
+    `containers` turns on `local.containers`. `change` can inspect or replace the daemon's dependencies before it
+    starts.
     """
     import anyio
 
@@ -145,7 +148,10 @@ def _announce(config: Config, runtime: str) -> None:
 
 
 def _hand_over(config: Config, settings: Settings, state: State) -> None:
-    """Start a background daemon if the work in `state` can advance. The temporary daemon must have stopped."""
+    """Start a background daemon if any workflow can continue without a person. Otherwise, list the unfinished ones.
+
+    Work on simulated nodes is never handed over. Call this only after the temporary daemon has stopped.
+    """
     handles = [live.handle for live in state.workflows.values()]
     if not handles:
         return

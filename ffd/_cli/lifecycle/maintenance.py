@@ -52,9 +52,10 @@ async def daemon(session: Session, check: bootstrap.Change | None = None) -> Asy
 
 
 async def refuse_other_runtime(deps: Dependencies) -> Dependencies:
-    """Raise Unavailable if the saved state has running tasks of which the local runtime has no record.
+    """Return `deps` unchanged, or raise Unavailable if the running tasks seem to belong to another runtime.
 
-    They may be pods. A local daemon could not stop them, and would declare those of all other workflows lost.
+    That is the case if the store lists running tasks, but the local runtime has no record of any. The tasks may be
+    Kubernetes pods. A local daemon could not stop them, and would wrongly mark them as lost.
     """
     settings = deps.settings.daemon
     if settings.runtime == runtime_choice.SLURM or any(Path(settings.state_dir).glob("runs/live/[0-9]*")):
@@ -103,7 +104,10 @@ def _attempts_in(term: LeaderTerm, *states: str) -> set[AttemptId]:
 
 
 async def confirm_restarts(session: Session) -> None:
-    """Name the interrupted jobs whose restart could overwrite their results, and cancel those that the user rejects."""
+    """Ask the user before restarting each interrupted job that could overwrite its own earlier results.
+
+    Cancel the job if the user declines. If prompting is not possible, print a warning and let the job restart.
+    """
     async with daemon(session) as running:
         term = running.daemon.engine.term
         if term is None:

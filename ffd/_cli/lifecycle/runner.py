@@ -50,7 +50,11 @@ def pretend_usage_error(config: Config) -> click.UsageError:
 
 
 def follows_retry(session: Session, pretend: str, containers: bool) -> bool:
-    """Return whether `ffd retry` should follow its workflow: if no daemon runs, or only a background daemon."""
+    """Return whether `ffd retry` should show the workflow's progress until it ends, instead of returning at once.
+
+    It should if the daemon is a background daemon, or if there is a saved state but no daemon. Raise a usage error if
+    --pretend or --containers cannot apply to the running daemon.
+    """
     is_background = False
     if not session.config.chosen:
         status = session.daemon_status()
@@ -65,7 +69,7 @@ def follows_retry(session: Session, pretend: str, containers: bool) -> bool:
 
 
 class _Suspended(Exception):
-    """The command left its daemon because of ctrl+z, and must find one again when it continues."""
+    """The user pressed ctrl+z, so the command disconnected. It must find or start a daemon when it is resumed."""
 
 
 class _MayRestartJobs(Exception):

@@ -24,7 +24,8 @@ POLL_S = 0.5
 async def serve_current_state(config: Config) -> AsyncIterator[Config]:
     """Yield a copy of `config` whose address leads to the daemon while one runs, and otherwise to the saved state.
 
-    The address is a symbolic link. Clients follow a change because their old server closes its connections.
+    The address is a symbolic link to the socket of the daemon or of a read-only server. When one server replaces the
+    other, the old server closes its connections, and clients reconnect through the updated link.
     """
     with tempfile.TemporaryDirectory(prefix="ffd-") as directory:
         link = f"{directory}/ffd.sock"

@@ -22,7 +22,7 @@ ERRORS = {kind.__name__: kind for kind in (Refusal, Unavailable, WrongSettings)}
 
 
 class Background(NamedTuple):
-    """The choices from which a background daemon builds the same settings as the temporary daemon before it."""
+    """The options for starting a background daemon with the same settings as the temporary daemon that it replaces."""
 
     state_dir: str
     address: str
@@ -34,7 +34,10 @@ class Background(NamedTuple):
 
 
 def last_background(state_dir: str) -> Background | None:
-    """Return the background daemon of a state directory, if any. It may have been killed."""
+    """Return the options that a background daemon recorded in the state directory, or None if there is no record.
+
+    A killed daemon leaves its record behind, so a result does not prove that the daemon is running.
+    """
     try:
         return Background(**json.loads(Path(state_dir, BACKGROUND_FILE).read_bytes()))
     except (OSError, ValueError, TypeError):

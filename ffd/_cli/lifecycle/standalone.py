@@ -1,4 +1,8 @@
-"""Run the daemons that have a process of their own: lasting and background ones."""
+"""Run the daemons that have a process of their own: lasting and background ones.
+
+A lasting daemon is started by the user and runs until it is stopped. A background daemon is started automatically to
+continue unfinished workflows, and exits when it is idle.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,10 @@ OnReady = Callable[[str], None]  # receives the daemon's address
 
 
 async def run_lasting(settings: Settings, on_ready: OnReady = lambda address: None) -> None:
-    """Run a daemon until it is stopped. It replaces a background daemon, which returns if this one cannot start."""
+    """Run a daemon until it is stopped, and call `on_ready` with its address once it has started.
+
+    A background daemon on the same database is stopped first, and is restarted if the new daemon fails to start.
+    """
     with bootstrap.cancel_on_signals(), TransitionLock(settings.daemon.state_dir) as lock:
         await lock.acquire()
         replaced = await _stop_background(settings)
@@ -48,7 +55,10 @@ async def run_lasting(settings: Settings, on_ready: OnReady = lambda address: No
 
 
 async def _stop_background(settings: Settings) -> spawn.Background | None:
-    """Stop the background daemon that has the same database, and return it. Return None if there is none."""
+    """Stop the background daemon that uses the database in `settings`.
+
+    Return the options needed to restart that daemon, or None if no daemon was stopped.
+    """
     state_dir = settings.daemon.state_dir
     background = spawn.last_background(state_dir)
     if background is None or settings.daemon.store != "sqlite":

@@ -32,7 +32,7 @@ class TransitionLock:
             await anyio.sleep(POLL_S)
 
     def acquire_shared(self) -> None:
-        """Block until no transition is in progress, and delay the next one until `release`."""
+        """Block while a daemon is being replaced or a maintenance daemon runs. Then prevent both until `release`."""
         for _ in self._failed_tries(fcntl.LOCK_SH):
             time.sleep(POLL_S)
 

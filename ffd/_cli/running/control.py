@@ -202,7 +202,11 @@ def _parse_change(change: str) -> tuple[str, str]:
 
 
 def _set_ttl(session: Session, ref: str, ttl: str, yes: bool, key: str) -> int:
-    """Set the period and print its effect. If it has already passed, continue as `ffd rm` does."""
+    """Set how long a run is kept after its end, print the effect, and return the exit code.
+
+    If the run ended more than `ttl` ago, offer to delete it now, as `ffd rm` does. `yes` skips the confirmation, and
+    `key` is the idempotency key.
+    """
     from ffd._cli.running.remove import confirm_and_remove
 
     async def work(client: Client) -> WorkflowPage:

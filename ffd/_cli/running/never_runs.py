@@ -15,10 +15,10 @@ ALTERNATIVES = "simulate GPUs with --pretend 1x8:H100, or use a cluster with --r
 
 
 async def cancel_if_too_large(client: Client, result: SubmitResult, is_one_line: bool) -> bool:
-    """Cancel a one-line job that can never start, and return whether it was cancelled.
+    """Cancel a one-line job (`ffd run -- COMMAND`) that cannot fit on this machine. Return whether it was cancelled.
 
-    A workflow file only gets advice, because its other tasks may run. A job keeps waiting if its daemon is lasting or
-    not local, because it may get other nodes, or if it waits for a quota, which a command can raise.
+    For a workflow file, only print a hint, because its other tasks may run. Do nothing if the job could start later: a
+    quota can be raised, and a daemon that the user started, or that manages a cluster, can gain nodes.
     """
     reasons = [warning.partition(NEVER_RUNS)[2] for warning in result.warnings if NEVER_RUNS in warning]
     if all(" quota " in reason for reason in reasons):

@@ -54,7 +54,10 @@ def rm(session: Session, targets: tuple[refs.Target, ...], yes: bool) -> int:
 
 
 def confirm_and_remove(session: Session, names: Sequence[str], yes: bool) -> int:
-    """Delete runs and return the exit code. If any name is refused, nothing is deleted."""
+    """List the runs, ask for confirmation unless `yes` is set, delete them, and return the exit code.
+
+    All runs are checked first. If the daemon refuses any of them in that check, nothing is deleted.
+    """
     plans = session.read(lambda client: _read_plans(client, names))
     for plan in plans:
         for line in _describe(plan):
@@ -68,7 +71,10 @@ def confirm_and_remove(session: Session, names: Sequence[str], yes: bool) -> int
 
 
 async def _read_plans(client: Client, names: Sequence[str]) -> list[Plan]:
-    """Return the plans, newest run first, so that a run goes before the older runs whose files it uses."""
+    """Fetch a preview of each run's deletion, newest run first.
+
+    A run can use the files of older runs. Deleting it first allows those files to be deleted too.
+    """
     plans = {}
     for name in names:
         removal = await client.remove(name, dry_run=True)

@@ -187,7 +187,10 @@ async def _print_ranking(code_dir: str, client: Client, page: WorkflowPage) -> N
 async def _update(
     client: Client, target: refs.Target, document: Submission | None, source: Source, code_dir: str
 ) -> Submission | None:
-    """Upload any new code, and return what --with and --code change, or None if neither is given."""
+    """Build the submission with the new workflow file (--with) or code (--code), and upload any new code.
+
+    Return None if neither option was given.
+    """
     if document is not None:
         return await with_new_snapshot(client, target, document, source, code_dir)
     if not code_dir:

@@ -75,6 +75,7 @@ class WorkflowSubmission(NamedTuple):
             report_snapshot(snapshot, is_uploaded=not self.dry_run, is_quiet=is_quiet)
             result = await client.submit_one(submission)
         warnings = result.warnings
+        # Add the warnings that need the user's files or Python environment, which only the client can inspect.
         if result.python_modules:
             from ffd.sdk._code.upload import local_module_warnings
 
@@ -87,11 +88,12 @@ class WorkflowSubmission(NamedTuple):
 
 
 def may_have_code(source: Source) -> bool:
-    """Return False if the workflow file has no `code` field, without parsing it."""
+    """Search the file's text for a `code` field, without parsing it. False is certain, but True can be wrong."""
     return _CODE_KEY.search(source.data) is not None
 
 
 def report_snapshot(snapshot: Snapshot, is_uploaded: bool = True, is_quiet: bool = False) -> None:
+    """Print a summary of a code snapshot, unless `is_quiet`, and its warnings. `is_uploaded` is False in a dry run."""
     if not is_quiet:
         text = snapshot.describe()
         if is_uploaded and not snapshot.sent_bytes:
@@ -171,6 +173,7 @@ def submit(
       ffd submit --nodes 4 --gpus 8 --launcher torchrun --checkpoint out -- train.py
     """
     workflow = None
+    # For `ffd submit -- COMMAND`, generate a workflow file. Otherwise, `job` and `workflow` are None.
     if job := parse_job(files, options, code_dir, bool(pairs or params_file)):
         from ffd._cli.running.one_line.gpu_note import note_unused_gpus
         from ffd._cli.running.one_line.results import print_next_steps, print_results
@@ -190,12 +193,14 @@ def submit(
     requests = [WorkflowSubmission(each, typed, texts, priority, key, dry_run, no_cache, code_dir) for each in sources]
 
     async def work(client: Client) -> int:
+        """Submit the workflows, follow them if --wait was given, and return the exit code."""
         results, code = await _send_all(client, session, requests, form)
         if job and results and progress != "quiet":
             await note_unused_gpus(client, job)
         follow_code = exit_codes.OK
         if wait and not dry_run:
             follow_code = await _follow_all(client, session, results, progress)
+        # A command submits one workflow, which has no handle in a dry run. Show its results, or how to get them.
         if workflow and results and results[0].handle and progress not in ("json", "quiet"):
             if wait and follow_code != exit_codes.INTERRUPTED:
                 await print_results(client, workflow, str(results[0].workflow), results[0].handle)
@@ -229,6 +234,7 @@ async def _send_all(
 
 
 def _print_result(result: SubmitResult, request: WorkflowSubmission, form: str) -> None:
+    """Print a submission's warnings to stderr, and its result in the output format `form`."""
     for warning in result.warnings:
         terminal.say(f"warning: {warning}")
     if request.dry_run and form == "text":

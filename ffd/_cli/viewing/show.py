@@ -52,7 +52,10 @@ def workflow_columns(reasons: Mapping[int, str] | None = None) -> list[Column]:
 
 
 def with_description(columns: list[Column], pages: list[WorkflowPage], form: str) -> list[Column]:
-    """Append the descriptions, if there are any. On a terminal, they share the remaining width with WHY."""
+    """Return `columns` with a DESCRIPTION column added, if any workflow has a description.
+
+    On a terminal, the DESCRIPTION and WHY columns are shortened to fit the width that the other columns leave.
+    """
     if not any(page.description for page in pages):
         return columns
     description = Column("DESCRIPTION", lambda page: page.description)

@@ -47,10 +47,10 @@ def expiry_warnings(settings: DaemonSettings, now_s: float) -> tuple[str, ...]:
 
 
 def _expiry_dates(settings: DaemonSettings) -> dict[str, datetime]:
-    """Return when the files `tls_cert` and `tls_ca` stop working, by path.
+    """Map the paths of `tls_cert` and `tls_ca` to the times at which those files expire.
 
-    A chain needs all of its certificates. A CA file needs only one issuer of the chain, and may also hold old or
-    unrelated CAs. If it has no such issuer, as behind a proxy, any of its CAs may be the one in use.
+    `tls_cert` is a chain, which expires as soon as any of its certificates does. `tls_ca` expires with the last of its
+    CAs that issued a certificate of the chain. If none of them did, as behind a proxy, all of its CAs count.
     """
     chain = _read_certificates(settings.tls_cert)
     authorities = _read_certificates(settings.tls_ca)
@@ -65,7 +65,7 @@ def _expiry_dates(settings: DaemonSettings) -> dict[str, datetime]:
 
 
 def _read_certificates(path: str) -> list[Certificate]:
-    """Return the certificates in a PEM file. An unusable file has none, and its error is reported elsewhere."""
+    """Return the certificates in a PEM file, or an empty list if the file is unreadable or invalid."""
     if not path:
         return []
     from cryptography import x509  # a slow import

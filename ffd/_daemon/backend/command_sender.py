@@ -46,7 +46,7 @@ MAX_INLINE_ROWS = 500  # a retry loads a finished workflow in a thread if it has
 
 
 class CommandSender:
-    """The path of all commands from the API to the inbox.
+    """The sender that passes each API command to the inbox, which is the core's input queue.
 
     Attributes:
         sweeping: The lock that is held while a finished workflow is changed or deleted.

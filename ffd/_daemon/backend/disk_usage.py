@@ -81,7 +81,7 @@ class DiskMeter:
         return []
 
     def _measure(self, runs: Sequence[RunFiles], deadline_s: float) -> list[RunFiles]:
-        """Return the runs that were reached before the deadline, with their sizes and existing directories."""
+        """Measure runs in order until the deadline. Return the measured runs, with sizes and existing directories."""
         measured = []
         for run in runs:
             now_s = self._now_s()

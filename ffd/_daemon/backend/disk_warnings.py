@@ -49,7 +49,10 @@ class DiskWarnings:
         return tuple(warnings)
 
     def has_retention_policy(self, term: LeaderTerm) -> bool:
-        """Return whether runs without a `ttl` expire, or the operator has explicitly chosen to keep them forever."""
+        """Return whether a retention policy exists for runs without a `ttl`.
+
+        It exists if such runs expire, or if the settings explicitly say to keep them forever.
+        """
         periods = term.cleanup.periods
         is_stated = not stated_periods(self._deps.settings).isdisjoint(PERIOD_NAMES)
         return is_stated or bool(periods.success_ms or periods.failure_ms)
@@ -65,7 +68,7 @@ class DiskWarnings:
             await self._deps.clock.sleep_ms(EVERY_MS)
 
     async def _are_runs_piling_up(self) -> bool:
-        """Return whether more than `MANY_RUNS_COUNT` finished runs are kept only because nobody chose a period."""
+        """Return whether there is no retention policy, and over `MANY_RUNS_COUNT` finished runs have no `ttl`."""
         term = self._leader_term()
         if term is None or self.has_retention_policy(term) or term.state.next_workflow <= MANY_RUNS_COUNT:
             return False

@@ -12,7 +12,11 @@ from ffd.protocol.shapes import StagingState
 
 
 async def answer_scan(term: LeaderTerm, attempt: AttemptId, parts: dict[str, str]) -> StagingState:
-    """Record the checkpoint in `parts`, if there is one. Return "kept" or "released" for each known checkpoint's ID."""
+    """Record a checkpoint that the task wrapper has found, and tell the wrapper which checkpoints are still needed.
+
+    `parts` holds the fields that describe the checkpoint, or is empty if the wrapper found none. The answer maps the ID
+    of each of the task's checkpoints to "kept", or to "released" if it is no longer needed.
+    """
     found = None
     if parts:
         found = _parse(parts)

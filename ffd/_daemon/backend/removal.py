@@ -29,7 +29,7 @@ SINK_POLLS_COUNT = 60
 
 
 class RemovalReport:
-    """The report for one request. `may_use` says which projects the caller can see."""
+    """The builder of the response to one `ffd rm` request. `may_use(project)` says if the caller can see a project."""
 
     def __init__(self, deps: Dependencies, term: LeaderTerm, may_use: Callable[[str], bool]) -> None:
         self._deps = deps
@@ -51,7 +51,10 @@ class RemovalReport:
         )
 
     async def finish(self, plan: Removal, sweeps: SweepRequests) -> Removal:
-        """Request a sweep after the `Remove` command, and report what it did to the workflow."""
+        """Run the retention job after the `Remove` command, and return `plan` updated with the outcome.
+
+        The outcome is "deleted", "archived" or "waiting". Raise `Refusal` if a retry or a new `ttl` undid the removal.
+        """
         await self._deps.clock.sleep_ms(EXPIRY_DELAY_MS)
         is_exported = await self._wait_for_sinks()
         await sweeps.request()

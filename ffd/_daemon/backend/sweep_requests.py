@@ -1,4 +1,7 @@
-"""Let `ffd rm` wake the retention job. The job does the deleting, so a client that disconnects cannot interrupt it."""
+"""Let `ffd rm` wake the retention job. The job does the deleting, so a client that disconnects cannot interrupt it.
+
+A sweep is one pass of the retention job, which deletes the expired workflows.
+"""
 
 from __future__ import annotations
 

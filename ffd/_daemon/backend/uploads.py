@@ -68,7 +68,10 @@ def _number(parts: dict[str, str], name: str) -> int:
 
 
 def with_rescue(answer: AnswerPage, message: str) -> AnswerPage:
-    """Put advice on fetching unstored files first in the answer's actions, if the failure's `message` has any."""
+    """Add advice on recovering files that could not be uploaded, as the first action in a `ffd why` answer.
+
+    The advice is taken from the failure's `message`. If the message has none, return `answer` unchanged.
+    """
     if command := _RESCUE.search(message):
         return replace(answer, actions=(f"get the files that could not be stored: {command[0]}", *answer.actions))
     if kept := _KEPT.search(message):
@@ -79,7 +82,11 @@ def with_rescue(answer: AnswerPage, message: str) -> AnswerPage:
 def explain_refusal(
     term: LeaderTerm, page: Explain, workflow: int, task: str, item: int, now_ms: int
 ) -> Explain | None:
-    """Explain a workflow (`task` is ""), a task (`item` is -1) or an item by its most urgent refused upload, if any."""
+    """Build the `ffd why` page for an attempt that waits for space to upload its files. Return None if none waits.
+
+    An empty `task` selects all tasks, and an `item` of -1 selects all items. If several selected attempts wait,
+    describe the attempt that will give up first.
+    """
     waiting = []
     for attempt, refused in term.ephemeral.refused_uploads(workflow).items():
         is_subject = task in ("", attempt.task) and item in (-1, attempt.item)

@@ -9,6 +9,8 @@ Without reports, a hung program looks like one that is cut off, so the task wrap
     none        none         silent                 the whole replica is frozen, and is stopped
 
 A hung log directory is an outage too, because a process sends its next report only once its points are stored.
+
+A step is a training step that the program reports. A task is cut off if its messages do not reach the daemon.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ STALL_MS = 20_000  # a longer wait for the log store is an outage; the SDK aband
 
 @dataclass(slots=True)
 class _Contact:
-    """How well the daemon hears one attempt that has a progress timeout."""
+    """The keepalives, outages and log status of one attempt that has `timeout.idle` or `timeout.step`."""
 
     late_ms: int  # a longer gap between keepalives is an outage
     keepalive_at_ms: int = 0
@@ -105,7 +107,7 @@ class Activity:
 
     @contextmanager
     def holding_report(self, attempt: AttemptId) -> Iterator[None]:
-        """Mark the time for which a progress report waits for the log directory."""
+        """Wrap the write of a progress report to the log directory, so that a hung write counts as an outage."""
         contact = self._contact(attempt)
         since_ms = self._now_ms()
         contact.held_since_ms.append(since_ms)
@@ -119,7 +121,10 @@ class Activity:
         self._contacts.pop(attempt, None)
 
     def _contact(self, attempt: AttemptId) -> _Contact:
-        """Return the attempt's entry. It is kept only for a live attempt with a progress timeout."""
+        """Return the attempt's `_Contact`, creating it if needed.
+
+        A new record is remembered only if the attempt is active and has `timeout.idle` or `timeout.step`.
+        """
         if attempt in self._contacts:
             return self._contacts[attempt]
         current = self._state.current(attempt)
@@ -150,9 +155,10 @@ class Activity:
         return optional.supports(self._runtime, optional.SupportsUnobserved) and self._runtime.is_unobserved(attempt)
 
     async def _reported_step_ms(self, attempt: AttemptId) -> int:
-        """Return when the last new step arrived, or 0.
+        """Return when the attempt last reported a new step, or 0 if it has reported none.
 
-        A hung program tells a new leader nothing, so the stored points show whether it had begun.
+        This time is lost when the leader changes, and a hung program never reports again. If an attempt from before
+        this leader term has stored metrics, the start of the term therefore counts as its last step.
         """
         current = self._state.current(attempt)
         series = self._deps.series
@@ -164,7 +170,10 @@ class Activity:
         return self._ephemeral.stepped_at_ms(attempt)
 
     async def _last_output_ms(self, attempt: AttemptId, contact: _Contact, ranks: Collection[int] | None) -> int:
-        """Return when one of `ranks` last printed. A log that is unreadable or has disappeared counts as growing."""
+        """Return when any of `ranks` last wrote log output.
+
+        If the log is unreadable or has disappeared, return the current time, so that the attempt does not time out.
+        """
         unseen_ms = await optional.unseen_activity_ms(self._runtime, attempt, self._now_ms(), ranks)
         asked_at_ms = self._now_ms()
         try:

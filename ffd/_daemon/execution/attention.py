@@ -37,7 +37,7 @@ class AttentionMonitor:
         self.is_unheard: Callable[[AttemptId], bool] = lambda attempt: False
 
     async def observe_step(self, attempt: AttemptId, first_step: int = rules.STEP_UNKNOWN) -> None:
-        """Tell the core that an attempt reports steps. Pass `first_step` if its metric points show where it began."""
+        """Tell the core that an attempt reports training steps. `first_step` is its first step number, if known."""
         current = self._state.current(attempt)
         if current is None:
             return
@@ -112,6 +112,9 @@ class AttentionMonitor:
 
 
 def _counts_lines(task: Task) -> bool:
-    """Return whether the task's metric pattern captures no step. Each attempt then numbers its points from 1."""
+    """Return whether the task has a `metrics` regex without a `step` group.
+
+    Matching lines are then numbered from 1 in each attempt, so steps cannot be compared between attempts.
+    """
     pattern = task.env.get(f"{_METRICS}regex")
     return isinstance(pattern, str) and "(?P<step>" not in pattern

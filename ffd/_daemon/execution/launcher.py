@@ -106,7 +106,11 @@ class Launcher:
     # ------------------------------------------------------------------------------------------------------ effects
 
     def perform(self, order: AttemptEffect) -> None:
-        """Queue a request for the runtime, such as launching or stopping an attempt, and return immediately."""
+        """Queue a request for the runtime, such as launching or stopping an attempt, and return immediately.
+
+        A `Settled` effect means that the attempt's outcome is stored. The runtime is then told to forget the attempt,
+        after any requests that are still queued for it.
+        """
         queue = self._queues.get(order.attempt)
         if queue is None:
             if type(order) is Settled:
@@ -121,6 +125,7 @@ class Launcher:
             self._resume(order.attempt)
 
     def _schedule_forget(self, attempt: AttemptId) -> None:
+        """Add a finished attempt to the next batch that `_forget` sends to the runtime."""
         self._to_forget.append(attempt)
         self._forget_wakeup.set()
 
@@ -134,6 +139,7 @@ class Launcher:
                 return
 
     def _resume(self, attempt: AttemptId) -> None:
+        """End an attempt's retry delay, and queue it for the workers again."""
         self._queues[attempt].alarm = None
         self._enqueue(attempt)
 
@@ -149,6 +155,7 @@ class Launcher:
                 await waiter
                 last_yield_ms = self._deps.clock.monotonic_ms()
             await self._drain(self._ready.popleft())
+            # A runtime call may return without suspending, so a busy worker could otherwise starve the event loop.
             if self._deps.clock.monotonic_ms() - last_yield_ms > YIELD_INTERVAL_MS:
                 await anyio.lowlevel.checkpoint()
                 last_yield_ms = self._deps.clock.monotonic_ms()
@@ -197,6 +204,7 @@ class Launcher:
         return False
 
     def _schedule_retry(self, attempt: AttemptId, queue: EffectQueue, error: Exception) -> None:
+        """Set a timer to resend the attempt's failed request, with a delay that grows after each failure."""
         if queue.backoff is None:
             queue.backoff = Backoff(self._deps.entropy, RETRY_FIRST_MS, RETRY_MAX_MS)
         delay_ms = queue.backoff.next_ms()
@@ -220,6 +228,7 @@ class Launcher:
         if type(effect) is Settled:
             self._schedule_forget(effect.attempt)
             return
+        # A failpoint lets tests inject a fault at this exact place.
         if type(effect) is Launch:
             await self._deps.failpoints.reach("launch.before")
         else:
@@ -228,11 +237,13 @@ class Launcher:
             effect = await self.secrets.add_values(effect)
         if isinstance(effect, Launch) and self.submitter_envs is not None:
             effect = self.submitter_envs.add_to(effect)
+        # Check the lease last, because it can expire while the secrets are being fetched.
         if not self._lease_guard.is_valid():
             await self._lease_guard.wait_until_valid()
         if isinstance(effect, Launch):
             self._metrics.launches.inc()
             await self._runtime.launch(effect, partial(self._credentials, effect.attempt))
+            # A successful launch shows that the disk has space again.
             if self._has_logged_full_disk:
                 self._resume_after_full_disk()
             await self._deps.failpoints.reach("launch.after")

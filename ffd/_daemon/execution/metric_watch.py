@@ -55,7 +55,10 @@ class Metric:
 
 
 class MetricWatch:
-    """The state of up to `names_count` metrics, each from the process whose curve is shown."""
+    """The first training step of one attempt, and the NaN history of up to `names_count` of its metrics.
+
+    If several processes report the same metric, only the process that is shown in the metric's chart counts.
+    """
 
     def __init__(self, names_count: int) -> None:
         self.metrics: dict[str, Metric] = {}

@@ -33,7 +33,7 @@ UNSAVED_WARNING = "your variables could not be saved, so tasks lose them if anot
 
 
 class SubmitterEnvs:
-    """The variables of the unfinished runs, whose IDs are in `live`, during one leader term.
+    """The submitters' environment variables for all unfinished runs. `live` contains the IDs of those runs.
 
     Attributes:
         obstacles: The reason of each attempt that waits because its run's file is unreadable.
@@ -58,7 +58,11 @@ class SubmitterEnvs:
                     path.unlink()
 
     async def ask(self, ask: Ask, command: Submit | Retry, attachment: Attachment | None) -> Answer:
-        """Execute a command through `ask`, and keep its variables if it starts a run."""
+        """Send a command to the core with the function `ask`, after removing the submitter's variables from it.
+
+        If the core accepts the command, a temporary or background daemon saves the variables for the run's attempts.
+        The answer to a submission also gets warnings about variables that its tasks will not receive.
+        """
         variables = command.submitter_env
         command = replace(command, submitter_env={})
         directory = self._deps.variables_dir

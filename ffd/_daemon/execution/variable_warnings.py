@@ -20,7 +20,10 @@ SESSION_VARIABLE = re.compile(
 
 
 def difference_warnings(spec: Spec, terminal: Mapping[str, str], daemon: Mapping[str, str]) -> tuple[str, ...]:
-    """Warn of variables that differ between the terminal and the daemon, whose values `inherit_env` tasks get."""
+    """Warn about environment variables that differ between the submitter's terminal and the daemon.
+
+    Tasks with `inherit_env` get the daemon's values, whereas the user may expect the terminal's values.
+    """
     tasks = spec.tasks + spec.finally_tasks
     envs = [task.env for task in tasks if task.env.get(_INHERIT_ENV) == "1"]
     if not envs:
@@ -47,9 +50,10 @@ def difference_warnings(spec: Spec, terminal: Mapping[str, str], daemon: Mapping
 def gpu_list_warnings(
     spec: Spec, terminal: Mapping[str, str], daemon: Mapping[str, str], is_lasting: bool
 ) -> tuple[str, ...]:
-    """Warn if the terminal selects other GPUs than the daemon, which alone decides what tasks get.
+    """Warn if CUDA_VISIBLE_DEVICES differs between the terminal and the daemon. Only the daemon's value has an effect.
 
-    A lasting daemon's list is deliberate. That of another daemon may have been meant for its first command only.
+    If only the daemon has the variable, warn unless the user started the daemon explicitly (`is_lasting`). A daemon
+    that started automatically inherited the value from one command, and it may not be meant for later runs.
     """
     if terminal.get(GPU_LIST) == daemon.get(GPU_LIST):
         return ()

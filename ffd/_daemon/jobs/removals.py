@@ -19,9 +19,10 @@ DELETING = "retention/deleting"  # the record with the IDs of the batch whose fi
 
 
 async def note_removal(deps: Dependencies, term: LeaderTerm, listings: Sequence[Listing]) -> None:
-    """Record which events readers and sinks can no longer get once these workflows have left the store.
+    """Write the records that are needed before the workflows in `listings` are deleted from the store.
 
-    Also record their IDs, so that their files are still deleted if the daemon crashes after they have left.
+    The records say which events will be lost to clients and to export sinks. They also list the workflow IDs, so that
+    the workflows' files are still deleted if the daemon crashes after deleting their rows.
     """
     if not listings:
         return

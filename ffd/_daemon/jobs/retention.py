@@ -147,7 +147,7 @@ class Retention:
             await self._in_batches(term, self._delete_batch)
 
     async def _finish_interrupted(self, term: LeaderTerm) -> None:
-        """Delete the directories of the workflows that left the store just before a crash or an error."""
+        """Finish a deletion that a crash or an error interrupted: remove the files of workflows whose rows are gone."""
         if (record := await term.records.get(DELETING)) is None:
             return
         batch = msgspec.json.decode(record, type=list[int])

@@ -67,7 +67,7 @@ class Reads:
             _cache_put(self._listings, listing.workflow, listing, ENDED_PAGES_COUNT)
 
     async def listing(self, workflow: int) -> Listing | None:
-        """Return a workflow's listing, or None if it was deleted. A recently committed listing needs no query."""
+        """Return the summary that represents a workflow in lists, or None if the workflow was deleted."""
         if workflow in self._listings:
             return self._listings[workflow]
         found = await self._store.list_workflows(ListQuery(before=workflow + 1, limit=1))

@@ -29,7 +29,10 @@ def can_advance(state: State) -> bool:
 
 
 def _will_start(state: State, live: LiveWorkflow, task: LiveTask) -> bool:
-    """Return whether an item of the task is waiting only for time to pass or for Slurm."""
+    """Return whether any waiting item of the task can start without action by a person.
+
+    For example, the item may wait for a retry delay, for the end of a node's quarantine, or for Slurm.
+    """
     checked: Task | None = None
     without_slot = set(task.backlog or ())
     for number, item in enumerate(task.items):

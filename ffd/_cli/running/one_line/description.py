@@ -18,9 +18,10 @@ REMARK_COLUMNS = 100
 
 
 def describe_job(job: Job, is_local: bool) -> str:
-    """Return one printable line of limited length.
+    """Describe a job in one printable line of limited length.
 
-    A remote job's directory is left out, so that its idempotency key also works from another checkout.
+    The directory is included only for a local daemon. The description is part of the submission, so a directory would
+    make the daemon reject a request that is repeated from another checkout with the same idempotency key.
     """
     remarks = []
     if job.sweep:
@@ -34,7 +35,7 @@ def describe_job(job: Job, is_local: bool) -> str:
 
 
 def _quote(word: str) -> str:
-    """Quote a word for a shell, in which a placeholder such as {lr} needs no quotes."""
+    """Quote a word for a shell, unless its only special characters belong to placeholders such as {lr}."""
     plain = PLACEHOLDER.sub("x", word)
     if shlex.quote(plain) == plain:
         return word

@@ -52,9 +52,10 @@ class Directory(NamedTuple):
 
 
 def plan_directory(job: Job, shares_files: bool, is_own: bool) -> Directory:
-    """Plan a job's private directory.
+    """Decide what to copy, link and create in a job's private directory.
 
-    `.env*` files are copied only on the user's own daemon, where other users cannot read them.
+    `shares_files` means that tasks can see the user's file system, which links require. `is_own` means that the user
+    runs the daemon. Only then are `.env*` files copied, because other users cannot read the copies.
     """
     root = os.path.realpath(job.code_dir)
     if not job.code_dir and root in (home_directory(), "/"):

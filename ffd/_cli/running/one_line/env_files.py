@@ -20,7 +20,10 @@ def env_files(tree: Tree, start: str) -> dict[str, str]:
 
 
 def copy_command(original: str, path: str) -> str:
-    """Return the shell command for one copy. If the original is gone, the trial runs without it, as a command would."""
+    """Return a shell command that copies `original` to `path` and records the checksum of the copy.
+
+    If copying fails, for example because the original was deleted, the command prints a warning and succeeds.
+    """
     target = shell_word(path)
     copy = f"install -m 600 -- {shell_word(original)} {target}"
     record = f'cksum -- {target} >> "${{_FFD_COPIES:-/dev/null}}"'

@@ -19,7 +19,10 @@ TIMEOUT_S = 2.0
 
 
 async def note_unused_gpus(client: Client, job: Job) -> None:
-    """Print the note if it applies. The job has been accepted, so a failed check is ignored."""
+    """Print a note if the job was submitted without --gpus although GPUs exist.
+
+    Errors and timeouts are ignored, because the job has already been submitted.
+    """
     if not job.omits_gpus:
         return
     with suppress(FfdError, OSError), anyio.move_on_after(TIMEOUT_S):

@@ -147,7 +147,10 @@ class OneLineCommand(ClientCommand):
             raise
 
     def _follows_command(self, ctx: click.Context, args: list[str], flag: str) -> bool:
-        """Return whether an unknown option comes after an argument that is not a workflow file."""
+        """Return whether the unknown option `flag` seems meant for the user's command, and not for ffd.
+
+        For example, `--lr` follows a command in `ffd run python train.py --lr 1`, where the user forgot `--`.
+        """
         before = list(takewhile(lambda word: not word.startswith(flag), args))
         parser = self.make_parser(ctx)
         parser.allow_interspersed_args = False
@@ -265,7 +268,10 @@ def _parse_env(options: Sequence[str]) -> tuple[dict[str, str], dict[str, str]]:
 
 
 def _parse_secrets(options: Sequence[str], env: Mapping[str, str]) -> dict[str, str]:
-    """Map variables to secrets. Errors do not quote an option, which may contain a key by mistake."""
+    """Parse the --secret options into a map from environment variable to secret reference (`NAME/KEY`).
+
+    A malformed option is not quoted in the error, because the user may have typed the secret's value by mistake.
+    """
     secrets = {}
     for option in options:
         from ffd.core._document.tasks import is_secret_reference  # slow to import
