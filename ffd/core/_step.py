@@ -165,8 +165,8 @@ def step(
     """Process `inputs` at time `now_ms`, update `state`, and return the resulting events, effects and responses.
 
     Callers that store nothing, such as simulations, can pass `keeps_rows=False` to skip tracking and encoding rows.
-    `_has_backlog` says that further inputs are already waiting, so that most searches for victims are postponed.
-    Without `_may_schedule`, pending tasks stay pending.
+    `_has_backlog` means that more inputs are waiting. The scheduler then postpones most searches for work to preempt.
+    If `_may_schedule` is false, no scheduling cycle runs, so pending items stay pending.
     `_on_scheduling` is called before and after the scheduler runs, so that the caller can time it.
 
     `IllegalTransition` or `KeyError` indicates a bug in ffd. After either exception, discard `state` and reload it.
@@ -175,6 +175,7 @@ def step(
     state.keeps_rows = keeps_rows
     state.ready_queue.has_input_backlog = _has_backlog
     if now_ms < state.now_ms:  # The clock was set back, so no time passes in the state until it has caught up.
+        # These rate limits refill as time passes, so they would otherwise stay exhausted until then.
         state.ready_queue.front_search_rate.refill()
         state.ready_queue.check_search_rate.refill()
     state.now_ms = max(state.now_ms, now_ms)
@@ -183,6 +184,7 @@ def step(
     # Handle each input, and all the events that follow from it.
     for index, message in enumerate(inputs):
         work.input_index = index
+        # Each input gets its own budget for evaluating expressions.
         work.meter = Meter()
         HANDLE[type(message)](work, message)
         _dispatch_events(work)
@@ -207,6 +209,7 @@ def step(
     _set_schedule_timer(work)
     if _on_scheduling is not None:
         _on_scheduling()
+    # Start the queue timers of the items that `max_parallel` has let into the queue during this step.
     if state.slot_grants:
         queue_timeouts.mark_queued_items(work)
         _dispatch_events(work)
@@ -271,6 +274,7 @@ def _schedule(work: StepContext) -> bool:
         if state.recovering or state.ready_queue.recovery_holds:
             review_recoveries(work)
         state.ready_queue.drop_empty()
+        # A resource request (shape) whose `kinds_count` is 0 has no pending items left to use its reservation.
         if cycle.needs_rerun or any(not shape.kinds_count for shape in state.reservations):
             state.ready_queue.is_dirty = True  # dropping an unneeded reservation may allow a new one
         if not cycle.is_done:
@@ -308,6 +312,7 @@ def _apply_proposal(work: StepContext, proposal: Proposal) -> None:
         is_multi_node = len(places) > 1 and any(place.node != places[0].node for place in places)
         waited_ms = queue_timeouts.waited_ms(work, attempt) if is_multi_node else 0
         queued_ms = queue_timeouts.queued_ms(work, attempt)
+        # After a restore from a backup, skip the numbers that lost attempts may have used.
         if attempt.attempt <= state.attempt_floor and attempt.workflow < state.restored_below:
             attempt = AttemptId(attempt.workflow, attempt.task, attempt.item, state.attempt_floor + 1)
         work.emit(ev.ItemAdmitted(attempt, places, queued_ms, waited_ms))

@@ -188,7 +188,10 @@ class SetTtl(Command, frozen=True, kw_only=True):
 
 
 class Remove(Command, frozen=True, kw_only=True):
-    """A request to let a finished workflow expire now. `if_round` and `rows` are as in `Retry`."""
+    """A request to mark a finished workflow as expired, so that the retention job deletes it (`ffd rm`).
+
+    `rows` holds the workflow's stored rows, because a finished workflow is not in memory.
+    """
 
     workflow: int
     if_round: int = 0

@@ -183,7 +183,7 @@ class Launch(Effect, frozen=True, gc=False):
     kept_dirs: tuple[str, ...] = ()  # the directories in which upstream tasks keep checkpoints (`checkpoint.each`)
 
     def _expanded_checkpoint_path(self, run_dir: str) -> str:
-        """Return the task's `checkpoint.path`, given the value of its $FFD_RUN_DIR."""
+        """Return the task's `checkpoint.path`, with a leading $FFD_RUN_DIR replaced by `run_dir`."""
         if not self.checkpoint_in_run_dir:
             return self.checkpoint_path
         return run_dir.rstrip("/") + _RUN_DIR_PREFIX.sub("", self.checkpoint_path)

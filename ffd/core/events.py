@@ -197,7 +197,10 @@ class WorkflowReopened(Event, frozen=True, gc=False):
 
 
 class CopiesAdded(Event, frozen=True, gc=False):
-    """The lists of sub-workflows became known, so their copies joined the graph with the new `tasks`."""
+    """The `foreach` lists of sub-workflows were computed, and each list element got a copy of its sub-workflow.
+
+    `expansions` has the values of the copies, keyed by the task with `use`. `tasks` names the tasks that were added.
+    """
 
     workflow: int
     expansions: _Expansions
@@ -289,7 +292,10 @@ class TaskOpened(Event, frozen=True, gc=False):
 
 
 class CheckpointListed(Event, frozen=True, gc=False):
-    """A task with `checkpoint.each` saved a checkpoint, which replaces those at the positions `superseded`."""
+    """A task with `checkpoint.each` saved a checkpoint, which was appended to the task's list of checkpoints.
+
+    `superseded` has the list positions of the older checkpoints that it replaces, as after a rollback.
+    """
 
     workflow: int
     task: str
@@ -298,7 +304,10 @@ class CheckpointListed(Event, frozen=True, gc=False):
 
 
 class CheckpointsReleased(Event, frozen=True, gc=False):
-    """No task needs these kept checkpoints any more."""
+    """Checkpoints that ffd kept for other tasks (`checkpoint.each`) are no longer needed, and may be deleted.
+
+    `positions` are indexes into the task's list of checkpoints.
+    """
 
     workflow: int
     task: str
@@ -306,7 +315,7 @@ class CheckpointsReleased(Event, frozen=True, gc=False):
 
 
 class ItemsAdded(Event, frozen=True, gc=False):
-    """An open task got one more `foreach` value, and now has `item_count` items."""
+    """A task that fans out over checkpoints got one more `foreach` value, and now has `item_count` items."""
 
     workflow: int
     task: str
@@ -315,7 +324,7 @@ class ItemsAdded(Event, frozen=True, gc=False):
 
 
 class ItemsRequeued(Event, frozen=True, gc=False):
-    """A user retried failed items of a running workflow, which stays in its round.
+    """A user retried failed items of a running workflow. The workflow's retry number (round) does not change.
 
     Attributes:
         items: The indices of the items that are ready again, by task.
@@ -505,7 +514,10 @@ class AttemptAssessed(Event, frozen=True, gc=False):
 
 
 class AttentionNeeded(Event, frozen=True, gc=False):
-    """An item began to need its owner's attention. With `is_paused`, the events of a paused restart follow."""
+    """An item has a new problem that its owner should look at, such as stalled training or a NaN metric.
+
+    `is_paused` means that ffd also pauses the item. Separate events follow for that.
+    """
 
     attempt: AttemptId
     attention: _Attention
@@ -520,7 +532,7 @@ class AttentionCleared(Event, frozen=True, gc=False):
 
 
 class FirstStepSeen(Event, frozen=True, gc=False):
-    """An attempt reported its first step, or more became known about that step."""
+    """An attempt reported its first training step, or the record of that step (`first_step`) was updated."""
 
     attempt: AttemptId
     first_step: _FirstStep
@@ -588,7 +600,8 @@ class ItemQueued(Event, frozen=True, gc=False):
 class ItemEnded(Event, frozen=True, gc=False):
     """A task instance (item) succeeded, failed or was cancelled. Only a manual retry can run it again.
 
-    An item is skipped, even after it has ended, if its checkpoint is superseded or not kept. That is final.
+    "skipped" applies to a task that fans out over checkpoints: the item's checkpoint was replaced or could not be kept.
+    Even an item that has already ended can become skipped, and a skipped item never runs again.
     """
 
     attempt: AttemptId

@@ -348,7 +348,7 @@ class _Attention(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _FirstStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The step at which an attempt began."""
+    """The first training step that an attempt reported, which shows whether it resumed from a checkpoint."""
 
     attempt: int
     step: int  # positive, or a special value from `_workflow.attention`
@@ -563,7 +563,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _ComputedCopy(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The values of one copy of a sub-workflow that fans out over a computed list."""
+    """The inputs of one instance (copy) of a sub-workflow whose `foreach` list was computed at run time."""
 
     variables: dict[str, Any]  # `item` and `matrix.<key>`
     arguments: dict[str, Any]  # the value of each of `_CopyTemplate.params`

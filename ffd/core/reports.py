@@ -69,7 +69,10 @@ class _CheckpointFound(Report, frozen=True, gc=False):
 
 
 class _CheckpointsScanned(Report, frozen=True, gc=False):
-    """The task wrapper has `found` a match of `checkpoint.each`, or only asks which checkpoints it may release."""
+    """The task wrapper has looked for checkpoints that match `checkpoint.each`.
+
+    `found` is a checkpoint that matches. If it is None, the wrapper only asks which kept checkpoints it may delete.
+    """
 
     attempt: AttemptId
     found: _KeptCheckpoint | None = None
@@ -218,7 +221,10 @@ class _AttentionChecked(Report, frozen=True, gc=False):
 
 
 class _StepSeen(Report, frozen=True, gc=False):
-    """An attempt reports steps. `step` is as in `_FirstStep`."""
+    """An attempt's program has reported a training step.
+
+    `step` is the step's number, or `STEP_UNKNOWN` or `STEP_NOT_COMPARABLE` from `_workflow.attention`.
+    """
 
     attempt: AttemptId
     step: int

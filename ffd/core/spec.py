@@ -407,7 +407,10 @@ class Task(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 class _CopyTemplate(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """How a run makes the copies of a sub-workflow from a computed list. See `core._workflow.computed_copies`."""
+    """The fan-out of a sub-workflow whose `foreach` list is known only at run time.
+
+    The run copies the sub-workflow's tasks once per list element. See `core._workflow.computed_copies`.
+    """
 
     foreach: str  # the expression for the list; a `matrix` stays on the join task
     params: tuple[Param, ...] = ()  # the parameters whose values differ between the copies, without their prefix

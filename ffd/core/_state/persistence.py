@@ -104,9 +104,11 @@ class PersistentState(IndexedState):
         state = cls(limits, policy)
         for name, blob in rows.meta.items():
             state._load_meta(name, blob)
+        # Older formats keep all nodes in the row `nodes`. Newer ones have a row for each node.
         if not state.nodes:
             inventory = [name for name in sorted(rows.meta) if name.startswith("inventory/") and rows.meta[name]]
             state.nodes = tuple(_decode_node(rows.meta[name]) for name in inventory)
+        # Restore the idempotency keys in their original order, because the oldest are evicted first.
         keys = [(_decode_key(blob), name) for name, blob in rows.meta.items() if name.startswith("key/")]
         for (sequence, scope, payload_digest, workflow), name in sorted(keys):
             state._add_idempotency_key(sequence, scope, payload_digest, workflow, int(name.removeprefix("key/")))
@@ -117,6 +119,7 @@ class PersistentState(IndexedState):
             state.duration_estimates.load_run_time(*_decode_run_time(rows.meta[name]))
         results = {name: blob for name, blob in rows.meta.items() if blob and name.startswith("result/")}
         state.result_cache.load({name.removeprefix("result/"): blob for name, blob in results.items()})
+        # Load the workflows, and then account for the resources that their active attempts hold.
         state.adopt(rows)
         state._restore_allocations()
         state._set_nodes(state.nodes)
@@ -133,6 +136,7 @@ class PersistentState(IndexedState):
         return state
 
     def _load_meta(self, name: str, blob: bytes) -> None:
+        """Load one row of daemon-wide state, named `KIND` or `KIND/KEY`. Ignore the kinds that `load` reads itself."""
         kind, _, rest = name.partition("/")
         if kind == "next_workflow":
             self.next_workflow = msgspec.msgpack.decode(blob, type=int)
@@ -148,6 +152,7 @@ class PersistentState(IndexedState):
             self.unload_count = msgspec.msgpack.decode(blob, type=int)
         elif kind == "nodes":
             decoded = _decode_nodes(blob)
+            # This row holds a count of node changes. In older formats, it holds the nodes themselves.
             if isinstance(decoded, int):
                 self.updated_count = decoded
             else:
@@ -162,6 +167,11 @@ class PersistentState(IndexedState):
             self.failures.load(rest, blob)
 
     def set_restore(self, restored_below: int, attempt_floor: int, survivors: tuple[AttemptId, ...] | None) -> None:
+        """Record the latest restore from a backup, so that the numbers of lost attempts are not used again.
+
+        Workflows with IDs below `restored_below` number their new attempts above `attempt_floor`. `survivors` lists the
+        attempts whose items keep their checkpoint directories. None means that all items keep them.
+        """
         self.restored_below = restored_below
         self.attempt_floor = attempt_floor
         self.restore_keeps_checkpoints = survivors is None
@@ -193,9 +203,14 @@ class PersistentState(IndexedState):
             task = self.workflows[workflow].tasks[name]
             task.row = _decode_task(blob)
             task.make_items(task.row.item_count)
+            # `_add_workflow` has already counted one item for each task.
             self._count_live_items(self.workflows[workflow].row, max(1, len(task.items)) - 1)
 
     def adopt_items(self, rows: dict[tuple[int, str, int], bytes]) -> None:
+        """Load item rows, keyed by (workflow ID, task name, item index), into the tasks from `adopt_tasks`.
+
+        Ignore the rows that a manual retry left behind when it removed or reset their task.
+        """
         for (workflow, name, number), blob in rows.items():
             if name not in self.workflows[workflow].tasks:
                 continue
@@ -214,11 +229,13 @@ class PersistentState(IndexedState):
         row = other.row
         tasks = other.tasks
         dag = self.dags.setdefault(row.spec, loaded.dags[row.spec])
+        # A workflow with an updated file or with computed lists has a DAG of its own.
         if row.mended or other.dag.computed.templates:
             dag = other.dag
         if dag is not other.dag:  # share the DAG that is already in memory
             for name, task in tasks.items():
                 task.vertex = dag.vertices[name]
+        # `_add_workflow` counts one item for each task, so add only the rest.
         self._count_live_items(row, loaded.item_count - len(tasks))
         live = self._add_workflow(row, tasks, dag)
         self._recount_dependencies(live)
@@ -236,6 +253,7 @@ class PersistentState(IndexedState):
         self.team_workflows.add(team_of(live.row.project), -1)
         self._count_live_items(live.row, -sum([len(task.items) or 1 for task in live.tasks.values()]))
         for task in live.tasks.values():
+            # Freeing many objects at once would stall the daemon, so `deferred_frees` does it in batches.
             if len(task.items) > 1:
                 self.deferred_frees.add(task.items)
         self.deferred_frees.add(tuple(live.tasks.values()))
@@ -269,6 +287,7 @@ class PersistentState(IndexedState):
         self._count_dependencies(live)
 
     def _count_dependencies(self, live: LiveWorkflow) -> None:
+        """Count the workflow's unfinished tasks, and each task's unfinished and unmet dependencies."""
         live.main_left = len(live.dag.main_names)
         live.finally_left = len(live.dag.finally_names)
         for task in live.tasks.values():
@@ -313,9 +332,11 @@ class PersistentState(IndexedState):
         * Cancelling the remaining tasks of an aborted workflow.
         """
         tasks = live.tasks
+        # Find the tasks that need not wait: all dependencies are met, or one ended with an unwanted outcome.
         resolved: dict[str, None] = {}
         for name, task in tasks.items():
             if task.row.state == "open" and task.row.again_round == live.row.round:
+                # A manual retry reruns this task's unsuccessful items. Check them again from item 0.
                 self.deferred_work_for(live).retries.append((name, 0))
             if task.row.state in TERMINAL:
                 resolved.update((child, None) for child, ends in task.vertex.children if task.outcome not in ends)
@@ -326,6 +347,7 @@ class PersistentState(IndexedState):
         if to_evaluate:
             self.deferred_work_for(live).evaluations.extend(to_evaluate)
         if any(live.is_aborted(name) and task.row.state not in TERMINAL for name, task in tasks.items()):
+            # Resume cancelling at the first item of the first task.
             self.deferred_work_for(live).finalize_from = (0, 0)
 
     def _restore_allocations(self) -> None:

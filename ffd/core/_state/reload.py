@@ -33,6 +33,7 @@ def load_ended(rows: Rows, limits: Limits) -> State:
     """
     state = State(limits)
     for digest, blob in rows.specs.items():
+        # `adopt_tasks` decodes the other specs: small ones, and those in the compact form that starts with `MARK`.
         if len(blob) > LARGE_BYTES and not blob.startswith(MARK):
             state.dags[digest] = Dag(_decode_spec_incrementally(blob))
     state.adopt_tasks(rows)

@@ -17,12 +17,15 @@ class BestTrial(NamedTuple):
 
 
 def objective_of(labels: dict[str, str]) -> str:
-    """Return the TASK.OUTPUT that ranks a workflow's trials, or ""."""
+    """Return the value of the `ffd-minimize` or `ffd-maximize` label, or "" if there is neither."""
     return labels.get(_MINIMIZE_LABEL, labels.get(_MAXIMIZE_LABEL, ""))
 
 
 def best_trial(live: LiveWorkflow) -> BestTrial | None:
-    """Return the best of the trials that have succeeded so far. The first one wins a tie."""
+    """Return the successful item (trial) with the best value of the output that the workflow's label names.
+
+    The lowest index wins a tie. Return None if no successful item has a finite number in that output.
+    """
     task, _, output = objective_of(live.row.labels).partition(".")
     if task not in live.dag.tasks:
         return None

@@ -28,7 +28,10 @@ class CheckpointRoot(NamedTuple):
 def checkpoint_locations(
     live: LiveWorkflow, name: str, root: CheckpointRoot, only: int = -1, *, with_succeeded: bool = False
 ) -> tuple[str, ...]:
-    """Return the locations for the first items that have run, or for the item `only`."""
+    """Describe where the checkpoints of the task `name` are, for up to `LISTED_COUNT` items that have run.
+
+    `only` selects a single item by index, and -1 selects all. Successful items count only with `with_succeeded`.
+    """
     task = live.tasks[name]
     numbers = [
         number

@@ -18,7 +18,7 @@ MAX_LISTED_OUTPUT_BYTES = 1_024  # per value, as JSON
 def listed_outputs(live: LiveWorkflow) -> tuple[dict[str, Any], int]:
     """Return the outputs of the successful tasks, keyed by `TASK.OUTPUT`, and the number of omitted outputs.
 
-    A ranked sweep also has `TASK.OUTPUT.best`, even if some of its trials have failed or still run.
+    If an `ffd-minimize` or `ffd-maximize` label names an output, `TASK.OUTPUT.best` holds its best value so far.
     """
     outputs: dict[str, Any] = {}
     if best := best_trial(live):

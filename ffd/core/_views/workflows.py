@@ -198,7 +198,7 @@ def _first_warning(task: LiveTask) -> str:
 
 
 def _checkpoint_warning(task: LiveTask) -> str:
-    """Say which checkpoints of a task with `checkpoint.each` are not kept, or return ""."""
+    """Return a warning if `checkpoint.each` could not find or keep the task's checkpoints, or else ""."""
     if not task.vertex.spec._lists_checkpoints:
         return ""
     checkpoints = task.row.checkpoints

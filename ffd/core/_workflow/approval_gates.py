@@ -88,7 +88,10 @@ def _is_weakened(old: Task, new: Task | None) -> bool:
 
 
 def _computed_lists(name: str, dag: Dag) -> set[str]:
-    """Return the expressions of the lists that decide whether a task of a template gets any copy."""
+    """Return the `foreach` expressions of the enclosing sub-workflows that fan out at run time.
+
+    If one of these expressions gives an empty list, the task `name` is never created.
+    """
     return {copy.template.foreach for copy in dag.enclosing.get(name, ()) if copy.template is not None}
 
 

@@ -8,7 +8,8 @@
                      step, although that one had saved a checkpoint
     no_step          when `timeout.step` passes before the first step        with the first step
 
-`Item.attention` stores the open episodes, so neither a retry nor a new leader announces one twice.
+A *step* is a training step that the task's program reports. An *episode* is the period for which one problem lasts.
+`Item.attention` stores the current episodes, so neither a retry nor a new leader announces a problem twice.
 """
 
 from __future__ import annotations
@@ -55,9 +56,10 @@ def no_step_warning(waited_ms: int) -> _Attention:
 
 
 def failure_warning(row: Workflow, item: Item, now_ms: int) -> _Attention | None:
-    """Return a warning if an item that is between attempts has failed for too long, or waits too long after a failure.
+    """Return a warning if an item that is between attempts has made no progress for 30 minutes since a failure.
 
-    An attempt that ran for ten minutes appeared to work, so the usual time between checkpoints is deducted.
+    If the last attempt ran for at least ten minutes, it may have been working toward its next checkpoint. The warning
+    is then delayed by up to the item's usual time between checkpoints.
     """
     progress = item.last_progress
     cause = item.cause
@@ -79,9 +81,10 @@ def failure_warning(row: Workflow, item: Item, now_ms: int) -> _Attention | None
 
 
 def hang_warning(task: Task, item: Item, step: int, stepped_at_ms: int, now_ms: int) -> _Attention | None:
-    """Return a warning if a running program that usually reports steps and saves checkpoints has ceased to do both.
+    """Return a warning if a running program has stopped both reporting steps and saving checkpoints.
 
-    Either sign alone is normal, as during an evaluation or if only the best model is saved.
+    It is normal for only one of the two to stop, as during an evaluation or if only the best model is saved. `step` is
+    the latest training step, which was seen at `stepped_at_ms`.
     """
     attempt = item.live
     if attempt is None or attempt.saves is None or item.first_step is None:
@@ -95,7 +98,10 @@ def hang_warning(task: Task, item: Item, step: int, stepped_at_ms: int, now_ms: 
 
 
 def has_recovered(item: Item, stall: _Attention, step: int, now_ms: int) -> bool:
-    """Return whether a stalled item is working again, even without a new checkpoint. `step` is -1 if unknown."""
+    """Return whether an item with the `no_progress` warning `stall` works again, even without a new checkpoint.
+
+    `step` is the item's latest training step, or -1 if that is unknown.
+    """
     if stall.hung_at_step is not None:
         return step not in (-1, stall.hung_at_step)
     if stall == NOTHING_SAVED or item.live is None or item.live.saves is not None:

@@ -1,6 +1,7 @@
 """Keep an item's list of avoided nodes, so that a gang leaves a node that fails it twice.
 
-An ordinary exit code does not say whether the program or its node is at fault, so the gang tries another node:
+An exit code does not say whether the program or its node is at fault. If a gang's failure begins on the same node twice
+without progress in between, that node becomes the item's *suspect*, and the gang tries another node:
 
     n1 fails first                                 nothing changes
     n1 fails first again, with no progress         n1 is the suspect, and goes on the list
@@ -47,7 +48,7 @@ def without_suspicion(avoided: _AvoidedNodes) -> _AvoidedNodes | None:
 
 
 def suspected_at_ms(item: Item) -> int:
-    """Return when the item began to suspect a node, or 0 if it suspects none."""
+    """Return when the item's suspect node was put on its list of avoided nodes, or 0 if there is no suspect."""
     if item.avoided is not None:
         for node, until_ms in item.avoided.entries:
             if node == item.avoided.suspect:

@@ -7,6 +7,10 @@
 `trial_n__` is the *template*: a copy that never runs. A run stores only its lists (`Workflow.expansions`), so this
 module is part of the storage format. It must only rename, and must always give the same graph for the same input.
 Decision record 33 in docs/decisions has the reasons.
+
+A *copy* is the set of tasks that a sub-workflow gets for one list element. Their names share a *prefix*, such as
+`trial_0__`. The *join task*, here `trial`, waits for all copies. *Expansions* map each join task to the values of its
+copies.
 """
 
 from __future__ import annotations
@@ -27,9 +31,9 @@ _PREFIX_MARK: Final = "\0"  # stands for a copy's prefix in an expression, which
 
 
 def run_dag(definition: Dag, expansions: _Expansions, order: tuple[str, ...] = ()) -> Dag:
-    """Return the graph of a run with these lists, which is `definition` itself if that has no template.
+    """Return the graph of `definition` with the copies in `expansions`. Without templates, return `definition` itself.
 
-    The tasks in `order` keep their indexes.
+    `order` lists the task names of the run's previous graph, so that these tasks keep their indexes.
     """
     spec = definition.spec
     if all(copy.template is None for copy in spec.subworkflows):
@@ -44,7 +48,7 @@ def run_dag(definition: Dag, expansions: _Expansions, order: tuple[str, ...] = (
 
 
 def grown_dag(dag: Dag, added: _Expansions) -> Dag:
-    """Return a run's graph with the copies for further lists. The existing tasks keep their indexes."""
+    """Return a new graph that extends `dag` with the copies in `added`. The existing tasks keep their indexes."""
     spec = _with_copies(dag.computed.with_templates, added)
     grown = _build(dag.definition, spec, {**dag.computed.expansions, **added}, dag.names)
     grown.reuse_programs(dag)
@@ -112,7 +116,11 @@ def _resolver_needs(template: SubworkflowCopy, main_tasks: dict[str, Task]) -> t
 
 
 def _with_copies(spec: Spec, added: _Expansions) -> Spec:
-    """Insert the copies before their templates. Whatever lists a template's task then lists its copies too."""
+    """Return `spec` with the copies in `added` inserted before their templates.
+
+    A task that depends on a template's task also gets dependencies on that task's copies. Likewise, a sub-workflow that
+    contains the template also gets the new tasks.
+    """
     by_name = {task.name: task for task in (*spec.tasks, *spec.finally_tasks)}
     final_names = {task.name for task in spec.finally_tasks}
     templates = _outermost_templates(spec)
@@ -181,7 +189,10 @@ def _inserted(
 
 
 class _Copier:
-    """A maker of copies of one template. Set `prefix` to that of the copy to make."""
+    """Copies a template's tasks and params, and renames them and the references to them.
+
+    Before making each copy, set `prefix` to that copy's prefix, such as `trial_0__`.
+    """
 
     def __init__(self, template: SubworkflowCopy, nested: list[SubworkflowCopy]) -> None:
         self.prefix = ""
@@ -207,7 +218,7 @@ class _Copier:
         )
 
     def copies(self, computed: _ComputedCopy) -> list[SubworkflowCopy]:
-        """Return the entries of `Spec.subworkflows` for the copy and for those that are nested in it."""
+        """Return the `Spec.subworkflows` entries for the current copy and for the sub-workflows nested in it."""
         own = replace(self._template, template=None, label=computed.label, generation=computed.generation)
         return [
             replace(

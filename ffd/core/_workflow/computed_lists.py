@@ -1,6 +1,9 @@
 """Evaluate the lists over which sub-workflows fan out at run time, and check the limits for their copies.
 
 The limits are those of a submission, applied to the whole graph. `computed_copies` builds that graph.
+
+A sub-workflow gets one *copy* of its tasks per list element, named with a *prefix* such as `trial_0__`. Its *join* is
+the task with `use`, which waits for all copies. A list's *producers* are the tasks that its expression reads.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class ListEvaluator:
-    """A collector of the lists that are added to a run's graph together.
+    """Evaluates one or more lists and collects their copies, so that the caller can extend the graph in one go.
 
     Attributes:
         expansions: The copies for each list that `add` has accepted.
@@ -100,7 +103,10 @@ class ListEvaluator:
     def _new_tasks(
         self, copy: SubworkflowCopy, template: _CopyTemplate, count: int, totals: dict[str, int]
     ) -> list[str]:
-        """Add `count` copies to `totals`, and return the names of their tasks."""
+        """Return the task names for `count` copies of a template, and add the copies' sizes to `totals`.
+
+        Raise `ExprError` if the copies exceed a limit.
+        """
         dag = self._live.dag
         inside = set(copy.tasks)
         nested = [each for each in dag.computed.with_templates.subworkflows if each.task in inside]
@@ -166,13 +172,20 @@ def _arguments(context: ExprContext, template: _CopyTemplate, index: int) -> dic
 
 
 def used_directories(live: LiveWorkflow) -> dict[str, tuple[str, int]]:
-    """Map each copy prefix that this run has used to the label and generation of its latest copy."""
+    """Return (label, generation) of the latest copy under each prefix, including copies that a retry removed.
+
+    The label describes the copy's list element. If a retry gives the prefix another label, the generation increases, so
+    that the new copy does not get the old copy's directories.
+    """
     current = {copy.prefix: (copy.label, copy.generation) for copy in live.dag.spec.subworkflows if copy.label}
     return {**live.row.removed_copies, **current}
 
 
 def updated_dag(live: LiveWorkflow, definition: Dag, params: dict[str, Any]) -> Dag:
-    """Return the graph for an updated definition, with the lists that the run's results already determine."""
+    """Return the run's graph for a retry with an updated `definition` and `params`.
+
+    Each list that the run had already computed is evaluated again from the existing task results, where possible.
+    """
     dag = run_dag(definition, {})
     tried: set[str] = set()
     while True:
@@ -193,7 +206,11 @@ def _was_expanded(live: LiveWorkflow, join: str) -> bool:
 
 
 def _has_producers(live: LiveWorkflow, dag: Dag, join: str, unexpanded: list[str]) -> bool:
-    """Return whether the tasks that a list reads have run, and none of them still waits for `unexpanded` copies."""
+    """Return whether all producers of the list of `join` exist in the run and can be read now.
+
+    `unexpanded` names the joins that have no copies in `dag` yet. A producer that is a sub-workflow cannot be read if
+    it is one of these joins, or downstream of one.
+    """
     for producer in list_producers(dag.computed.templates[join]):
         if producer not in live.tasks:
             return False

@@ -2,6 +2,9 @@
 
 A copy takes a slot when its first item enters the queue, and keeps it until all of its main tasks have ended. Without
 one, its ready items wait in their tasks' backlogs, as for any other `max_parallel` (see `LiveWorkflow`).
+
+A sub-workflow that fans out has one *copy* of its tasks per value. Its *join* is the task with `use`. *Main* tasks are
+all tasks outside `finally`.
 """
 
 from __future__ import annotations
@@ -12,7 +15,11 @@ from ffd.core.spec import SubworkflowCopy
 
 
 class CopySlots:
-    """The slots of one workflow. A `copies` argument lists the limited copies around one task."""
+    """Tracks which sub-workflow copies of one workflow have a slot, and which tasks wait for a slot.
+
+    Sub-workflows can be nested, so a task may need several slots. Each `copies` argument lists the copies that contain
+    one task and have a `max_parallel` limit.
+    """
 
     __slots__ = ("_waiting", "holders")
 

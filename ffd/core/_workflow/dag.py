@@ -2,6 +2,10 @@
 
 All workflows with the same spec share one read-only `Dag`, so it must not hold the state of any particular run.
 A run with computed lists has a `Dag` of its own instead (see `computed_copies`).
+
+A sub-workflow's tasks are part of the graph, with one *copy* of them per fan-out value. Its *join* is the task with
+`use`, which waits for all copies. A *computed list* is a sub-workflow's `foreach` list that depends on the results of
+other tasks, its *producers*. The copies for such a list are made at run time from a *template*, which never runs.
 """
 
 from __future__ import annotations
@@ -246,7 +250,7 @@ class Dag:
         return self._positions[name]
 
     def first_finally(self) -> int:
-        """Return the lowest index of a `finally` task. There must be one."""
+        """Return the lowest index of a `finally` task. Call this only if the workflow has such a task."""
         if self._positions is None:
             return len(self.main_names)
         return min([self.vertices[name].order for name in self.finally_names])
@@ -256,7 +260,7 @@ class Dag:
         return bool(self.spec.max_parallel or self.tasks[name].max_parallel) or name in self.limited
 
     def reuse_programs(self, smaller: Dag) -> None:
-        """Take over the compiled expressions of the graph from which this one has grown."""
+        """Share the cache of compiled expressions with `smaller`, the run's graph before copies were added."""
         self._programs = smaller._programs
 
     def program(self, task: Task, source: str, *, once: bool, expect: Expect) -> Program:
@@ -385,7 +389,7 @@ class Dag:
             stack.extend(children)
 
     def inner_tasks(self, join: str) -> list[str]:
-        """Return the main tasks of all copies of a sub-workflow."""
+        """Return the task names in all copies of the sub-workflow `join`, except for `finally` tasks."""
         return [name for copy in self.copies.get(join, ()) for name in copy.tasks if not self.vertices[name].is_final]
 
     def first_after_failure(self, name: str) -> int:

@@ -2,6 +2,9 @@
 
 Only the variables that an expression uses are looked up. Evaluation never changes the state. A failed evaluation raises
 `ExprError` with a message for the user.
+
+A sub-workflow's *results* are values that it declares, as expressions, for its parent to read. A sub-workflow that fans
+out has one *copy* of its tasks per value, and each copy has its own results.
 """
 
 from __future__ import annotations
@@ -316,7 +319,11 @@ _ROOTS = {
 
 
 def _known_results(live: LiveWorkflow, name: str) -> dict[str, list[Any]]:
-    """Return the memo of a successful sub-workflow's results, so that N readers of N copies need N evaluations."""
+    """Return the cache of the sub-workflow's evaluated results, which the caller fills with a list for each result.
+
+    The cache saves evaluating every copy again for each task that reads a result. Until the sub-workflow has succeeded,
+    its results can change, so each call returns a new empty dict.
+    """
     join = live.tasks[name]
     if join.row.state != "succeeded":
         return {}
@@ -411,7 +418,10 @@ def output_values(live: LiveWorkflow, name: str) -> dict[str, Any]:
 
 
 def _with_results(live: LiveWorkflow, name: str, searched: dict[str, Any]) -> dict[str, Any]:
-    """Add a sub-workflow's results to its tasks' outputs. Even a result without a value hides an output of its name."""
+    """Return the results of the sub-workflow `name`, merged with `searched`, which holds the outputs of its tasks.
+
+    A result replaces an output of the same name. If that result cannot be evaluated, the name is left out.
+    """
     join = live.dag.tasks[name]
     context = ExprContext(live, join)
     outputs = {key: value for key, value in searched.items() if key not in join.result_types}

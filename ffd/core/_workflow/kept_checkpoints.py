@@ -1,6 +1,10 @@
 """Relate the checkpoints of a task with `checkpoint.each` (the producer) to the items of its readers.
 
-Both lists only grow, so a checkpoint's position identifies its items. After a rollback to step 10:
+A *reader* is a task whose `foreach` gives it an item for each checkpoint that the producer saves. ffd *keeps* each
+checkpoint for the readers, and *releases* it for deletion once no task needs it.
+
+The lists of checkpoints and of items only grow, so a checkpoint's position identifies its items. This is the state
+after training has rolled back to step 10 and saved step 20 again:
 
     position   checkpoint      item of `eval`
     0          checkpoint-10   succeeded
@@ -57,7 +61,10 @@ def awaits_checkpoints(live: LiveWorkflow, task: LiveTask) -> bool:
 
 
 def superseded_by(producer: LiveTask, new: _KeptCheckpoint, is_rescan: bool) -> tuple[int, ...]:
-    """Return the positions of the checkpoints that `new` replaces, as after a rollback to an earlier step."""
+    """Return the positions of the checkpoints that `new` replaces, by having their name or by rolling training back.
+
+    `is_rescan` means that `new` existed before the program started, so it is no sign of a rollback.
+    """
     positions = []
     for position, old in enumerate(producer.row.checkpoints):
         if old.skip_reason:
@@ -113,7 +120,10 @@ def _needs(reader: LiveTask, position: int, checkpoint: _KeptCheckpoint) -> bool
 
 
 def upstream_directories(live: LiveWorkflow, name: str) -> tuple[str, ...]:
-    """Return the directories with the kept checkpoints whose paths may reach a task."""
+    """Return the directories that hold the kept checkpoints of all tasks upstream of the task `name`.
+
+    The task needs access to these directories, because any upstream task can pass it a checkpoint's path.
+    """
     upstream: dict[str, None] = {}
     if live.is_finally(name):
         upstream = dict.fromkeys(live.dag.main_names)

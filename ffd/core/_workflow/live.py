@@ -1,6 +1,9 @@
 """The in-memory form of a workflow: its stored data, plus counters that track progress and enforce `max_parallel`.
 
 `core._state` updates these objects, and the handlers read them.
+
+A sub-workflow that fans out has one *copy* of its tasks per value. A *slot* is one of the places that a `max_parallel`
+limit allows, for an item or for a copy. *Main* tasks are all tasks outside `finally`.
 """
 
 from __future__ import annotations
@@ -88,7 +91,7 @@ class LiveTask:
         return max(self.row.attempts_before, max((item.number for item in self.items), default=0))
 
     def view_as(self, vertex: Vertex) -> LiveTask:
-        """Return the task's state and results under another definition, for reading only."""
+        """Return a task with this task's row and items, but the definition in `vertex`. Do not modify the result."""
         view = LiveTask(self.row, vertex)
         view.items = self.items
         return view
@@ -387,7 +390,7 @@ class LiveWorkflow:
         return self._copy_slots
 
     def blocked_copy(self, name: str) -> SubworkflowCopy | None:
-        """Return the copy of a sub-workflow around the task that `max_parallel` holds back, if there is one."""
+        """Return a sub-workflow copy that contains the task `name` and cannot get a slot, or None."""
         if name not in self.dag.limited:
             return None
         return self.copy_slots().blocked(self.dag.limited[name])
@@ -397,7 +400,7 @@ class LiveWorkflow:
         return all(self.tasks[name].row.state in TERMINAL or self.is_finally(name) for name in reversed(copy.tasks))
 
     def release_copy_slots(self, name: str) -> SchedulableItems:
-        """Free the slots of the copies that end with the task. Return the items that take their place."""
+        """Free the slots of the finished copies that contain the task `name`. Return the items to queue next."""
         for copy in self.dag.limited[name]:
             if self.has_ended(copy):
                 for order in self.copy_slots().release(copy):
@@ -405,7 +408,10 @@ class LiveWorkflow:
         return self._grant_slots()
 
     def restore_copy_slots(self) -> None:
-        """Give the free slots of a loaded workflow to the copies that are between two attempts."""
+        """After loading a workflow, give free slots back to the copies that have started but not ended.
+
+        This covers copies that have no active attempt at the moment, such as a copy that waits for a retry.
+        """
         for name, copies in self.dag.limited.items():
             task = self.tasks[name]
             if task.highest_attempt > task.row.attempts_before:

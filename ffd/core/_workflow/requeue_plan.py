@@ -127,7 +127,7 @@ def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
     """Return the downstream tasks of `name`, or [] if that task has not ended.
 
     The search skips the tasks in `known`, and does not continue past a task that has started.
-    The started readers of its checkpoints are an exception: they are left out, but their downstream tasks count.
+    The exception is a started task that fans out over the checkpoints of `name`: the search omits it but continues.
     """
     if live.tasks[name].row.state not in TERMINAL:
         return []
@@ -146,12 +146,15 @@ def _downstream(live: LiveWorkflow, name: str, known: set[str]) -> list[str]:
 
 
 def _started_readers(live: LiveWorkflow, name: str) -> list[str]:
-    """Return the tasks that have items for the task's checkpoints. They keep those, and wait for more."""
+    """Return the tasks that fan out over the checkpoints of the task `name` and already have items.
+
+    When `name` is retried, these tasks keep their items and wait for further checkpoints.
+    """
     return [reader.vertex.spec.name for reader in readers_of(live, name) if reader.items]
 
 
 def _obstacle(live: LiveWorkflow, name: str, downstream: list[str]) -> str:
-    """Return why the task's failed items must wait for the end of the workflow, or ""."""
+    """Return why the task's failed items cannot be retried until the workflow ends, or "" if nothing prevents it."""
     if live.dag.tasks[name].approve:
         return "it needs a new approval"
     for other in (name, *_started_readers(live, name), *downstream):

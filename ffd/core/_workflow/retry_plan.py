@@ -9,7 +9,8 @@ The first matching case applies:
 
 A task therefore never keeps a result if an upstream task runs again. A partly failed fan-out reruns only its
 unsuccessful items, unless an upstream task runs again. Tasks that are changed by an updated workflow file are treated
-like failed tasks (see `spec_diff`). The exception is a reader of checkpoints whose producer resumes.
+like failed tasks (see `spec_diff`). As an exception, a task that fans out over another task's checkpoints keeps its
+results if that other task resumes instead of starting over.
 
 `ffd retry REF/TASK` applies the same rules, but only to the failure of that task (see `select_tasks`).
 """
@@ -207,7 +208,12 @@ def _build_plan(live: LiveWorkflow, diff: SpecDiff, only: Collection[str] | None
 
 
 def _with_resumed_readers(live: LiveWorkflow, dag: Dag, plan: RetryPlan, reset: set[str]) -> RetryPlan:
-    """Let the readers of checkpoints keep their results if they run again only because their producer resumes."""
+    """Return `plan`, changed so that tasks that fan out over checkpoints keep their successful items where possible.
+
+    For example, `eval` has an item for each checkpoint of `train`. If `train` resumes, its earlier checkpoints stay
+    valid, so `eval` reruns only its unsuccessful items. `eval` still starts over if it is in `reset`, or if another of
+    its dependencies runs again.
+    """
     rerun = plan.names()
     partly = dict(plan.partly)
     for name in plan.waiting:

@@ -127,7 +127,8 @@ def review_retry(live: LiveWorkflow, command: Retry) -> RetryReview:
 def _weakened_gates(live: LiveWorkflow, diff: SpecDiff, plan: RetryPlan) -> tuple[str, ...]:
     """Return the tasks whose approval the retry could bypass.
 
-    Either the updated file weakens the approval, or the task was rejected and a recomputed list could omit it.
+    This can happen in two ways. The updated file may remove or loosen a task's `approve`. Or a rejected task may belong
+    to a sub-workflow whose `foreach` list is computed again, so that the task could vanish.
     """
     discarded = discarded_tasks(diff.dag, plan.names())
     gates = [name for name in discarded if name in live.tasks and is_rejected(live.tasks[name].row)]

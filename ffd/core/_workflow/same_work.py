@@ -57,7 +57,10 @@ class Inputs(NamedTuple):
 
 
 def param_value(inputs: Inputs, name: str) -> Any:
-    """Return a param of the workflow or of a computed copy, or None if there is no such param."""
+    """Return the value of a param, or None if there is no such param.
+
+    This also finds the params of the sub-workflows that were added by a fan-out at run time.
+    """
     return inputs.params.get(name, inputs.dag.computed.params.get(name))
 
 
@@ -151,9 +154,9 @@ def upstream_tasks(live: LiveWorkflow, task: Task) -> list[str]:
 
 
 def _producers_of_paths(live: LiveWorkflow, name: str) -> list[str]:
-    """Return the tasks that computed the `item` of each sub-workflow copy that contains the task `name`.
+    """Return the tasks that computed a path as the `foreach` value of a sub-workflow that contains the task `name`.
 
-    Only an item that looks like a path counts, because the data behind an unchanged path can change.
+    These tasks count as upstream, because they can change the data behind a path while the path stays the same.
     """
     dag = live.dag
     producers: list[str] = []
@@ -270,7 +273,11 @@ def _work(name: str, inputs: Inputs, reads_params: bool) -> Any:
 
 
 def _params_in(sources: Iterable[str], inputs: Inputs) -> dict[str, Any]:
-    """Return the values of the params that `sources` use, and the expressions of the results that they read."""
+    """Return what a retry must compare, besides their text, to tell whether the expressions in `sources` changed.
+
+    `params.NAME` maps to the value of each param that they use, directly or through a sub-workflow's result.
+    `tasks.TASK.KEY` maps to the expressions that define each such result.
+    """
     expressions = [source for source in sources if source]
     results = sources_behind(inputs.dag, expressions)
     for behind in results.values():

@@ -2,6 +2,9 @@
 
 A task keeps its results if it would do the same work (see `same_work`). `retry_plan` uses the comparison to decide
 which tasks run again.
+
+A sub-workflow that fans out has one *copy* of its tasks per list element, named with a *prefix* such as `trial_0__`. A
+*computed list* depends on the results of other tasks, so its copies are created at run time.
 """
 
 from __future__ import annotations

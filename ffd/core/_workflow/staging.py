@@ -85,14 +85,20 @@ def _metrics(task: LiveTask, launch: Launch) -> dict[str, Any] | None:
 
 
 def _artifact_uri(value: Any) -> str:
-    """Return the URI in an artifact's JSON object, as `ffd.step(use=...)` passes it on, or "" for any other value."""
+    """Return the `uri` field if `value` is an artifact's JSON object, or else "".
+
+    `ffd.step(use=...)` passes artifacts to a sub-workflow in this form.
+    """
     if isinstance(value, dict) and isinstance(value.get("uri"), str):
         return str(value["uri"])
     return ""
 
 
 def _input_uris(path: str, text: str, project: str) -> str | list[str]:
-    """Parse the evaluated value of an input, which is a URI or a JSON list of URIs. An artifact stands for its URI."""
+    """Return the URI or list of URIs in `text`, the evaluated value of the `inputs` entry `path`.
+
+    `text` is a URI, an artifact's JSON object, or a JSON list of either. Raise `ExprError` for an invalid URI.
+    """
     try:
         value: Any = msgspec.json.decode(text) if text.startswith(("[", "{")) else text
     except msgspec.DecodeError:

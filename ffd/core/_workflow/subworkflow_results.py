@@ -4,6 +4,10 @@
 
 A task reads a result as one variable of the join task, here `trial`. No value is stored: `ExprContext` evaluates each
 copy's expression, which may read further results. Code that asks what a task reads must follow the same expressions.
+
+A *result* is a value that a sub-workflow declares for its parent, and its *key* is its name, here `loss`. The *join
+task* is the task with `use`. A *copy* is the sub-workflow's tasks for one fan-out value. A *source* is the text of an
+expression.
 """
 
 from __future__ import annotations

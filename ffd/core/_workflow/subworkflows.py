@@ -60,8 +60,8 @@ def run_state(live: LiveWorkflow, name: str) -> str:
 def task_state(live: LiveWorkflow, name: str) -> str:
     """Return the value of `tasks.<name>.state` in an expression.
 
-    A sub-workflow with a computed list is "failed" if one of its tasks has failed without `allow_failure`. For other
-    sub-workflows, the compiler puts that check in the expression.
+    A sub-workflow counts as "failed" if one of its tasks has failed without `allow_failure`. The compiler normally adds
+    that check to the expression. It cannot if the sub-workflow fans out at run time, so that case is checked here.
     """
     if name in live.dag.computed.expansions:
         for inner in live.dag.inner_tasks(name):

@@ -122,7 +122,11 @@ class DirectoryBlobStore:
         return usage.free - reserved_bytes
 
     def _append(self, incoming: Path, data: bytes, is_moved: bool) -> None:
-        """Append to an incoming file. No file stays open between calls, because a cancelled task cannot close it."""
+        """Append `data` to a file in `.incoming/`. Raise OSError if that would use the disk's reserved space.
+
+        `is_moved` means that the object's key starts with one of `MOVED_PREFIXES`. Such objects may use part of the
+        reserved space. The file is reopened on each call, because a cancelled asyncio task could not close it.
+        """
         free = self._free_bytes(is_moved)
         if free is not None and len(data) > free:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -42,9 +42,10 @@ class ImageMissing(Unstartable):
 
 
 class Container:
-    """The container of one replica. `inherited` has the variables that it would get on the host.
+    """Builds the Apptainer command line and environment for one replica.
 
-    `environ` is where they come from, and has the settings for Apptainer.
+    `inherited` has the variables that the replica would inherit without a container. `environ` is the whole environment
+    of the submitter or daemon, from which Apptainer's own settings are read.
     """
 
     def __init__(self, images: Images, launch: Launch, inherited: dict[str, str], environ: Mapping[str, str]) -> None:

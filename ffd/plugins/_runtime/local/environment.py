@@ -34,7 +34,7 @@ exit 127
 
 
 def whole_environment(credential_variables: Collection[str], environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-    """Return the variables for a task with `inherit_env`."""
+    """Return what a task with `inherit_env` gets: all inheritable variables except `credential_variables`."""
     return {name: value for name, value in inheritable(environ).items() if name not in credential_variables}
 
 

@@ -135,9 +135,10 @@ def become_command(request: dict[str, Any], env: dict[bytes, bytes], directory: 
 
 
 def override_prefix(container: str | bytes) -> str:
-    """Return the prefix with which a variable overrides the image's. `container` is the value of `CONTAINER`.
+    """Return the name prefix that sets a variable inside the container, as `APPTAINERENV_PATH` sets `PATH`.
 
-    Links are followed, because Apptainer and SingularityCE are often installed under each other's name.
+    `container` is JSON whose `start` field is the command that starts the container. The prefix depends on that
+    executable. Symlinks are resolved, because Apptainer and SingularityCE are often installed under each other's name.
     """
     program = os.path.realpath(json.loads(container)["start"][0])
     if "singularity" in os.path.basename(program):

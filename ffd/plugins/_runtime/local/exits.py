@@ -2,6 +2,9 @@
 
 An exit is reported only after all of the replica's processes have exited. The supervisor normally kills leftover
 processes, including detached ones. After a stop or an unobserved exit, `orphan_killer` also scans the whole machine.
+
+A replica's *record* is the file in which the supervisor saves its exit status. The file stays locked while the
+replica's processes have it open. A `key` is (attempt, rank), and a `prefix` is the path prefix of a replica's files.
 """
 
 from __future__ import annotations
@@ -72,9 +75,11 @@ class Exits:
 
     def on_exit(self, message: SupervisorMessage, replica: Replica) -> None:
         """Handle the supervisor's message that a replica has exited: kill leftover processes and report the exit."""
+        # After a stop or an `ffd exec`, there may be processes that the supervisor does not know about.
         if replica.kill_at_s or replica.has_run_commands:
             self._kill_orphans(replica)
         elif message.is_free:
+            # The record is unlocked (`is_free`), so no search for leftover processes is needed.
             facts = RecordContents(
                 exit_code=message.exit,
                 signal=message.signal,
@@ -95,6 +100,7 @@ class Exits:
         if snapshot is None or snapshot.is_held:
             self._kill_orphans(replica)
         elif snapshot.facts.has_ended or snapshot.facts.is_barred:
+            # The replica has exited, or was stopped before it started (`is_barred`).
             self._finalize(replica, snapshot.facts)
         else:
             self._kill_orphans(replica)
@@ -102,11 +108,13 @@ class Exits:
     def _kill_orphans(self, replica: Replica) -> None:
         """Kill all of a replica's remaining processes, and then report its exit."""
         replica.is_over = True
+        # The replica's processes are recognized by the path of its stop file in their environment.
         self._orphan_killer.kill_marked(
             f"{replica.own}{STOP}", lambda: self.call_with_retry(self._on_orphans_killed, replica)
         )
 
     def _on_orphans_killed(self, replica: Replica) -> None:
+        """Report the exit once the leftover processes are gone. Without a record, the exit status is unknown."""
         snapshot = self._records.read_record(replica.key)
         if snapshot:
             self._finalize(replica, snapshot.facts)
@@ -128,6 +136,7 @@ class Exits:
         if got_sigkill and is_unexplained and self._claim_oom_kill():
             status = msgspec.structs.replace(status, kind="oom")
         at_ms = now_ms()
+        # The replica may have exited while the daemon was down, so prefer the time of the record's last change.
         if record.has_ended and record.changed_by_ms:
             at_ms = min(record.changed_by_ms, at_ms)
         exited = exit_report.exit_report(
@@ -149,6 +158,7 @@ class Exits:
         return has_new_kill
 
     def report(self, exited: ReplicaExited) -> None:
+        """Send an exit report to the daemon, and remember it for `is_reported` and `archive`."""
         self._ended.setdefault(exited.attempt, set()).add(exited.rank)
         self._report(exited)
 

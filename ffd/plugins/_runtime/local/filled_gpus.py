@@ -2,6 +2,8 @@
 
 Only a GPU that no replica holds is judged, because all of its memory then belongs to others. A held GPU keeps its last
 verdict. NVML is read in a short-lived process, so that an idle daemon does not keep operators from resetting a GPU.
+
+A GPU counts as *filled* if programs outside ffd use more than a third of its memory (`FILLED_SHARE`).
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ class FilledGpus:
         self._is_slow = False  # Nobody waits for a driver that hangs.
 
     async def refresh(self) -> None:
-        """Read the GPUs now, and from then on periodically."""
+        """Measure the GPUs' memory use now, wait up to `WAIT_S` for the result, and keep measuring periodically."""
         if not self._positions.gpus or self._is_slow:
             return
         if self._poller is None:
@@ -100,7 +102,10 @@ async def read_filled(uuids: Sequence[str]) -> set[str]:
 
 
 def warn_if_filled(filled: set[str], visible: str, log: str) -> None:
-    """Warn in a starting replica's log if any of its GPUs, which `visible` lists, are filled."""
+    """Append a warning to a starting replica's `log` file if one of its GPUs is in `filled`.
+
+    `visible` has the UUIDs of the replica's GPUs, separated by commas.
+    """
     names = ", ".join(uuid for uuid in visible.split(",") if uuid in filled)
     if names:
         with open(log, "a", encoding="utf-8", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:

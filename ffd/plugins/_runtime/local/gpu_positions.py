@@ -43,7 +43,7 @@ class GpuPositions:
 
     @property
     def gpus(self) -> tuple[str, ...]:
-        """The UUIDs of the whole GPUs that have a position."""
+        """The UUIDs of the node's GPUs, in order of position. MIG instances are not included."""
         return self._host.devices.gpus
 
     def unheld(self) -> set[str]:
@@ -52,7 +52,7 @@ class GpuPositions:
         return set(self.gpus) - held
 
     def node(self) -> Node:
-        """Return the last result of `arrange`, with the GPUs that are filled now."""
+        """Return the node that `arrange` last built, marking the GPUs whose memory other programs now fill."""
         filled = tuple(position for position, uuid in enumerate(self.gpus) if uuid in self.filled)
         return replace(self._arranged, filled_gpus=filled)
 

@@ -150,9 +150,10 @@ def next_exit(pid: int = 0) -> Exit | None:
 
 
 class FilterWaits:
-    """The exited replicas whose output filters still run, or whose other processes are using the grace period.
+    """Tracks the replicas whose main process has exited, but whose other processes get time to finish.
 
-    They stay unreaped, so that their group IDs are not reused.
+    Such a process is either an output filter, or is shutting down within the grace period of a stop. The main process
+    is not reaped meanwhile, so that its process group ID is not reused.
 
     Attributes:
         waiting: By PID, each replica's exit status, its log, and the monotonic times at which to check it again and to
@@ -166,12 +167,15 @@ class FilterWaits:
         self._is_stopping = is_stopping
 
     def begin(self, ended: Exit, log: str) -> bool:
-        """Start waiting if an exited replica still has an output filter or a stopping process. Return True if so."""
+        """Start waiting for the other processes of the replica that `ended`. Return False if no wait is needed."""
         self._pipes.drain(log)
         return self._wait(ended, log, time.monotonic() + FILTER_WAIT_S)
 
     def _wait(self, ended: Exit, log: str, until_s: float) -> bool:
-        """Schedule a replica's next check if it has a process to wait for, and time left. Return whether it waits."""
+        """Return whether the replica still has a process to wait for, and if so, schedule its next check.
+
+        `until_s` is the monotonic deadline for output filters. It does not cut short the grace period of a stop.
+        """
         if self._is_stopping(ended.pid):
             self.waiting[ended.pid] = (ended, log, time.monotonic() + RECHECK_S, until_s)
             return True

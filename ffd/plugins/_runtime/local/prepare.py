@@ -15,6 +15,10 @@ The layout uses few files because creating a file can be as slow as starting a p
 
 Preparation raises Unstartable for problems that the user must fix, OSError for machine problems, and FileInUse if the
 replica must wait. Whether or not the replica starts, the caller must later release its `files` (`SharedFiles.release`).
+
+A `prefix` argument is the path prefix of one replica's files, and `<prefix>.work` is its *scratch directory*. `order`
+and `launch` both name the launch request. Its `staging` field is set if the task needs the task wrapper. `image` is the
+replica's container, or None if it runs on the host.
 """
 
 from __future__ import annotations
@@ -151,6 +155,7 @@ class HostContext(msgspec.Struct, dict=True):
         return launch.launcher == "mpi"
 
     def _gang_variables(self, launch: Launch, rank: int, directory: str) -> dict[str, str]:
+        """Return the variables with which a gang's replicas find each other. Reserve ports if the gang has roles."""
         ports = self.ports.assign(launch.attempt, port_count(launch)) if launch.roles else ()
         return gang_env.variables(launch, rank, directory, ports)
 
@@ -159,9 +164,11 @@ class HostContext(msgspec.Struct, dict=True):
         return inherited
 
     def _envs_dir(self) -> str:
+        """Return the directory that caches the tasks' Python environments."""
         return f"{os.path.dirname(self.folders.root)}/envs"
 
     def _inputs_dir(self) -> str:
+        """Return the directory that caches the inputs that tasks share."""
         return self._envs_dir()
 
 
@@ -213,6 +220,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
     here.sdk.add_loader(pool.root, order, variables, has_image=bool(image))
     here.sdk.add_stack_hook(pool.root, order, variables)
 
+    # The program runs in `cwd`. The outermost process starts in `host_cwd`, which must exist on this machine.
     if image and _is_workdir_in_image(order):
         cwd = order.workdir
         host_cwd = "/"
@@ -221,6 +229,7 @@ def prepare(here: HostContext, order: Launch, rank: int, env: dict[str, str], le
         host_cwd = cwd
     if inherits_env:
         variables = sbatch_variables(cwd, order.resources.cpu_millis) | variables
+    # A checkpoint in the scratch directory would be lost. `checkpoint` is the path to link to a lasting directory.
     checkpoint = ""
     if order.checkpoint_path and _is_scratch(cwd, prefix) and _is_relative(order.checkpoint_path):
         variables["FFD_CHECKPOINT_DIR"] = _checkpoint_dir(pool, order)  # The next attempt has a new scratch directory.
@@ -260,6 +269,8 @@ def _add_wrappers(
     Each layer is added only if the task needs it:
 
         secret masking -> container -> task wrapper -> artifact checks -> command
+
+    This also adds the wrappers' settings to `variables`. `checkpoint` is passed on to `_stage`.
     """
     pool = here.folders
     if order.staging or image:
@@ -267,11 +278,11 @@ def _add_wrappers(
         program = command[0]
     else:
         program = _find_programs(order, command[0], cwd, variables)
-    places = declared_places(order)
-    if places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
+    artifact_places = declared_places(order)
+    if artifact_places or order.inputs or order.upstream_artifacts or order.upstream_run_dirs:
         options = _wrapper_options(pool.root, order, image)
         variables |= sdk_check_env(order, None, options)
-        command = wrap_with_artifacts((program, *command[1:]), places, order.idle_ms, options=options)
+        command = wrap_with_artifacts((program, *command[1:]), artifact_places, order.idle_ms, options=options)
         inherits_env = order.env.get(_INHERIT_ENV) == "1"
         if inherits_env and BASH and not image:  # Other shells drop exported functions, such as `module`.
             command = (BASH, "--posix", *command[1:])
@@ -341,7 +352,7 @@ def _container(host: HostContext, launch: Launch, rank: int, inherited: dict[str
                 "set local.containers, or pass --containers to `ffd retry`"
             )
         return None
-    # The placeholders of an MPI gang also wait for the pull.
+    # This raises if the image has not been pulled yet. Do it first, so that even MPI ranks that run nothing wait.
     image = Container(host.images, launch, inherited, host._environ(launch))
     if _is_placeholder(host, launch, rank):
         return None
@@ -432,6 +443,7 @@ def _is_scratch(path: str, prefix: str) -> bool:
 
 
 def _is_relative(path: str) -> bool:
+    """Return whether `path` is neither a URI nor an absolute path."""
     return not (SCHEME.match(path) or os.path.isabs(path))
 
 
@@ -483,7 +495,10 @@ def _command(
     leader_record: str,
     image: Container | None,
 ) -> tuple[str, ...]:
-    """Return the command that runs the task's script, function or argument list, under its launcher if it has one."""
+    """Return the command that runs the task's script, function or argument list, under its launcher if it has one.
+
+    This also writes the script or the function's arguments to a file. For a function, it adds variables to `env`.
+    """
     if launch.script:
         shell = container.SHELL_COMMAND if image else SHELL_COMMAND
         command = (*shell, _script(launch, prefix))
@@ -493,11 +508,11 @@ def _command(
         command = ("torchrun", *launch.argv)
     else:
         command = launch.argv
-    node = rank - replica_ranks(launch).start
+    rank_in_role = rank - replica_ranks(launch).start
     is_mpi = host._runs_all_ranks(launch)
     if is_mpi:
-        command = gang_env.mpi_command(command, node, env["WORLD_SIZE"], leader_record)
-        needs_launcher = node == 0
+        command = gang_env.mpi_command(command, rank_in_role, env["WORLD_SIZE"], leader_record)
+        needs_launcher = rank_in_role == 0
     else:
         needs_launcher = launch.launcher in HEAD_LAUNCHERS and bool(command)
     if needs_launcher:
@@ -509,9 +524,10 @@ def _command(
 
 def _wrapper_options(root: str, launch: Launch, image: Container | None) -> WrapperOptions:
     """Return the options of the shell wrapper that checks the task's inputs and artifacts."""
-    truncations = ":"  # The shell command that does nothing.
+    # This command detects which files the program empties, to tell overwriting from appending.
+    truncation_watcher = ":"  # The shell command that does nothing.
     if sys.platform == "linux" and not image:
-        truncations = _TRUNCATIONS
+        truncation_watcher = _TRUNCATIONS
     return WrapperOptions(
         inputs=launch.inputs,
         records=f"{root}/{CHECKSUMS_DIR}",
@@ -521,7 +537,7 @@ def _wrapper_options(root: str, launch: Launch, image: Container | None) -> Wrap
         watches_inputs=launch.watches_inputs,
         sharing_group=launch.sharing_group,
         items_dir=f"{root}/{launch.attempt.workflow}/items",
-        truncations=truncations,
+        truncations=truncation_watcher,
         is_script=bool(launch.script),
         run_dir_check=run_dir_check(launch, is_reported=True),
         has_roles=bool(launch.roles),
@@ -538,9 +554,13 @@ def _stage(
     checkpoint: str,
     image: Container | None,
 ) -> tuple[str, ...]:
-    """Return the command that runs `command` in the task wrapper, and add the wrapper's plan to `env`."""
+    """Return the command that runs `command` in the task wrapper, and add the wrapper's instructions to `env`.
+
+    `checkpoint` is the relative path that must be a link to the checkpoint directory, or "" if no link is needed.
+    """
     assert launch.staging is not None
     if _is_placeholder(host, launch, rank):
+        # This replica only waits, so the wrapper has nothing to fetch or store.
         launch = replace(launch, staging=Staging())
         checkpoint = ""
     assert launch.staging is not None
@@ -548,6 +568,7 @@ def _stage(
     directory = ""
     if launch.staging.is_private or has_scratch_dir:
         directory = f"{prefix}.work"
+    # Only an `ffd shell` for an existing task has this setting, which names that task's checkpoint directory.
     original_checkpoint = launch._shell_setting("checkpoint_dir")
     if original_checkpoint:
         original_checkpoint = f"{host.folders.root}/{original_checkpoint}"
@@ -672,6 +693,7 @@ def _add_replica_env(env: dict[str, str], host: HostContext, launch: Launch, ran
             names += visible.split(",")
         env[host.devices.variable] = ",".join(dict.fromkeys(names))  # Simulated nodes share this machine's GPUs.
     elif host.is_in_slurm:
+        # Hide the Slurm job's GPUs from a task that requested none.
         env[host.devices.variable] = ""
     if resources.gpu_count and resources.gpu_millis < WHOLE_MILLIS:
         env["FFD_GPU_FRACTION"] = f"{resources.gpu_millis / WHOLE_MILLIS:g}"

@@ -24,13 +24,14 @@ class Replica(msgspec.Struct, eq=False):
     """A local replica that is starting, running or being cleaned up.
 
     Attributes:
-        name: The file name of the replica's record.
+        key: The replica's attempt and rank.
+        name: The file name of the replica's record, the file in which the supervisor saves its status.
         own: The path prefix of the replica's files.
         request: The encoded start request for the supervisor. It is cleared once the replica has started.
         is_over: Whether the main process has exited and the remaining processes are being killed.
         kill_at_s: The event loop time at which the grace period ends, or 0 if the replica is not being stopped.
         has_run_commands: Whether `ffd exec` has started processes, which the supervisor does not know about.
-        launch: The launch request. An adopted replica has none until the daemon repeats it.
+        launch: The launch request. After a daemon restart, it is None until the daemon sends the request again.
     """
 
     key: Key

@@ -190,7 +190,7 @@ def runs_in_shell(launch: Launch) -> bool:
 
 
 def is_wrapped(settings: KubernetesSettings, launch: Launch, credentials: dict[str, str]) -> bool:
-    """Return whether the container's main process is the task wrapper or the relay."""
+    """Return whether the program runs under the task wrapper, or under the relay that copies output to the sidecar."""
     return launch.staging is not None or sidecar.is_wanted(settings, launch.resources, credentials)
 
 

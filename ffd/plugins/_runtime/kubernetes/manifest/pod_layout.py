@@ -66,13 +66,19 @@ def checkpoint_path(settings: KubernetesSettings, launch: Launch) -> str:
 
 
 def checkpoint_name(launch: Launch) -> str:
-    """Return the name of the managed checkpoint directory in the run's part of the checkpoint claim."""
+    """Return the name of the item's directory on the `kubernetes.checkpoint_claim` volume, like `train.0.checkpoint`.
+
+    After a retry has discarded the checkpoints, the name gets a numeric suffix.
+    """
     suffix = f".{launch.forgotten_count}" if launch.forgotten_count else ""
     return f"{launch.attempt.task}.{launch.attempt.item}.checkpoint{suffix}"
 
 
 def links_on_claim(settings: KubernetesSettings, launch: Launch) -> bool:
-    """Return whether the task has `checkpoint.each`, and saves on the checkpoint claim."""
+    """Return whether the task has `checkpoint.each` and saves on the `kubernetes.checkpoint_claim` volume.
+
+    The hard links that keep its checkpoints for other tasks are then on that volume too.
+    """
     has_each = launch.staging is not None and launch.staging.each
     return bool(has_each and settings.checkpoint_claim and not checkpoint_path(settings, launch))
 

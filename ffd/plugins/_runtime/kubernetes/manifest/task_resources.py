@@ -30,7 +30,11 @@ DEFAULT_CPU_MILLIS = 1_000
 
 
 def with_fast_network(settings: KubernetesSettings, task: Task, project: str) -> Task:
-    """Give the operator's template and `rdma` to a gang that takes whole nodes and names no template."""
+    """Return the task with the pod template and RDMA request from the `kubernetes.fast_network_*` settings.
+
+    This applies only to a gang that takes whole nodes. The task is unchanged if it names its own pod template, or if
+    its project may not use the configured template.
+    """
     if task.template or not _takes_whole_nodes(task, settings.fast_network_gpus_count):
         return task
     template = settings.fast_network_template
